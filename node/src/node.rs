@@ -57,6 +57,7 @@ use shoal_protocol::time::{Instant, Now};
 pub use self::access::{Caller, Principal};
 use self::calls::{Calls, NUMBER_BITS};
 use self::cells::Cells;
+use self::clients::QuickAnswers;
 use self::clocks::Clocks;
 pub use self::config::{NodeConfig, NodeLimits};
 use self::doubles::Doubles;
@@ -127,6 +128,7 @@ pub struct Node {
     calls: Calls,
     system_calls: SystemCalls,
     lookups: Lookups,
+    quick_answers: QuickAnswers,
     /// Configured seeds that could not be reached, each with the last error.
     failed_seeds: BTreeMap<String, String>,
     /// The rings of the active layouts; `None` until there is a layout.
@@ -240,6 +242,7 @@ impl Node {
             calls: Calls::default(),
             system_calls: SystemCalls::default(),
             lookups: Lookups::default(),
+            quick_answers: QuickAnswers::default(),
             failed_seeds: BTreeMap::new(),
             rings: None,
             transition: Transition::default(),

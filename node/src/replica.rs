@@ -422,10 +422,9 @@ impl<T: Clone> Replica<T> {
         is_large
     }
 
-    /// Returns whether the disk has room for `delta`. A nearly full disk takes only deltas without content,
-    /// such as deletes.
+    /// Returns whether the disk has room for `delta`. A nearly full disk takes only small removals.
     fn has_room_for(&self, delta: &Object) -> bool {
-        self.store.room() < Room::Low || delta.is_vacant()
+        self.store.room() < Room::Low || delta.is_small_removal()
     }
 
     fn apply(&mut self, key: &RowKey, delta: &Object, bytes: Bytes, out: &mut Vec<ReplicaEffect<T>>) -> Lsn {

@@ -124,6 +124,13 @@ impl Object {
         !self.body.is_live()
     }
 
+    /// Returns whether the object only removes content, and takes little space itself. (A removal contains the path to the
+    /// removed content.)
+    #[must_use]
+    pub fn is_small_removal(&self) -> bool {
+        self.is_vacant() && self.gone.weight() <= SMALL_REMOVAL_BYTES_MAX
+    }
+
     /// Returns the types with live content, in the order of their tags. More than one is a type conflict.
     pub fn live_types(&self) -> impl Iterator<Item = TypeTag> {
         self.body.live_types()
@@ -279,3 +286,6 @@ pub fn merge(a: &Object, b: &Object) -> Object {
 
 /// Estimated size of one range of a context in bytes: an actor and two bounds.
 const CONTEXT_RANGE_WEIGHT: usize = 24;
+
+/// Weight up to which a removal counts as small, in bytes.
+const SMALL_REMOVAL_BYTES_MAX: usize = 4 << 10;

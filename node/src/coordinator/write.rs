@@ -57,6 +57,8 @@ pub(crate) struct Write {
     maybe: bool,
     /// Whether a replica refused because its disk is nearly full.
     is_full: bool,
+    /// Whether a replica has checked the delta and refused it for good.
+    is_unfit: bool,
     answered: bool,
     /// Whether no more acks are expected and the debts were noted.
     settled: bool,
@@ -110,6 +112,7 @@ impl Write {
             acks: Acks::default(),
             maybe: false,
             is_full: false,
+            is_unfit: false,
             answered: false,
             settled: false,
         })
@@ -298,9 +301,10 @@ impl Write {
         }
     }
 
-    /// Continues a write that no primary has admitted. Fallbacks can still hold a bound one: hints need no check.
+    /// Continues a write that no primary has admitted. Fallbacks can still hold a bound one, unless a primary has checked
+    /// it and found it unfit: hints are not checked.
     fn no_door(&mut self, cx: &mut Cx<'_>) -> Step {
-        if matches!(self.entry, Entry::Bound { .. }) && self.stand_ins.left() > 0 {
+        if matches!(self.entry, Entry::Bound { .. }) && self.stand_ins.left() > 0 && !self.is_unfit {
             for primary in std::mem::take(&mut self.others) {
                 self.tally.lose(primary);
             }
@@ -362,6 +366,7 @@ impl Write {
         if self.stand_ins.primary_of(from).is_some() && refusal == Refusal::Full {
             self.stand_ins.note_full();
         }
+        self.is_unfit |= matches!(refusal, Refusal::Behind | Refusal::Malformed);
         if self.doors.close(from) {
             return Step::Pending;
         }

@@ -8,12 +8,14 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::future::pending;
 use std::net::IpAddr;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use futures_util::future::select;
+use futures_util::future::{Either, select};
 use quinn::crypto::rustls::HandshakeData;
 use quinn::{Connection, Endpoint, Incoming, RecvStream, SendStream, VarInt};
 use shoal_protocol::frame::{CLOSE_DONE, CLOSE_SLOW_READER};
@@ -76,9 +78,20 @@ async fn serve(incoming: Incoming, web: Web, (members, seat): (Members, &Seat), 
     let Ok(Ok((send, receive))) = timeout(HELLO_WITHIN, connection.accept_bi()).await else {
         return debug!(%from, "no stream opened");
     };
-    let end = converse(&connection, &alpn, (send, receive), (seat, &door)).await;
+    let conversation = pin!(converse(&connection, &alpn, (send, receive), (seat, &door)));
+    let Either::Left((end, _)) = select(conversation, pin!(refuse_one_way_streams(&connection))).await;
     debug!(%from, %end, "connection ended");
     close(&connection, &end).await;
+}
+
+/// Stops each one-way stream. Only browsers may open them, but a client's ALPN is not known when the limits are sent. An
+/// unread stream would keep its data in memory.
+async fn refuse_one_way_streams(connection: &Connection) -> Infallible {
+    while let Ok(mut stream) = connection.accept_uni().await {
+        let _ = stream.stop(VarInt::from_u32(0));
+    }
+    // The conversation ends, too.
+    pending().await
 }
 
 async fn converse(

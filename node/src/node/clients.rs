@@ -4,6 +4,8 @@
 //! state. Other requests are answered by the node itself, some of them after asking all nodes.
 //! Source: docs/design/data-model.md#actors, docs/design/requests.md#overload.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use constant_time_eq::constant_time_eq_16;
@@ -17,7 +19,7 @@ use shoal_protocol::client::{
 use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
 use shoal_protocol::id::Actor;
-use shoal_protocol::time::Now;
+use shoal_protocol::time::{Instant, Now};
 
 use super::access::{Caller, Principal};
 use super::views::Subject;
@@ -160,6 +162,9 @@ impl Node {
 
     /// Returns the reason to refuse a request before any work is done for it, if there is one.
     fn not_now(&mut self, now: Now, Call { account, request, .. }: &Call<ClientRequest>) -> Option<RequestError> {
+        if matches!(request, ClientRequest::Cluster(_)) && !self.quick_answers.admit(now.instant, account.name()) {
+            return Some(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS });
+        }
         if matches!(request, ClientRequest::Cluster(ClusterRequest::Status)) {
             return None;
         }
@@ -188,6 +193,30 @@ impl Node {
     }
 }
 
+/// The questions about the cluster that were answered in the current turn, by principal. They are answered at once, so
+/// they do not pass the coordinator, which lets clients take turns.
+#[derive(Debug, Default)]
+pub(super) struct QuickAnswers {
+    turn: Instant,
+    counts: BTreeMap<Arc<str>, usize>,
+}
+
+impl QuickAnswers {
+    /// Counts a question, unless its client has asked too many in this turn.
+    fn admit(&mut self, now: Instant, principal: &Arc<str>) -> bool {
+        if std::mem::replace(&mut self.turn, now) != now {
+            self.counts.clear();
+        }
+        let count = self.counts.entry(Arc::clone(principal)).or_default();
+        *count += 1;
+        *count <= QUICK_ANSWERS_MAX
+    }
+}
+
+/// Questions about the cluster that a client can ask in one turn. Together they take about 5 ms. Many clients with one
+/// credential may connect at the same time.
+const QUICK_ANSWERS_MAX: usize = 128;
+
 pub(super) fn answer(tag: ClientTag, result: Result<ClientResponse, RequestError>, out: &mut Vec<Effect>) {
     out.push(Effect::AnswerClient { connection: tag.connection, request: tag.request, result, held: None });
 }
@@ -207,3 +236,17 @@ const MINT_WINDOW_DAYS: u64 = 30;
 const DEADLINE_MS_MAX: u32 = 120_000;
 /// Shortest pause suggested to an overloaded client. Guess: a few hundred round trips.
 const RETRY_AFTER_MS: u32 = 50;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_can_ask_so_much_about_the_cluster_in_each_turn_and_others_can_ask_too() {
+        let (mut answers, [ada, bob]) = (QuickAnswers::default(), ["ada", "bob"].map(Arc::from));
+        let admitted = (0..1_000).filter(|_| answers.admit(Instant(5), &ada)).count();
+        assert_eq!(admitted, QUICK_ANSWERS_MAX);
+        assert!(answers.admit(Instant(5), &bob));
+        assert!(answers.admit(Instant(6), &ada));
+    }
+}

@@ -106,9 +106,13 @@ impl BatchItem {
 impl Write {
     fn brings_content(&self) -> bool {
         // At time 0 no value has expired. A delta that cannot be read is refused in any case.
-        !Object::is_absent_in(&self.delta, Conflict::Siblings, WallTime(0)).unwrap_or(false)
+        self.delta.len() > REMOVAL_BYTES_MAX
+            || !Object::is_absent_in(&self.delta, Conflict::Siblings, WallTime(0)).unwrap_or(false)
     }
 }
+
+/// A longer delta takes space, even if it only removes content. The largest contexts have 57 KB.
+const REMOVAL_BYTES_MAX: usize = 64 << 10;
 
 /// Checks the number of items in a batch.
 ///

@@ -164,16 +164,21 @@ async fn remove(visitor: Visitor, uri: Uri, headers: HeaderMap) -> Result<Respon
 async fn operate(visitor: Visitor, uri: Uri, headers: HeaderMap, body: Bytes) -> Result<Response, Problem> {
     let writing: Writing = parameters::read(&uri)?;
     let target = Target::find(&visitor, path(&uri)).await?;
-    let mut members = serde_json::from_slice(&body)
-        .map_err(|error| Problem::request(format!("the body is not a JSON object: {error}")))?;
-    let seen = match operation::take::<String>(&mut members, "context").map_err(Problem::request)? {
+    let bytes_count = body.len();
+    let parse = move || {
+        let mut members =
+            serde_json::from_slice(&body).map_err(|error| format!("the body is not a JSON object: {error}"))?;
+        Ok::<_, String>((operation::take::<String>(&mut members, "context")?, operation::read(members)?))
+    };
+    let (context, operation) = visitor.beside(bytes_count, parse).await?.map_err(Problem::request)?;
+    let seen = match context {
         Some(_) if headers.contains_key(&CONTEXT) => {
             return Err(Problem::request(format!("there is a context in the body and another one in {CONTEXT}")));
         }
         Some(context) => Seen::parse(&context)?,
         None => Seen::read(&headers)?,
     };
-    let change = target.change(operation::read(members).map_err(Problem::request)?, seen, Turn::read(&headers)?)?;
+    let change = target.change(operation, seen, Turn::read(&headers)?)?;
     Ok(target::answer(&target.write(&visitor, &writing, change).await?))
 }
 

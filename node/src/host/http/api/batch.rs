@@ -44,8 +44,12 @@ struct Done {
 pub(super) async fn run(visitor: Visitor, uri: Uri, body: Bytes) -> Result<Json<Vec<Box<RawValue>>>, Problem> {
     visitor.permit(None).await?;
     let writing: Writing = parameters::read(&uri)?;
+    let bytes_count = body.len();
     // Items stay encoded until they are counted, because decoded ones take more memory.
-    let items: Vec<Box<RawValue>> = serde_json::from_slice(&body)
+    let split = move || serde_json::from_slice::<Vec<Box<RawValue>>>(&body);
+    let items = visitor
+        .beside(bytes_count, split)
+        .await?
         .map_err(|error| Problem::request(format!("the body is not a list of operations: {error}")))?;
     if items.len() > BATCH_COUNT_MAX {
         let (actual, max) = (items.len() as u64, BATCH_COUNT_MAX as u64);
