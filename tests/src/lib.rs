@@ -1,4 +1,4 @@
-//! The simulated world, checkers, tools, and the rules of the house.
+//! The simulated world, checkers and tools.
 
 pub mod chaos;
 pub mod oracle;
@@ -6,4 +6,3 @@ pub mod programs;
 pub mod replay;
 pub mod requests;
 pub mod sim;
-pub mod tidy;

@@ -26,6 +26,5 @@ mod it {
     mod sim;
     mod storage;
     mod stories;
-    mod tidy;
     mod traces;
 }

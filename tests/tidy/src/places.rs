@@ -57,7 +57,7 @@ pub(super) fn touches_the_machine_only_in_the_host(file: &File<'_>) -> Vec<Findi
     for (at, token) in product.enumerate() {
         let is_path = file.tokens.get(at + 1).is_some_and(|next| next.text == "::");
         let starts = at == 0 || file.tokens[at - 1].text != "::";
-        let modules = if token.text == "std" { names_at(file.tokens, at + 2) } else { Vec::new() };
+        let modules = if token.text == "std" { names_at(&file.tokens, at + 2) } else { Vec::new() };
         if is_path && starts && MACHINE_CRATES.contains(&token.text) {
             found.push(file.finding(token.line, format!("`{}`: only the host touches the machine", token.text)));
         } else if is_path && starts {

@@ -41,8 +41,7 @@ const CRATES: &[(&str, &[&str])] = &[
 const ALL_CRATES: &[&str] = &["shoal_protocol", "shoal_gossip", "shoal_node", "shoal_client", "shoal_client_wasm"];
 
 /// Returns the rooms that have no heading `### room` in `architecture`.
-#[must_use]
-pub fn undescribed(architecture: &str) -> Vec<&'static str> {
+pub(super) fn undescribed(architecture: &str) -> Vec<&'static str> {
     let described = |room: &str| architecture.lines().any(|line| line.trim_start_matches("### ") == room);
     ROOMS.iter().map(|(room, _)| *room).filter(|room| !described(room)).collect()
 }
@@ -84,7 +83,7 @@ fn module_path(path: &str) -> Option<Vec<&str>> {
 
 /// Returns the first names of all paths that start at the crate's root. These begin with `crate::`, or with
 /// enough `super::` to leave `depth` modules (one more in unit tests).
-fn names_from_root<'a>(file: &File<'a>, depth: usize) -> Vec<Token<'a>> {
+fn names_from_root<'a>(file: &'a File<'a>, depth: usize) -> Vec<Token<'a>> {
     let text = |at: usize| file.tokens.get(at).map_or("", |token| token.text);
     let mut names = Vec::new();
     for (at, token) in file.tokens.iter().enumerate() {
@@ -94,9 +93,9 @@ fn names_from_root<'a>(file: &File<'a>, depth: usize) -> Vec<Token<'a>> {
         }
         let ups = (0..).take_while(|step| text(at + 2 * step) == "super").count();
         if token.text == "crate" {
-            names.extend(names_at(file.tokens, at + 2));
+            names.extend(names_at(&file.tokens, at + 2));
         } else if ups > 0 && ups == depth + usize::from(token.line >= file.tests_line) {
-            names.extend(names_at(file.tokens, at + 2 * ups));
+            names.extend(names_at(&file.tokens, at + 2 * ups));
         }
     }
     names

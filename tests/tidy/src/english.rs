@@ -3,7 +3,7 @@
 //! Units: words of a file's comments, without code in backticks. A few vague words are allowed in comments, but
 //! none in messages (strings with a space, outside tests).
 
-use super::{File, Finding, code};
+use super::{File, Finding};
 
 /// Words that stand where a comment should name the client, the node or the caller.
 const VAGUE: &[&str] = &[
@@ -29,16 +29,14 @@ const COMPARISONS: &[&str] = &["longer", "more", "less", "older", "newer"];
 
 pub(super) fn names_its_subjects(file: &File<'_>) -> Vec<Finding> {
     let mut found = Vec::new();
-    for literal in code::literals(file.text) {
+    for literal in &file.literals {
         if literal.text.contains(' ') && !file.is_test(literal.line) {
             found.extend(message_fault(&words(literal.text)).map(|fault| file.finding(literal.line, fault)));
         }
     }
 
-    let comments: Vec<_> = code::comments(file.text)
-        .iter()
-        .flat_map(|text| words(text.text).into_iter().map(|word| (text.line, word)))
-        .collect();
+    let comments: Vec<_> =
+        file.comments.iter().flat_map(|text| words(text.text).into_iter().map(|word| (text.line, word))).collect();
     let count = comments.len();
     let vague: Vec<_> = comments.into_iter().filter(|(_, word)| is_vague(word)).collect();
     let allowed = (count * VAGUE_PER_1000 / 1000).max(VAGUE_MIN);
@@ -97,7 +95,7 @@ mod tests {
     fn messages_have_no_pronouns_and_no_translated_negation() {
         let broken = |message: &str| {
             let text =
-                format!("//! Ring.\nfn f() {{ error(\"{message}\") }}\n#[cfg(test)]\nmod tests {{\n\"who is no\"");
+                format!("//! Ring.\nfn f() {{ error(\"{message}\") }}\n#[cfg(test)]\nmod tests {{\n\"who is no\"}}");
             rules_broken("node/src/ring.rs", &text)
         };
         assert!(broken("nobody answered")[0].starts_with("2: `nobody`"));

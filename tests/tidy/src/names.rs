@@ -3,6 +3,8 @@
 //! Source: docs/design/README.md#glossary. A word is a part of an identifier (`leader_id`, `LeaderId`);
 //! comments may say "leaderless".
 
+use std::collections::BTreeMap;
+
 use super::{File, Finding};
 
 /// File names that say nothing about the content.
@@ -12,6 +14,29 @@ const FOREIGN_WORDS: &[&str] =
     &["leader", "leaders", "master", "masters", "slave", "slaves", "shard", "shards", "vnode"];
 /// Endings that say nothing about a type.
 const EMPTY_ENDINGS: &[&str] = &["Manager", "Handler", "Service", "Helper", "Util", "Utils"];
+/// Names that mean the same in every room and subcommand.
+const CONVENTIONS: &[&str] = &["Input", "Effect", "Args", "Command"];
+
+/// Finds types that have the name of another type of their crate. Types of tests may have any name.
+pub(super) fn doubled_types(files: &[File<'_>]) -> Vec<Finding> {
+    let mut found = Vec::new();
+    let mut first_paths = BTreeMap::new();
+    for file in files {
+        let Some((folder, _)) = file.path.split_once("/src/") else { continue };
+        let definitions = file.tokens.windows(2).filter(|pair| matches!(pair[0].text, "struct" | "enum" | "trait"));
+        for name in definitions.map(|pair| pair[1]) {
+            // `$` begins a variable of a macro.
+            if file.is_test(name.line) || CONVENTIONS.contains(&name.text) || name.text == "$" {
+                continue;
+            }
+            let first = *first_paths.entry((folder, name.text)).or_insert(file.path);
+            if first != file.path {
+                found.push(file.finding(name.line, format!("`{}` is also a type in {first}: rename one", name.text)));
+            }
+        }
+    }
+    found
+}
 
 pub(super) fn file_is_named_for_a_noun(file: &File<'_>) -> Vec<Finding> {
     let drawer = file.path.split('/').map(|part| part.trim_end_matches(".rs")).find(|part| DRAWERS.contains(part));
@@ -21,7 +46,7 @@ pub(super) fn file_is_named_for_a_noun(file: &File<'_>) -> Vec<Finding> {
 
 pub(super) fn uses_the_fields_words(file: &File<'_>) -> Vec<Finding> {
     let mut found = Vec::new();
-    for token in file.tokens {
+    for token in &file.tokens {
         if let Some(word) = words(token.text).into_iter().find(|word| FOREIGN_WORDS.contains(&word.as_str())) {
             found.push(file.finding(token.line, format!("`{}`: Shoal has no {word}; see the glossary", token.text)));
         }
@@ -71,7 +96,7 @@ fn words(identifier: &str) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::rules_broken;
+    use super::super::{File, rules_broken};
 
     fn broken(code: &str) -> usize {
         rules_broken("gossip/src/probe.rs", &format!("//! x\n{code}\n")).len()
@@ -109,5 +134,17 @@ mod tests {
             broken("fn get_of_a_missing_key_is_absent() {}\npub fn get_mut() {}\npub struct X;\nfn get_x() {}"),
             0
         );
+    }
+
+    #[test]
+    fn two_types_with_one_name_are_found_within_a_crate() {
+        let doubled = |path: &str, code: &str| {
+            super::doubled_types(&[File::new("node/src/a.rs", "struct Step; enum Input {}"), File::new(path, code)])
+                .len()
+        };
+        assert_eq!(doubled("node/src/b.rs", "enum Step {}"), 1);
+        assert_eq!(doubled("node/src/b.rs", "enum Input {}"), 0);
+        assert_eq!(doubled("node/src/b/tests.rs", "enum Step {}"), 0);
+        assert_eq!(doubled("gossip/src/b.rs", "enum Step {}"), 0);
     }
 }

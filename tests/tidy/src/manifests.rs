@@ -7,16 +7,12 @@ use super::Finding;
 /// Lines that each crate's manifest must have.
 const INHERITED: &[&str] = &["publish.workspace = true", "edition.workspace = true", "license.workspace = true"];
 
-/// Returns the members of a workspace, from its root manifest.
-#[must_use]
-pub fn members(root: &str) -> Vec<&str> {
-    list(root, "members = [")
-}
-
-/// Returns the crates below the root that are workspaces of their own.
-#[must_use]
-pub fn excluded(root: &str) -> Vec<&str> {
-    list(root, "exclude = [")
+/// Finds the crates that the root manifest lists neither as members nor as excluded. No test would build them.
+pub(super) fn unlisted<'a>(root: &str, paths: impl Iterator<Item = &'a str>) -> Vec<Finding> {
+    let listed = [list(root, "members = ["), list(root, "exclude = [")].concat();
+    let is_unlisted = |path: &&str| path.strip_suffix("/Cargo.toml").is_some_and(|folder| !listed.contains(&folder));
+    let finding = |path: &str| Finding { path: path.into(), line: 1, rule: "is not listed in the workspace".into() };
+    paths.filter(is_unlisted).map(finding).collect()
 }
 
 fn list<'a>(root: &'a str, name: &str) -> Vec<&'a str> {
@@ -62,10 +58,10 @@ mod tests {
     }
 
     #[test]
-    fn members_are_read_from_the_root() {
+    fn a_crate_outside_the_workspace_is_found() {
         let root = "[workspace]\nmembers = [\"protocol\", \"node\"]\nexclude = [\"bench\"]\n";
-        assert_eq!(members(root), ["protocol", "node"]);
-        assert_eq!(excluded(root), ["bench"]);
-        assert!(members("[workspace]\n").is_empty() && excluded("[workspace]\n").is_empty());
+        let paths = ["Cargo.toml", "node/Cargo.toml", "bench/Cargo.toml", "other/Cargo.toml"];
+        let found: Vec<_> = unlisted(root, paths.into_iter()).into_iter().map(|finding| finding.path).collect();
+        assert_eq!(found, ["other/Cargo.toml"]);
     }
 }

@@ -22,7 +22,7 @@ const LOCK_FILES: &[&str] = &["Cargo.lock", "package-lock.json"];
 
 pub(super) fn machine_traces(path: &str, text: &str) -> Vec<Finding> {
     let name = path.rsplit('/').next().unwrap_or(path);
-    if LOCK_FILES.contains(&name) || path == "tests/src/tidy/traces.rs" {
+    if LOCK_FILES.contains(&name) || path == "tests/tidy/src/traces.rs" {
         return Vec::new(); // this file must contain them
     }
     let mut found = Vec::new();

@@ -7,21 +7,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Finding, code};
+use super::{File, Finding};
 
-/// Returns the citations of things that do not exist. `files` are all files of the repository, each with its
-/// path from the root and its text.
-#[must_use]
-pub fn unresolved(files: &[(String, String)]) -> Vec<Finding> {
+/// Returns the citations of things that do not exist. `files` are all files of the repository.
+pub(super) fn unresolved(files: &[File<'_>]) -> Vec<Finding> {
     let repository = Repository::of(files);
     let mut found = Vec::new();
-    for (path, text) in files {
-        let finding = |line, rule| Finding { path: path.clone(), line, rule };
-        let dead = citations(path, text).into_iter().filter(|(_, citation)| !repository.has(citation));
-        found.extend(dead.map(|(line, citation)| finding(line, format!("`{citation}` is not a file or section"))));
-        if path.starts_with("docs/design/") {
-            let missing = tests_named(text).filter(|(_, name)| !repository.names.contains(name));
-            found.extend(missing.map(|(line, name)| finding(line, format!("there is no test `{name}`"))));
+    for file in files {
+        let dead = citations(file).into_iter().filter(|(_, citation)| !repository.has(citation));
+        found.extend(dead.map(|(line, citation)| file.finding(line, format!("`{citation}` is not a file or section"))));
+        if file.path.starts_with("docs/design/") {
+            let missing = tests_named(file.text).filter(|(_, name)| !repository.names.contains(name));
+            found.extend(missing.map(|(line, name)| file.finding(line, format!("there is no test `{name}`"))));
         }
     }
     found
@@ -36,11 +33,10 @@ struct Repository<'a> {
 }
 
 impl<'a> Repository<'a> {
-    fn of(files: &'a [(String, String)]) -> Self {
-        let code = files.iter().filter(|(path, _)| path.ends_with(".rs"));
+    fn of(files: &[File<'a>]) -> Self {
         Self {
-            files: files.iter().map(|(path, text)| (path.as_str(), sections(path, text))).collect(),
-            names: code.flat_map(|(_, text)| code::tokens(text)).map(|token| token.text).collect(),
+            files: files.iter().map(|file| (file.path, sections(file.path, file.text))).collect(),
+            names: files.iter().flat_map(|file| &file.tokens).map(|token| token.text).collect(),
         }
     }
 
@@ -55,12 +51,11 @@ impl<'a> Repository<'a> {
 }
 
 /// Returns the citations in a file as paths from the root, with their lines.
-fn citations(path: &str, text: &str) -> Vec<(usize, String)> {
+fn citations(File { path, text, comments, .. }: &File<'_>) -> Vec<(usize, String)> {
     if path.ends_with(".md") {
         return links(text).map(|(line, target)| (line, from_root(path, target))).collect();
     }
     if path.ends_with(".rs") {
-        let comments = code::comments(text);
         return comments.iter().flat_map(|comment| paths(comment.text, comment.line)).collect();
     }
     paths(text, 1).collect()
@@ -155,7 +150,7 @@ mod tests {
             ("tests/ring.rs", "fn a_ring_has_no_end() {}"),
             (path, text),
         ];
-        let files = files.map(|(path, text)| (path.to_owned(), text.to_owned()));
+        let files = files.map(|(path, text)| File::new(path, text));
         unresolved(&files).iter().map(ToString::to_string).collect()
     }
 

@@ -1,0 +1,77 @@
+//! The shape of a file: it begins with a header that explains it, and is short enough to be understood at once.
+//!
+//! Units: lines of code before the unit tests. Blank lines and comments are free, so that paragraphs cost nothing.
+//! Source: in small systems that are easy to read, the median file has 130 to 220 lines. A file with more than
+//! 400 usually covers two topics.
+
+use super::{File, Finding};
+
+const LINES_MAX: usize = 400;
+
+pub(super) fn opens_with_header(file: &File<'_>) -> Vec<Finding> {
+    if file.text.starts_with("//! ") {
+        return Vec::new();
+    }
+    vec![file.finding(1, "has no `//!` header: say what the file is for, its shape, units, source, invariants")]
+}
+
+pub(super) fn is_short(file: &File<'_>) -> Vec<Finding> {
+    let before_tests = file.text.lines().take(file.tests_line - 1).map(str::trim);
+    let lines = before_tests.filter(|line| !line.is_empty() && !line.starts_with("//")).count();
+    if lines <= LINES_MAX {
+        return Vec::new();
+    }
+    vec![file.finding(1, format!("has {lines} lines of code before its tests, over {LINES_MAX}: split the file"))]
+}
+
+/// Finds parameters such as `(a, b): (A, B)`, which hide arguments from clippy's limit.
+pub(super) fn has_no_tuple_parameters(file: &File<'_>) -> Vec<Finding> {
+    let mut found = Vec::new();
+    let mut is_signature = false;
+    // For each open bracket, whether a name stands before it, as in `State(state): State<Web>`.
+    let mut named = Vec::new();
+    for three in file.tokens.windows(3) {
+        match [three[0].text, three[1].text, three[2].text] {
+            ["fn", name, _] if name != "(" => is_signature = true,
+            [before, "(", _] => named.push(!matches!(before, "(" | "," | "&")),
+            [_, ")", after] => {
+                let is_tuple = named.pop() == Some(false);
+                if is_signature && is_tuple && after == ":" {
+                    found.push(file.finding(three[1].line, "a tuple of parameters: pass them singly or as a struct"));
+                }
+            }
+            [_, "{" | ";", _] if named.is_empty() => is_signature = false,
+            _ => {}
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::rules_broken;
+
+    #[test]
+    fn a_file_without_a_header_is_found() {
+        let found = rules_broken("gossip/src/probe.rs", "use std::fmt;\n");
+        assert_eq!(found.len(), 1);
+        assert!(found[0].starts_with("1: has no"), "{found:?}");
+    }
+
+    #[test]
+    fn only_lines_of_code_before_the_unit_tests_count() {
+        let long = |before: usize, after: usize| {
+            let paragraphs = |count| "\n// Why.\nuse a;\n".repeat(count);
+            format!("//! x\n{}#[cfg(test)]\nmod tests {{\n{}}}", paragraphs(before), paragraphs(after))
+        };
+        assert_eq!(rules_broken("gossip/src/probe.rs", &long(400, 400)), Vec::<String>::new());
+        assert!(rules_broken("gossip/src/probe.rs", &long(401, 0))[0].contains("has 401 lines"));
+    }
+
+    #[test]
+    fn tuples_of_parameters_are_found_in_functions_but_not_in_closures() {
+        let broken = |code: &str| rules_broken("gossip/src/probe.rs", &format!("//! x\n{code}\n")).len();
+        assert_eq!(broken("fn f((a, b): (A, B), C { c }: C, &(d, e): &(D, E)) {}"), 2);
+        assert_eq!(broken("fn f(State(a): State<A>, pair: (B, C)) { g(|x, (a, b): (A, B)| a); }"), 0);
+    }
+}
