@@ -9,13 +9,14 @@
 //! and `batch`, and `step` below calls it for every event.
 //! Invariants: every request gets exactly one answer, at its deadline at the latest. If some replica may have
 //! stored a write, the answer is success or `unknown`, never a failure. The coordinator uses no sockets and
-//! no storage; all it knows about other nodes is in `Surroundings`.
+//! no storage; all it knows about other nodes is in `ClusterView`.
 
 mod acks;
 mod admission;
 mod backlog;
 mod batch;
 mod call;
+mod cluster_view;
 mod door;
 mod doors;
 mod effect;
@@ -32,7 +33,6 @@ mod shared_rows;
 mod shows;
 mod size;
 mod stand_ins;
-mod surroundings;
 mod turn;
 mod waiting;
 mod watch;
@@ -50,19 +50,19 @@ use shoal_protocol::watch::WatchAsk;
 
 use self::backlog::Backlog;
 pub use self::call::{Call, OpId, Origin};
+pub use self::cluster_view::ClusterView;
 pub(crate) use self::door::{names, session_lives};
-pub use self::effect::{Ask, Effect, Owing};
-use self::figures::Noted;
+pub use self::effect::{Ask, Effect, MissedWrite};
+use self::figures::StepCounters;
 pub use self::figures::{CoordinatorFigures, Times};
 use self::flow::Flow;
 use self::hedge::Hedge;
-use self::hot::Hot;
 pub use self::hot::HotCollection;
+use self::hot::HotCollections;
 use self::op::Op;
 use self::shared_rows::SharedRows;
 use self::shows::Shows;
-pub use self::surroundings::Surroundings;
-use self::turn::{Cx, Step};
+use self::turn::{Step, StepContext};
 use self::waiting::Waiting;
 use crate::budget::{Account, Budget, Hold};
 
@@ -77,7 +77,7 @@ pub struct Coordinator<T> {
     next_id: u64,
     hedge: Hedge,
     figures: CoordinatorFigures,
-    hot: Hot,
+    hot: HotCollections,
     /// Writes that were answered and still wait for acks of some replicas.
     lingering_count: usize,
     watches_count: usize,
@@ -139,7 +139,7 @@ impl<T: Copy> Coordinator<T> {
             next_id: first_id,
             hedge: Hedge::new(),
             figures: CoordinatorFigures::default(),
-            hot: Hot::default(),
+            hot: HotCollections::default(),
             lingering_count: 0,
             watches_count: 0,
             budget,
@@ -189,14 +189,14 @@ impl<T: Copy> Coordinator<T> {
     }
 
     /// Starts a request of a client. A batch is divided into its items.
-    pub fn start(&mut self, around: Surroundings<'_>, from: T, call: Call, out: &mut Vec<Effect<T>>) {
+    pub fn start(&mut self, around: ClusterView<'_>, from: T, call: Call, out: &mut Vec<Effect<T>>) {
         self.admit(around, (Origin::Outside(from), from), call, out);
     }
 
     /// Takes a replica's answer to the question `ask`.
     pub fn answered(
         &mut self,
-        around: Surroundings<'_>,
+        around: ClusterView<'_>,
         ask: RequestId,
         response: PeerResponse,
         out: &mut Vec<Effect<T>>,
@@ -215,7 +215,7 @@ impl<T: Copy> Coordinator<T> {
 
     fn answered_one(
         &mut self,
-        around: Surroundings<'_>,
+        around: ClusterView<'_>,
         ask: RequestId,
         response: PeerResponse,
         out: &mut Vec<Effect<T>>,
@@ -233,7 +233,7 @@ impl<T: Copy> Coordinator<T> {
     }
 
     /// Gives up the questions that `node` has not answered, because it cannot be reached any more.
-    pub fn peer_down(&mut self, around: Surroundings<'_>, node: NodeId, out: &mut Vec<Effect<T>>) {
+    pub fn peer_down(&mut self, around: ClusterView<'_>, node: NodeId, out: &mut Vec<Effect<T>>) {
         self.flow.lost(node);
         self.shows.lost(node);
         let lost: Vec<_> = self.asks.iter().filter(|(_, a)| a.to == node).map(|(id, a)| (*id, a.op)).collect();
@@ -245,7 +245,7 @@ impl<T: Copy> Coordinator<T> {
     }
 
     /// Adapts all operations to a changed view: replicas of new layouts are asked as well.
-    pub fn view_changed(&mut self, around: Surroundings<'_>, out: &mut Vec<Effect<T>>) {
+    pub fn view_changed(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
         let ids: Vec<OpId> = self.ops.keys().copied().collect();
         for id in ids {
             // `step` compares the views itself.
@@ -276,7 +276,7 @@ impl<T: Copy> Coordinator<T> {
 
     /// Starts waiting requests when it is their turn, wakes operations, and ends those that are at their
     /// deadline.
-    pub fn tick(&mut self, around: Surroundings<'_>, out: &mut Vec<Effect<T>>) {
+    pub fn tick(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
         self.flow.tick(around.now.instant, out);
         while let Some(late) = self.backlog.pop(around.now.instant) {
             self.start_late(around, late, out);
@@ -311,7 +311,7 @@ impl<T: Copy> Coordinator<T> {
 
     fn insert(
         &mut self,
-        around: Surroundings<'_>,
+        around: ClusterView<'_>,
         (origin, held): (Origin<T>, Hold),
         deadline: Instant,
         op: Op,
@@ -335,14 +335,14 @@ impl<T: Copy> Coordinator<T> {
     /// Calls an operation, and carries out what it asks for: questions, debts, timers and its answer.
     fn step(
         &mut self,
-        around: Surroundings<'_>,
+        around: ClusterView<'_>,
         id: OpId,
         out: &mut Vec<Effect<T>>,
-        take: impl FnOnce(&mut Op, &mut Cx<'_>) -> Step,
+        take: impl FnOnce(&mut Op, &mut StepContext<'_>) -> Step,
     ) {
         let Some(entry) = self.ops.get_mut(&id) else { return };
         self.served = Some(entry.held.account().clone());
-        let mut cx = Cx {
+        let mut cx = StepContext {
             around,
             deadline: entry.deadline,
             hedge_delay: self.hedge.delay(),
@@ -351,7 +351,7 @@ impl<T: Copy> Coordinator<T> {
             exchange: Vec::new(),
             owing: Vec::new(),
             wake: None,
-            noted: Noted::default(),
+            noted: StepCounters::default(),
             may_linger: entry.lingers || self.lingering_count < LINGERING_MAX,
             answer_bytes_max: self.budget.answer_bytes_max(),
             shared_rows: &mut self.shared_rows,
@@ -361,7 +361,7 @@ impl<T: Copy> Coordinator<T> {
             entry.op.view_changed(&mut cx);
         }
         let step = take(&mut entry.op, &mut cx);
-        let Cx { mut questions, exchange, owing, wake, deadline, noted, .. } = cx;
+        let StepContext { mut questions, exchange, owing, wake, deadline, noted, .. } = cx;
         self.figures.noted.add(&noted);
         let (deadline, now, caller) = (deadline, around.now.instant, entry.caller);
         for turn::Question { to, ask, is_awaited, request } in questions.drain(..) {
@@ -383,7 +383,7 @@ impl<T: Copy> Coordinator<T> {
         }
         self.questions = questions;
         out.extend(exchange.into_iter().map(|with| Effect::Exchange { with }));
-        out.extend(owing.into_iter().map(Effect::Owe));
+        out.extend(owing.into_iter().map(Effect::MissedWrite));
         if let Op::Write(write) = &entry.op
             && write.has_answered()
             && !std::mem::replace(&mut entry.lingers, true)
@@ -441,7 +441,7 @@ impl<T: Copy> Coordinator<T> {
     /// Sends an answer to the client, or adds it to the answers of its batch.
     fn deliver(
         &mut self,
-        around: Surroundings<'_>,
+        around: ClusterView<'_>,
         origin: Origin<T>,
         (result, held): (Result<ClientResponse, RequestError>, Hold),
         out: &mut Vec<Effect<T>>,

@@ -77,8 +77,8 @@ use self::views::Views;
 use self::work::{Queues, Work};
 use self::writers::Writers;
 use crate::budget::Budget;
-use crate::coordinator::{self, Coordinator, Surroundings};
-use crate::repair::{GiveId, Handoff, RepairInput};
+use crate::coordinator::{self, ClusterView, Coordinator};
+use crate::repair::{DeliveryId, Handoff, RepairInput};
 use crate::replica::{REFILLS_BLOB, RefillsError};
 use crate::ring::Rings;
 use crate::storage::{CellId, Recovered, Store};
@@ -96,7 +96,7 @@ pub(crate) struct ClientTag {
 pub(crate) enum Asker {
     Coordinator(RequestId),
     Peer(LinkId, RequestId),
-    Handoff(GiveId),
+    Handoff(DeliveryId),
     Repair(RequestId),
     /// A client's request to show the data of all nodes; see `views`.
     View(RequestId),
@@ -370,7 +370,7 @@ impl Node {
         &mut self,
         now: Now,
         out: &mut Vec<Effect>,
-        run: impl FnOnce(&mut Coordinator<ClientTag>, Surroundings<'_>, &mut Vec<coordinator::Effect<ClientTag>>),
+        run: impl FnOnce(&mut Coordinator<ClientTag>, ClusterView<'_>, &mut Vec<coordinator::Effect<ClientTag>>),
     ) {
         let mut work = self.queue();
         self.run_coordinator(now, &mut work, run);

@@ -4,7 +4,7 @@
 //! Shape: `Repair` begins exchanges, on a schedule or when another part of the node asks for one. An exchange
 //! compares partitions with one peer: first the roots of Merkle trees, then, where they differ, smaller and
 //! smaller parts, down to objects, which both sides merge (`exchange`, `descent`, `objects`). If this node lacks
-//! a partition, its rows are copied as a stream. `Server` answers the questions of comparisons. `Handoff` is
+//! a partition, its rows are copied as a stream. `RowServer` answers the questions of comparisons. `Handoff` is
 //! separate: it delivers writes that other nodes missed, from the change feed or from hints.
 //! Source: docs/design/repair.md.
 //! Invariants: this node's own replica is asked with the same messages as a peer. There is at most one exchange
@@ -51,12 +51,14 @@ use self::scrub::Scrub;
 use crate::storage::RowKey;
 
 pub use self::budget::Moved;
-pub use self::errand::{GiveId, HandoffEffect, HandoffFigures, HandoffLimits, HintsPage, JobId, Outcome, Row};
+pub use self::errand::{
+    DeliveryId, DeliveryOutcome, HandoffEffect, HandoffFigures, HandoffLimits, HandoffRow, HintsPage, JobId,
+};
 pub use self::handoff::Handoff;
 pub use self::heal::Holding;
-pub use self::input::{Held, PullProgress, RepairConfig, RepairEffect, RepairFigures, RepairInput};
+pub use self::input::{HeldData, PullProgress, RepairConfig, RepairEffect, RepairFigures, RepairInput};
 pub use self::schedule::Clean;
-pub use self::serve::{Asked, KEYS_BYTES_MAX, QuestionId, ServeEffect, Server};
+pub use self::serve::{KEYS_BYTES_MAX, QuestionId, RowServer, RowsQuery, ServeEffect};
 
 /// Plans and performs comparisons, the scrub, and the restoring of damaged rows.
 #[derive(Debug)]
@@ -217,7 +219,7 @@ impl Repair {
         self.clean().map(|(_, _, clean)| age(clean)).max().unwrap_or_default()
     }
 
-    fn hold(&mut self, held: Held) {
+    fn hold(&mut self, held: HeldData) {
         let mut shared: BTreeMap<NodeId, BTreeSet<Partition>> = BTreeMap::new();
         for (partition, holding) in &held.partitions {
             for node in &holding.others {

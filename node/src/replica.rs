@@ -32,7 +32,7 @@ use shoal_protocol::time::{Hlc, Instant, Now, WallTime};
 use shoal_protocol::watch::{WatchAnswer, WatchAsk};
 
 pub use self::refills::{DotFloor, RefillsError};
-pub use self::repaired::{Joined, Repaired};
+pub use self::repaired::{RepairCount, Repaired};
 
 use self::authors::Authors;
 use self::minting::MintRequest;
@@ -42,8 +42,8 @@ use self::slowed::Slowed;
 use self::waiting::{Parked, Unsynced, Work, WorkKind};
 use self::watching::Watches;
 use crate::storage::{
-    Failure, PersistTicket, Room, RowKey, ScanId, ScanPage, ScanRow, Store, StoreDone, StoreEffect, StoreEvent,
-    Visible, hint_place, is_hint_partition, slowdown,
+    DiskSpace, PersistTicket, RowKey, ScanId, ScanPage, ScanRow, Store, StoreDone, StoreEffect, StoreEvent,
+    StoreFailure, Visible, hint_place, is_hint_partition, slowdown,
 };
 
 /// Output of a replica. `T` is the caller's name for a request.
@@ -69,7 +69,7 @@ pub enum ReplicaEffect<T> {
     /// A lease is durable, and with it the incarnation that it names.
     Leased,
     /// The store has failed. The outcome of every write that was not acknowledged is unknown.
-    Failed(Failure),
+    Failed(StoreFailure),
     /// The store works again.
     Reopened {
         /// Number of acknowledged writes that the log has lost. If it is not 0, the store must continue under
@@ -346,7 +346,7 @@ impl<T: Clone> Replica<T> {
 
     /// Refuses all requests that were not applied. Writes that were applied but not synced get no answer,
     /// because their outcome is unknown.
-    fn failed(&mut self, failure: Failure, out: &mut Vec<ReplicaEffect<T>>) {
+    fn failed(&mut self, failure: StoreFailure, out: &mut Vec<ReplicaEffect<T>>) {
         self.unsynced.forget();
         self.slowed.forget();
         self.authors.replace();
@@ -424,7 +424,7 @@ impl<T: Clone> Replica<T> {
 
     /// Returns whether the disk has room for `delta`. A nearly full disk takes only small removals.
     fn has_room_for(&self, delta: &Object) -> bool {
-        self.store.room() < Room::Low || delta.is_small_removal()
+        self.store.room() < DiskSpace::Low || delta.is_small_removal()
     }
 
     fn apply(&mut self, key: &RowKey, delta: &Object, bytes: Bytes, out: &mut Vec<ReplicaEffect<T>>) -> Lsn {

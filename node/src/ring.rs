@@ -4,7 +4,7 @@
 //! what must move from one layout to the next. There are no messages, no time and no randomness.
 //! Shape: `Ring::new(layout)`, then `placement`, `preference`, `numbers`. Placement tables are computed at
 //! first use and cached by number of replicas (at most `REPLICAS_MAX` tables). `Rings` has the rings of all
-//! active layouts, the target's first. `Step` is the transition from an older layout to the target.
+//! active layouts, the target's first. `TransitionStep` is the transition from an older layout to the target.
 //! Source: docs/design/layouts.md#placement.
 //! Invariants: every node computes the same map from the same intent; if a node joins and leaves again, the
 //! old map returns; the ring never decides which nodes are in a layout.
@@ -25,7 +25,7 @@ pub use numbers::{Numbers, REPLICAS_MAX};
 pub use placement::{Placement, PreferenceList};
 pub use rings::Rings;
 pub use shoal_protocol::layout::{Intent, Layout, NodeRole, NodeState};
-pub use transition::{Evidence, Step};
+pub use transition::{Evidence, TransitionStep};
 
 /// One layout and the placement computed from it.
 #[derive(Clone, Debug)]

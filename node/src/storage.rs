@@ -9,7 +9,7 @@
 //! a delta joins it into the active memtable without reading its row; only `visible` and `scan` read rows. A full
 //! active memtable is frozen and joined into the rows piece by piece (`Flush`). Each piece is dropped from memory
 //! once it is in the rows, and after the last piece the memtable's log records are dropped, too.
-//! Units: bytes of one budget; see `Budget`. Source: docs/design/storage.md#the-visible-object,
+//! Units: bytes of one budget; see `StoreBudget`. Source: docs/design/storage.md#the-visible-object,
 //! docs/decisions/0015.
 //! Invariants:
 //! - Unsynced data is not shown: a caller shows an object, or acknowledges a delta, only once `synced() >=
@@ -66,25 +66,25 @@ use progress::Progress;
 use scan::{Scans, Tables, join_page};
 use watching::Watches;
 
-pub use budget::{Budget, slowdown};
-pub use cache::Shown;
+pub use budget::{StoreBudget, slowdown};
+pub use cache::ObjectRef;
 pub use cell::{CELLS_COUNT_MAX, CellId, CellPlace};
 pub use census::{Census, SizedCollection};
 pub use dropping::{DropId, DropRows};
 pub use effect::{
-    Failure, FeedId, FeedPage, FeedRequest, Flush, Ingest, IngestId, LogEffect, PersistTicket, ReadEffect, Record,
-    Recovered, Room, RowsEffect, ScanId, ScanPage, ScanRequest, ScanRow, StoreDone, StoreEffect, StoreEvent,
+    DiskSpace, FeedId, FeedPage, FeedRequest, Flush, Ingest, IngestId, LogEffect, LogRecord, PersistTicket, ReadEffect,
+    Recovered, RowsEffect, ScanId, ScanPage, ScanRequest, ScanRow, StoreDone, StoreEffect, StoreEvent, StoreFailure,
 };
 pub use exchange::{KeysId, KeysRequest};
 pub use hint::{data_partition, hint_partition, hint_place, hinted, hints_for, is_hint_partition};
 pub use key::{Extent, RowKey, RowRange};
-pub use lease::{DOTS_BLOCK, Leases};
+pub use lease::{DOTS_BLOCK, StoreLeases};
 pub use memory::Memory;
-pub use memtable::{Delta, Entry, Memtable};
+pub use memtable::{Delta, Memtable, MemtableEntry};
 pub use progress::RowsAt;
 pub use rowset::{
-    BucketDigest, BucketKeys, Chunk, FeedRow, FeedRows, IngestRow, LoadedRow, PartitionDigests, RowRead, ScannedRow,
-    ScannedRows, StoredRow, VerifyReport, Written,
+    BucketDigest, BucketKeys, CommittedChunk, FeedRow, FeedRows, IngestRow, LoadedRow, PartitionDigests, RowRead,
+    ScannedRow, ScannedRows, StoredRow, VerifyReport, WriteVolume,
 };
 pub use watching::{Changed, WatchId};
 
@@ -92,7 +92,7 @@ pub use watching::{Changed, WatchId};
 #[derive(Debug)]
 pub enum Visible<'a> {
     /// The object; vacant if there is none. It may be shown once `synced() >= lsn`.
-    Ready(Shown<'a>),
+    Ready(ObjectRef<'a>),
     /// The row is being read. `StoreEvent::Ready` will name the key.
     Loading,
     /// The row cannot be read, so it is unknown whether the object exists.
@@ -103,7 +103,7 @@ pub enum Visible<'a> {
 
 #[derive(Debug)]
 pub struct Store {
-    budget: Budget,
+    budget: StoreBudget,
     rules: Rules,
     leases: LeaseBook,
     progress: Progress,
@@ -113,9 +113,9 @@ pub struct Store {
     scans: Scans,
     feeds: Feeds,
     watches: Watches,
-    room: Room,
+    room: DiskSpace,
     /// Totals written by flushes and ingests since this store was created.
-    written: Written,
+    written: WriteVolume,
     persists_count: u64,
     ingests_count: u64,
     drops_count: u64,
@@ -135,7 +135,7 @@ struct Rules {
 impl Store {
     /// Creates the store from what an engine found on disk, and requests the first leases.
     #[must_use]
-    pub fn new(budget: Budget, recovered: Recovered, out: &mut Vec<StoreEffect>) -> Self {
+    pub fn new(budget: StoreBudget, recovered: Recovered, out: &mut Vec<StoreEffect>) -> Self {
         let mut store = Self {
             budget,
             rules: Rules::default(),
@@ -147,8 +147,8 @@ impl Store {
             scans: Scans::default(),
             feeds: Feeds::default(),
             watches: Watches::default(),
-            room: Room::default(),
-            written: Written::default(),
+            room: DiskSpace::default(),
+            written: WriteVolume::default(),
             persists_count: 0,
             ingests_count: 0,
             drops_count: 0,
@@ -180,7 +180,9 @@ impl Store {
             return Visible::Failed;
         }
         match self.cache.get(key) {
-            Some(Cached::Object(visible)) => Visible::Ready(Shown::new(visible, (key, self.rules.digest_key.as_ref()))),
+            Some(Cached::Object(visible)) => {
+                Visible::Ready(ObjectRef::new(visible, (key, self.rules.digest_key.as_ref())))
+            }
             Some(Cached::Damaged) => Visible::Damaged,
             None => {
                 self.loads.want(key, out);
@@ -234,7 +236,7 @@ impl Store {
 
     /// Returns the durable incarnation and lease ends.
     #[must_use]
-    pub fn leases(&self) -> Leases {
+    pub fn leases(&self) -> StoreLeases {
         self.leases.durable()
     }
 
@@ -268,7 +270,7 @@ impl Store {
     /// Returns the room left on the disk. Below `Enough`, the caller must refuse client writes, except those
     /// that shrink an object.
     #[must_use]
-    pub fn room(&self) -> Room {
+    pub fn room(&self) -> DiskSpace {
         self.room
     }
 
@@ -414,7 +416,7 @@ impl Store {
         events.extend(self.scans.release(synced).into_iter().map(|(id, page)| StoreEvent::Scanned { id, page }));
     }
 
-    fn fail(&mut self, failure: Failure, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
+    fn fail(&mut self, failure: StoreFailure, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
         self.progress.serving = false;
         self.loads.clear();
         self.scans.clear();

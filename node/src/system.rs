@@ -42,10 +42,10 @@ use shoal_protocol::layout::{Layout, NodeRole};
 use shoal_protocol::peer::Custody;
 use shoal_protocol::time::{Instant, Now};
 
-pub use changes::{Change, KEYSPACES_COUNT_MAX, KeyspaceCommand, Verdict};
+pub use changes::{KEYSPACES_COUNT_MAX, KeyspaceCall, KeyspaceCommand, KeyspaceResult};
 pub use formation::{FormationConfig, Standing};
 pub use input::{SystemAnswer, SystemAsk, SystemEffect, SystemInput};
-pub use intents::{IntentChange, IntentCommand};
+pub use intents::{IntentCall, IntentCommand};
 pub use joining::JoinMode;
 pub use keys::{ClusterKeys, SessionKey};
 pub use layouts::{Fenced, StoresId, Synced};

@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use shoal_node::host::disk::DirectoryDisk;
 use shoal_node::repair::{
-    Asked, Held, Holding, KEYS_BYTES_MAX, QuestionId, Repair, RepairConfig, RepairEffect, RepairInput, ServeEffect,
-    Server,
+    HeldData, Holding, KEYS_BYTES_MAX, QuestionId, Repair, RepairConfig, RepairEffect, RepairInput, RowServer,
+    RowsQuery, ServeEffect,
 };
 use shoal_node::replica::{Question, Replica, ReplicaEffect};
 use shoal_node::storage::engine::log::LogOptions;
 use shoal_node::storage::engine::{Doubt, Engine, OpenOptions};
 use shoal_node::storage::{
-    Budget, CellId, CellPlace, IngestId, KeysId, KeysRequest, RowKey, Store, StoreDone, StoreEffect, StoreEvent,
+    CellId, CellPlace, IngestId, KeysId, KeysRequest, RowKey, Store, StoreBudget, StoreDone, StoreEffect, StoreEvent,
 };
 use shoal_protocol::codec;
 use shoal_protocol::id::{Actor, Class, KeyspaceId, Lsn, NodeId, PARTITIONS_COUNT, Partition, RefillCount, RequestId};
@@ -46,7 +46,7 @@ struct Side {
     replica: Replica<Asker>,
     engine: Engine<DirectoryDisk>,
     repair: Repair,
-    server: Server<Asker>,
+    server: RowServer<Asker>,
     flushes: BTreeMap<QuestionId, Lsn>,
     ingests: BTreeMap<IngestId, RequestId>,
     /// Effects for the engine, performed together so that their log records are synced together.
@@ -73,7 +73,8 @@ impl Pair {
         for index in 0..2 {
             let holding = Holding { others: [node(1 - index)].into(), heal_count: 1, is_leftover: false };
             let partitions = (0..PARTITIONS_COUNT).map(|index| (Partition { class: CLASS, index }, holding.clone()));
-            let held = Held { partitions: partitions.collect(), keyspaces: [(CLASS, [KeyspaceId(1)].into())].into() };
+            let held =
+                HeldData { partitions: partitions.collect(), keyspaces: [(CLASS, [KeyspaceId(1)].into())].into() };
             pair.todo.push_back((index, Todo::Repair(RepairInput::Held(held))));
         }
         pair.run()?;
@@ -198,13 +199,13 @@ impl Pair {
         let side = &mut self.sides[at];
         let asked = match request {
             PeerRequest::Repair(RepairAsk::Roots { partitions, .. }) => {
-                Asked::Roots(partitions.into_iter().map(|partition| (partition, true)).collect())
+                RowsQuery::Roots(partitions.into_iter().map(|partition| (partition, true)).collect())
             }
             PeerRequest::Repair(RepairAsk::Nodes { partition, level, nodes, .. }) => {
-                Asked::Nodes { partition, level, nodes }
+                RowsQuery::Nodes { partition, level, nodes }
             }
             PeerRequest::Repair(RepairAsk::Keys { partition, buckets, since, .. }) => {
-                Asked::Keys { partition, buckets, since }
+                RowsQuery::Keys { partition, buckets, since }
             }
             PeerRequest::Replica(request) => {
                 let partition = request.partition(CLASS);
@@ -316,7 +317,7 @@ impl Side {
         };
         let (engine, recovered) = Engine::open(&DirectoryDisk::open(directory.path())?, &options)?;
         let mut effects = Vec::new();
-        let mut store = Store::new(Budget::default(), recovered, &mut effects);
+        let mut store = Store::new(StoreBudget::default(), recovered, &mut effects);
         store.set_digest_key(DigestKey([7; 32]), &mut effects);
         let config = RepairConfig {
             bytes_per_s: 1 << 50,
@@ -328,7 +329,7 @@ impl Side {
             replica: Replica::new(index as u64, store, Limits::default(), None)?,
             engine,
             repair: Repair::new(node(index), config, [index as u8; 32]),
-            server: Server::new(1),
+            server: RowServer::new(1),
             flushes: BTreeMap::new(),
             ingests: BTreeMap::new(),
             effects,

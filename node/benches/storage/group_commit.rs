@@ -11,7 +11,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use redb::{Database, ReadableDatabase, TableDefinition};
-use shoal_node::storage::Record;
+use shoal_node::storage::LogRecord;
 use shoal_node::storage::engine::Disk;
 use shoal_node::storage::engine::log::{Log, LogOptions};
 use shoal_protocol::id::Lsn;
@@ -26,15 +26,15 @@ use crate::shoal::Reads;
 /// A thread that commits groups.
 pub(crate) struct GroupCommit {
     /// `None` tells the thread to end.
-    groups: Option<Sender<Vec<Record>>>,
+    groups: Option<Sender<Vec<LogRecord>>>,
     durable: Receiver<Outcome<u64>>,
     thread: Option<JoinHandle<()>>,
     counters: Arc<Counters>,
-    pending: Vec<Record>,
+    pending: Vec<LogRecord>,
     last: u64,
 }
 
-type Commit = Box<dyn FnMut(&[Record]) -> Outcome<()> + Send>;
+type Commit = Box<dyn FnMut(&[LogRecord]) -> Outcome<()> + Send>;
 
 /// redb without Shoal.
 pub(crate) struct RedbAlone {
@@ -53,7 +53,7 @@ impl RedbAlone {
             insert(&database, puts.iter().map(|put| (put.key.as_bytes(), &put.delta[..])))?;
         }
         let written = Arc::clone(&database);
-        let commit = move |group: &[Record]| {
+        let commit = move |group: &[LogRecord]| {
             insert(&written, group.iter().map(|record| (record.key.as_bytes(), &record.delta[..])))
         };
         Ok(Self { commits: GroupCommit::start(disk.counters(), Box::new(commit)), database })
@@ -92,7 +92,7 @@ pub(crate) fn raw_log(disk: &CountedDisk) -> Outcome<GroupCommit> {
     let options = LogOptions::default();
     let (mut log, _) = Log::open(disk, 1, Lsn(0), options, &mut |_| {})?;
     let (own, mut released) = (disk.clone(), 0);
-    let commit = move |group: &[Record]| {
+    let commit = move |group: &[LogRecord]| {
         log.append(&own, group)?;
         if log.position() - released >= options.segment_bytes {
             released = log.position();
@@ -105,7 +105,7 @@ pub(crate) fn raw_log(disk: &CountedDisk) -> Outcome<GroupCommit> {
 
 impl GroupCommit {
     fn start(counters: Arc<Counters>, mut commit: Commit) -> Self {
-        let (groups, pending) = channel::<Vec<Record>>();
+        let (groups, pending) = channel::<Vec<LogRecord>>();
         let (done, durable) = channel();
         let thread = thread::spawn(move || {
             while let Ok(mut group) = pending.recv() {
@@ -124,7 +124,7 @@ impl System for GroupCommit {
     fn put(&mut self, put: Put) -> Outcome<Taken> {
         self.last += 1;
         let Put { key, delta } = put;
-        self.pending.push(Record { lsn: Lsn(self.last), key, delta, heals: false });
+        self.pending.push(LogRecord { lsn: Lsn(self.last), key, delta, heals: false });
         Ok(Taken { ticket: self.last, hold: Duration::ZERO })
     }
 

@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use shoal_node::storage::Written;
+use shoal_node::storage::WriteVolume;
 
 use crate::child::Child;
 use crate::closed_loop::{End, Measured, System, puts};
@@ -50,7 +50,7 @@ pub(crate) struct Overwrites {
     pub(crate) measured: Measured,
     /// Includes the flush at the end.
     pub(crate) written: WrittenBytes,
-    pub(crate) flushed: Written,
+    pub(crate) flushed: WriteVolume,
     pub(crate) file_bytes: u64,
     /// Disk space of the file, without the holes that redb leaves at its end.
     pub(crate) allocated_bytes: u64,

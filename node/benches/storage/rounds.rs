@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use shoal_node::storage::Written;
+use shoal_node::storage::WriteVolume;
 
 use crate::closed_loop::{End, Measured, System, key_making, puts};
 use crate::counted_disk::WrittenBytes;
@@ -52,7 +52,7 @@ pub(crate) struct Totals {
     pub(crate) rows_cpu_ns: u64,
     pub(crate) written: WrittenBytes,
     /// Bytes that flushes wrote, before redb turns them into pages.
-    pub(crate) flushed: Written,
+    pub(crate) flushed: WriteVolume,
 }
 
 struct Systems {

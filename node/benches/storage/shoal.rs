@@ -13,8 +13,8 @@ use shoal_node::host::storage_threads::{CommitTimes, StorageThreads};
 use shoal_node::storage::engine::log::LogOptions;
 use shoal_node::storage::engine::{Doubt, OpenOptions};
 use shoal_node::storage::{
-    Budget, CellId, CellPlace, IngestId, RowKey, RowsEffect, Store, StoreDone, StoreEffect, StoreEvent, Visible,
-    Written, slowdown,
+    CellId, CellPlace, IngestId, RowKey, RowsEffect, Store, StoreBudget, StoreDone, StoreEffect, StoreEvent, Visible,
+    WriteVolume, slowdown,
 };
 use shoal_protocol::id::{Actor, NodeId};
 use shoal_protocol::object::{DigestKey, Object};
@@ -30,7 +30,7 @@ use crate::meter::Usage;
 /// The memory limits of a store.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Memory {
-    pub(crate) budget: Budget,
+    pub(crate) budget: StoreBudget,
     /// For pages of redb.
     pub(crate) cache_bytes: usize,
 }
@@ -46,7 +46,7 @@ pub(crate) struct ShoalStore {
     events: Vec<StoreEvent>,
     flushes_under_way: u32,
     /// Keys and values written by flushes.
-    pub(crate) flushed: Written,
+    pub(crate) flushed: WriteVolume,
 }
 
 /// The measurements of a loop of reads.
@@ -61,14 +61,14 @@ pub(crate) struct Reads {
 impl Memory {
     /// Returns the defaults of a node.
     pub(crate) fn of_a_node() -> Self {
-        Self { budget: Budget::default(), cache_bytes: 64 << 20 }
+        Self { budget: StoreBudget::default(), cache_bytes: 64 << 20 }
     }
 
     /// Divides this number of bytes as a node does.
     pub(crate) fn of_bytes(bytes: usize) -> Self {
         let node = Self::of_a_node();
         let pages = bytes / (node.bytes() / node.cache_bytes);
-        Self { budget: Budget { bytes: bytes - pages, ..Budget::default() }, cache_bytes: pages }
+        Self { budget: StoreBudget { bytes: bytes - pages, ..StoreBudget::default() }, cache_bytes: pages }
     }
 
     pub(crate) fn bytes(self) -> usize {
@@ -95,7 +95,7 @@ impl ShoalStore {
         store.set_digest_key(DigestKey([7; 32]), &mut out);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
         let counters = disk.counters();
-        let (events, flushed) = (Vec::new(), Written::default());
+        let (events, flushed) = (Vec::new(), WriteVolume::default());
         Ok(Self { store, threads, done, runtime, counters, out, events, flushes_under_way: 0, flushed })
     }
 

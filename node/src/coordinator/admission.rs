@@ -12,14 +12,14 @@ use super::backlog::Late;
 use super::batch::Batch;
 use super::op::Op;
 use super::watch::WATCHES_MAX;
-use super::{Call, Coordinator, Effect, OP_BYTES, OVERLOADED, Origin, Surroundings, door};
+use super::{Call, ClusterView, Coordinator, Effect, OP_BYTES, OVERLOADED, Origin, door};
 use crate::budget::{Hold, admits};
 
 impl<T: Copy> Coordinator<T> {
     /// Starts the items of a batch. Their answers come back to the batch, which answers the client.
     pub fn start_batch(
         &mut self,
-        around: Surroundings<'_>,
+        around: ClusterView<'_>,
         from: T,
         call: Call<Vec<BatchItem>>,
         out: &mut Vec<Effect<T>>,
@@ -43,7 +43,7 @@ impl<T: Copy> Coordinator<T> {
     /// Starts a request, or lets it wait for its turn.
     pub(super) fn admit(
         &mut self,
-        around: Surroundings<'_>,
+        around: ClusterView<'_>,
         (origin, caller): (Origin<T>, T),
         call: Call,
         out: &mut Vec<Effect<T>>,
@@ -61,7 +61,7 @@ impl<T: Copy> Coordinator<T> {
 
     /// Starts a request that has waited for its turn. Refuses it if its deadline has passed, or if it is a
     /// read and the answer of its batch is full.
-    pub(super) fn start_late(&mut self, around: Surroundings<'_>, late: Late<T>, out: &mut Vec<Effect<T>>) {
+    pub(super) fn start_late(&mut self, around: ClusterView<'_>, late: Late<T>, out: &mut Vec<Effect<T>>) {
         let Late { origin, call, held, .. } = late;
         let refusal = match origin {
             _ if call.deadline <= around.now.instant => Some(OVERLOADED),
@@ -79,7 +79,7 @@ impl<T: Copy> Coordinator<T> {
     /// Checks a request and starts its operation.
     fn start_one(
         &mut self,
-        around: Surroundings<'_>,
+        around: ClusterView<'_>,
         origin: Origin<T>,
         (call, held): (Call, Hold),
         out: &mut Vec<Effect<T>>,
@@ -111,7 +111,7 @@ impl<T: Copy> Coordinator<T> {
     }
 
     /// Starts waiting scans as long as there is memory for their pages.
-    pub(super) fn start_waiting(&mut self, around: Surroundings<'_>, out: &mut Vec<Effect<T>>) {
+    pub(super) fn start_waiting(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
         // Memory for one page, and as much again for the rows of replicas from which it is merged.
         let bytes = 2 * self.budget.answer_bytes_max();
         while let Some(id) = self.waiting.first() {

@@ -8,7 +8,7 @@ use shoal_protocol::client::ClientResponse;
 use shoal_protocol::error::RequestError;
 
 use super::size::bytes_of;
-use super::{Cx, Step};
+use super::{Step, StepContext};
 
 /// The results of a batch so far.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ impl Batch {
     /// Takes the result of the item at `index`. Answers the client when it was the last one.
     pub(crate) fn record(
         &mut self,
-        cx: &Cx<'_>,
+        cx: &StepContext<'_>,
         index: usize,
         mut result: Result<ClientResponse, RequestError>,
     ) -> Step {

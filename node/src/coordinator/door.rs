@@ -17,18 +17,18 @@ use shoal_protocol::id::{Actor, KeyspaceId, Partition};
 use shoal_protocol::object::{AuthorError, Object};
 use shoal_protocol::time::WallTime;
 
-use super::Surroundings;
+use super::ClusterView;
 use super::quorum::Tally;
 use crate::ring::{Numbers, Rings};
 use crate::rules::Rule;
 
 /// Returns the keyspace with this id.
-pub(crate) fn keyspace<'a>(around: Surroundings<'a>, id: KeyspaceId) -> Result<&'a KeyspaceInfo, RequestError> {
+pub(crate) fn keyspace<'a>(around: ClusterView<'a>, id: KeyspaceId) -> Result<&'a KeyspaceInfo, RequestError> {
     around.keyspaces.get(&id).ok_or(RequestError::KeyspaceGone { id })
 }
 
 /// Checks that `rights` allow access to the data that the request names.
-pub(crate) fn permit(around: Surroundings<'_>, rights: &Rights, request: &DataRequest) -> Result<(), RequestError> {
+pub(crate) fn permit(around: ClusterView<'_>, rights: &Rights, request: &DataRequest) -> Result<(), RequestError> {
     if *rights == Rights::ALL {
         return Ok(());
     }
@@ -99,7 +99,7 @@ pub(crate) fn quorum(
 }
 
 /// Verifies and decodes a context that a client presents for `place`.
-pub(crate) fn open(around: Surroundings<'_>, place: &Place, context: &EncodedContext) -> Result<Context, RequestError> {
+pub(crate) fn open(around: ClusterView<'_>, place: &Place, context: &EncodedContext) -> Result<Context, RequestError> {
     context.open(around.context_keys, place).map_err(|error| {
         if error == ContextError::Mismatch {
             RequestError::ContextMismatch
@@ -111,7 +111,7 @@ pub(crate) fn open(around: Surroundings<'_>, place: &Place, context: &EncodedCon
 
 /// Decodes a delta, and checks that `session` may write it.
 pub(crate) fn delta(
-    around: Surroundings<'_>,
+    around: ClusterView<'_>,
     session: Actor,
     place: &Place,
     (bytes, contexts): (&Bytes, &[EncodedContext]),

@@ -12,7 +12,7 @@ use shoal_protocol::id::NodeId;
 use shoal_protocol::sorted::SortedSet;
 use shoal_protocol::time::Instant;
 
-use super::Surroundings;
+use super::ClusterView;
 
 /// The doors of one write that is not admitted yet.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub(crate) struct Doors {
 
 impl Doors {
     /// Returns the reachable ones of `primaries` as candidates, this node's own replica first.
-    pub(crate) fn of(around: Surroundings<'_>, primaries: &[NodeId]) -> Self {
+    pub(crate) fn of(around: ClusterView<'_>, primaries: &[NodeId]) -> Self {
         let mut candidates: Vec<NodeId> =
             primaries.iter().copied().filter(|node| around.alive.contains(node)).collect();
         // A replica that is catching up is asked last: it may lack the object that the write is checked
@@ -53,7 +53,7 @@ impl Doors {
     }
 
     /// Chooses the next replica that can be reached, and returns it.
-    pub(crate) fn next(&mut self, around: Surroundings<'_>) -> Option<NodeId> {
+    pub(crate) fn next(&mut self, around: ClusterView<'_>) -> Option<NodeId> {
         self.at = None;
         while self.at.is_none() && !self.candidates.is_empty() {
             self.at = Some(self.candidates.remove(0)).filter(|node| around.alive.contains(node));

@@ -20,7 +20,7 @@ pub enum Effect<T> {
         held: Hold,
     },
     /// Note a debt: a primary has not acknowledged a write.
-    Owe(Owing),
+    MissedWrite(MissedWrite),
     /// Exchange system state, because views differ.
     Exchange {
         /// The node that has another view.
@@ -44,7 +44,7 @@ pub struct Ask<T> {
 
 /// A debt: `by` owes `target` the changes of a partition since `lsn`. See docs/design/repair.md#handoff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Owing {
+pub struct MissedWrite {
     /// The primary that missed a write.
     pub target: NodeId,
     pub partition: Partition,

@@ -21,14 +21,14 @@ pub struct CoordinatorFigures {
     /// From the start of a write to its quorum.
     pub writes: Times,
     /// Counts that operations add while they run.
-    pub noted: Noted,
+    pub noted: StepCounters,
     /// How each node answered, this one included.
     pub replicas: BTreeMap<NodeId, ReplicaFigures>,
 }
 
 /// Counts that operations add while they run.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Noted {
+pub struct StepCounters {
     /// Replicas that reads asked in addition, because the first ones were slow.
     pub hedges: u64,
     /// Rows that scans returned.
@@ -37,7 +37,7 @@ pub struct Noted {
     pub deleted_rows: u64,
 }
 
-impl Noted {
+impl StepCounters {
     pub(super) fn add(&mut self, other: &Self) {
         self.hedges += other.hedges;
         self.live_rows += other.live_rows;

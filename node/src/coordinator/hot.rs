@@ -22,7 +22,7 @@ pub struct HotCollection {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Hot {
+pub(super) struct HotCollections {
     counters: Vec<Counter>,
     requests_count: u64,
 }
@@ -36,7 +36,7 @@ struct Counter {
     error: u64,
 }
 
-impl Hot {
+impl HotCollections {
     /// Counts a request. `collection` is empty if the keyspace has no collections.
     pub(super) fn note(&mut self, keyspace: KeyspaceId, collection: &[u8]) {
         self.requests_count += 1;
@@ -92,8 +92,8 @@ mod tests {
 
     #[test]
     fn a_collection_is_found_while_it_is_hot_and_forgotten_when_it_cools_down() {
-        let mut hot = Hot::default();
-        let name = |hot: &Hot| hot.hottest().first().map(|one| one.collection.clone());
+        let mut hot = HotCollections::default();
+        let name = |hot: &HotCollections| hot.hottest().first().map(|one| one.collection.clone());
         for i in 0..100_000u32 {
             let other = i.to_be_bytes();
             hot.note(KeyspaceId(1), if i.is_multiple_of(4) { b"everybody" } else { &other });
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn requests_without_a_collection_only_make_the_others_shares_smaller() {
-        let mut hot = Hot::default();
+        let mut hot = HotCollections::default();
         hot.note(KeyspaceId(1), b"");
         assert!(hot.hottest().is_empty());
         hot.note(KeyspaceId(1), b"a");

@@ -6,11 +6,11 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, NodeId};
 use shoal_protocol::peer::PeerResponse;
 
-use super::Surroundings;
+use super::ClusterView;
 use super::batch::Batch;
 use super::read::Read;
 use super::scan::ScanPages;
-use super::turn::{Cx, Step};
+use super::turn::{Step, StepContext};
 use super::watch::Watch;
 use super::write::Write;
 
@@ -26,7 +26,7 @@ pub(super) enum Op {
 
 impl Op {
     /// Checks a request and creates its operation. `start_batch` creates the operation of a batch.
-    pub(super) fn new(around: Surroundings<'_>, session: Actor, request: DataRequest) -> Result<Self, RequestError> {
+    pub(super) fn new(around: ClusterView<'_>, session: Actor, request: DataRequest) -> Result<Self, RequestError> {
         match request {
             DataRequest::Get(get) => Read::new(around, get).map(|read| Self::Read(Box::new(read))),
             DataRequest::Write(write) => Write::bound(around, session, write).map(|write| Self::Write(Box::new(write))),
@@ -36,7 +36,7 @@ impl Op {
         }
     }
 
-    pub(super) fn start(&mut self, cx: &mut Cx<'_>) -> Step {
+    pub(super) fn start(&mut self, cx: &mut StepContext<'_>) -> Step {
         match self {
             Self::Read(read) => read.start(cx),
             Self::Write(write) => write.start(cx),
@@ -46,7 +46,7 @@ impl Op {
         }
     }
 
-    pub(super) fn answered(&mut self, cx: &mut Cx<'_>, from: NodeId, response: PeerResponse) -> Step {
+    pub(super) fn answered(&mut self, cx: &mut StepContext<'_>, from: NodeId, response: PeerResponse) -> Step {
         match self {
             Self::Read(read) => read.answered(cx, from, response),
             Self::Write(write) => write.answered(cx, from, response),
@@ -57,7 +57,7 @@ impl Op {
     }
 
     /// Continues without an answer of `node`, because the connection to it is lost.
-    pub(super) fn lost(&mut self, cx: &mut Cx<'_>, node: NodeId) -> Step {
+    pub(super) fn lost(&mut self, cx: &mut StepContext<'_>, node: NodeId) -> Step {
         match self {
             Self::Read(read) => read.lost(cx, node),
             Self::Write(write) => write.lost(cx, node),
@@ -68,12 +68,12 @@ impl Op {
     }
 
     /// Answers a write at its client's deadline, and lets it go on.
-    pub(super) fn out_of_time(&mut self, cx: &mut Cx<'_>) -> Step {
+    pub(super) fn out_of_time(&mut self, cx: &mut StepContext<'_>) -> Step {
         if let Self::Write(write) = self { write.out_of_time(cx) } else { Step::Pending }
     }
 
     /// Ends the operation at its deadline.
-    pub(super) fn expired(&mut self, cx: &mut Cx<'_>) -> Step {
+    pub(super) fn expired(&mut self, cx: &mut StepContext<'_>) -> Step {
         match self {
             Self::Read(read) => read.expired(cx),
             Self::Write(write) => write.expired(cx),
@@ -83,8 +83,8 @@ impl Op {
         }
     }
 
-    /// Continues the operation at the time that it passed to `Cx::wake_at`.
-    pub(super) fn woken(&mut self, cx: &mut Cx<'_>) -> Step {
+    /// Continues the operation at the time that it passed to `StepContext::wake_at`.
+    pub(super) fn woken(&mut self, cx: &mut StepContext<'_>) -> Step {
         match self {
             Self::Read(read) => read.woken(cx),
             Self::Write(write) => write.woken(cx),
@@ -94,7 +94,7 @@ impl Op {
     }
 
     /// Adds the quorums of newly active layouts.
-    pub(super) fn view_changed(&mut self, cx: &mut Cx<'_>) {
+    pub(super) fn view_changed(&mut self, cx: &mut StepContext<'_>) {
         match self {
             Self::Read(read) => read.view_changed(cx),
             Self::Write(write) => write.view_changed(cx),

@@ -18,7 +18,7 @@ use shoal_protocol::peer::{ApplyCause, PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::sorted::{SortedMap, SortedSet};
 
 use super::quorum::{Tally, Verdict};
-use super::{Cx, Step, Surroundings, VIEW_RETRY, door};
+use super::{ClusterView, Step, StepContext, VIEW_RETRY, door};
 
 /// One read in flight.
 #[derive(Debug)]
@@ -81,7 +81,7 @@ impl Merged {
 }
 
 impl Read {
-    pub(crate) fn new(around: Surroundings<'_>, get: Get) -> Result<Self, RequestError> {
+    pub(crate) fn new(around: ClusterView<'_>, get: Get) -> Result<Self, RequestError> {
         let info = door::keyspace(around, get.place.keyspace)?;
         let partition = door::place(info, &get.place)?;
         let (mut tally, weak) = door::quorum(around.rings, partition, get.r, |numbers| numbers.r)?;
@@ -112,7 +112,7 @@ impl Read {
         })
     }
 
-    pub(crate) fn start(&mut self, cx: &mut Cx<'_>) -> Step {
+    pub(crate) fn start(&mut self, cx: &mut StepContext<'_>) -> Step {
         // The other replicas are asked when the digest of this node's own copy is known.
         if self.candidates.first() == Some(&cx.around.me) {
             self.ask_next(cx);
@@ -125,7 +125,7 @@ impl Read {
 
     /// Adds the quorums of newly active layouts. Earlier answers still count, because they were given after
     /// the read began.
-    pub(crate) fn view_changed(&mut self, cx: &mut Cx<'_>) {
+    pub(crate) fn view_changed(&mut self, cx: &mut StepContext<'_>) {
         if self.answered {
             return;
         }
@@ -146,7 +146,7 @@ impl Read {
         self.ask_enough(cx);
     }
 
-    pub(crate) fn answered(&mut self, cx: &mut Cx<'_>, from: NodeId, response: PeerResponse) -> Step {
+    pub(crate) fn answered(&mut self, cx: &mut StepContext<'_>, from: NodeId, response: PeerResponse) -> Step {
         let asked_with = self.waiting.remove(&from).flatten();
         match (response, asked_with) {
             (PeerResponse::State { object, digest }, _) => {
@@ -172,7 +172,7 @@ impl Read {
     }
 
     /// Continues without `node`, which will not answer.
-    pub(crate) fn lost(&mut self, cx: &mut Cx<'_>, node: NodeId) -> Step {
+    pub(crate) fn lost(&mut self, cx: &mut StepContext<'_>, node: NodeId) -> Step {
         self.waiting.remove(&node);
         self.behind.remove(&node);
         self.tally.lose(node);
@@ -184,7 +184,7 @@ impl Read {
     }
 
     /// Repeats questions that were refused because of a differing view, and asks one more replica.
-    pub(crate) fn woken(&mut self, cx: &mut Cx<'_>) -> Step {
+    pub(crate) fn woken(&mut self, cx: &mut StepContext<'_>) -> Step {
         if self.answered {
             return Step::Pending;
         }
@@ -200,7 +200,7 @@ impl Read {
 
     /// Ends the read at its deadline. `Stale`: enough replicas have answered, but they lack what the client
     /// has seen.
-    pub(crate) fn expired(&mut self, cx: &mut Cx<'_>) -> Step {
+    pub(crate) fn expired(&mut self, cx: &mut StepContext<'_>) -> Step {
         if self.answered {
             return Step::Pending;
         }
@@ -248,7 +248,7 @@ impl Read {
         Ok(())
     }
 
-    fn reply(&mut self, cx: &mut Cx<'_>, from: NodeId, digest: Digest) -> Step {
+    fn reply(&mut self, cx: &mut StepContext<'_>, from: NodeId, digest: Digest) -> Step {
         self.replies.insert(from, digest);
         self.tally.answer(from);
         if self.answered {
@@ -262,7 +262,7 @@ impl Read {
         self.decide(cx)
     }
 
-    fn decide(&mut self, cx: &mut Cx<'_>) -> Step {
+    fn decide(&mut self, cx: &mut StepContext<'_>) -> Step {
         match self.tally.verdict() {
             Verdict::Pending => Step::Pending,
             Verdict::Impossible => {
@@ -294,7 +294,7 @@ impl Read {
         }
     }
 
-    fn got(&self, cx: &Cx<'_>) -> Got {
+    fn got(&self, cx: &StepContext<'_>) -> Got {
         Got {
             object: self.merged.encode(),
             context: EncodedContext::seal(cx.around.context_keys, &self.place, self.merged.context()),
@@ -313,7 +313,7 @@ impl Read {
     }
 
     /// Sends each replica that showed less than the merged object what it lacks.
-    fn repair(&mut self, cx: &mut Cx<'_>) {
+    fn repair(&mut self, cx: &mut StepContext<'_>) {
         let first = self.replies.values().next().copied();
         if self.replies.values().all(|digest| Some(*digest) == first) {
             return;
@@ -341,7 +341,7 @@ impl Read {
     }
 
     /// Asks further replicas until enough have answered or can still answer.
-    fn ask_enough(&mut self, cx: &mut Cx<'_>) {
+    fn ask_enough(&mut self, cx: &mut StepContext<'_>) {
         loop {
             let Self { replies, waiting, behind, .. } = &*self;
             let is_coming =
@@ -354,7 +354,7 @@ impl Read {
     }
 
     /// Asks the next replica that can be reached. Returns whether there was one.
-    fn ask_next(&mut self, cx: &mut Cx<'_>) -> bool {
+    fn ask_next(&mut self, cx: &mut StepContext<'_>) -> bool {
         while !self.candidates.is_empty() {
             let node = self.candidates.remove(0);
             if self.ask_if_alive(cx, node) {
@@ -364,7 +364,7 @@ impl Read {
         false
     }
 
-    fn ask_if_alive(&mut self, cx: &mut Cx<'_>, node: NodeId) -> bool {
+    fn ask_if_alive(&mut self, cx: &mut StepContext<'_>, node: NodeId) -> bool {
         let is_alive = cx.around.alive.contains(&node);
         if is_alive {
             self.ask(cx, node);
@@ -374,7 +374,7 @@ impl Read {
         is_alive
     }
 
-    fn ask(&mut self, cx: &mut Cx<'_>, node: NodeId) {
+    fn ask(&mut self, cx: &mut StepContext<'_>, node: NodeId) {
         self.waiting.insert(node, self.have);
         cx.ask(node, ReplicaRequest::Get { place: self.place.clone(), have: self.have });
     }
@@ -382,7 +382,7 @@ impl Read {
 
 /// Returns the replicas in the order in which they are asked: this node first, suspected ones last. The order
 /// of the others differs from key to key, which spreads the load. Replicas that are catching up are left out.
-fn order(around: Surroundings<'_>, place: &Place, mut primaries: Vec<NodeId>) -> Vec<NodeId> {
+fn order(around: ClusterView<'_>, place: &Place, mut primaries: Vec<NodeId>) -> Vec<NodeId> {
     let turn = usize::from(place.key.last().copied().unwrap_or(0)) % primaries.len().max(1);
     primaries.rotate_left(turn);
     primaries.retain(|node| !around.replaced.contains_key(node));

@@ -21,7 +21,7 @@ use shoal_protocol::object::{Conflict, Object};
 use shoal_protocol::peer::{ApplyCause, PeerResponse, PeerScan, Refusal, ReplicaRequest};
 
 use super::quorum::Tally;
-use super::{Cx, Step, Surroundings, door};
+use super::{ClusterView, Step, StepContext, door};
 
 type Position = (Bytes, Bytes);
 
@@ -52,7 +52,7 @@ struct Feed {
 }
 
 impl ScanPages {
-    pub(crate) fn new(around: Surroundings<'_>, scan: client::Scan) -> Result<Self, RequestError> {
+    pub(crate) fn new(around: ClusterView<'_>, scan: client::Scan) -> Result<Self, RequestError> {
         let bad = |reason: &str| Err(RequestError::BadRequest { reason: reason.into() });
         let info = door::keyspace(around, scan.keyspace)?;
         if scan.limit == 0 || scan.limit > SCAN_LIMIT_MAX {
@@ -110,7 +110,7 @@ impl ScanPages {
     }
 
     /// Adds the quorums of newly active layouts, and their replicas as candidates.
-    pub(crate) fn view_changed(&mut self, cx: &Cx<'_>) {
+    pub(crate) fn view_changed(&mut self, cx: &StepContext<'_>) {
         if self.answered {
             return;
         }
@@ -124,7 +124,7 @@ impl ScanPages {
         self.candidates.extend(new);
     }
 
-    pub(crate) fn answered(&mut self, cx: &mut Cx<'_>, from: NodeId, response: PeerResponse) -> Step {
+    pub(crate) fn answered(&mut self, cx: &mut StepContext<'_>, from: NodeId, response: PeerResponse) -> Step {
         if let PeerResponse::Rows { rows, finished } = response {
             let Some(feed) = self.feeds.get_mut(&from) else { return Step::Pending };
             feed.waiting = false;
@@ -139,13 +139,13 @@ impl ScanPages {
     }
 
     /// Continues without `node`: another replica is read from the current position on.
-    pub(crate) fn lost(&mut self, cx: &mut Cx<'_>, node: NodeId) -> Step {
+    pub(crate) fn lost(&mut self, cx: &mut StepContext<'_>, node: NodeId) -> Step {
         self.feeds.remove(&node);
         self.advance(cx)
     }
 
     /// Answers `unavailable` at the deadline.
-    pub(crate) fn expired(&mut self, _cx: &mut Cx<'_>) -> Step {
+    pub(crate) fn expired(&mut self, _cx: &mut StepContext<'_>) -> Step {
         if self.answered {
             return Step::Pending;
         }
@@ -161,7 +161,7 @@ impl ScanPages {
     }
 
     /// Merges rows as far as all feeds reach, and asks for more rows where a feed is empty.
-    pub(crate) fn advance(&mut self, cx: &mut Cx<'_>) -> Step {
+    pub(crate) fn advance(&mut self, cx: &mut StepContext<'_>) -> Step {
         if self.answered {
             return Step::Pending;
         }
@@ -200,7 +200,7 @@ impl ScanPages {
         feeds < needed
     }
 
-    fn next_candidate(&mut self, cx: &Cx<'_>) -> Option<NodeId> {
+    fn next_candidate(&mut self, cx: &StepContext<'_>) -> Option<NodeId> {
         let helps = |node: &NodeId| {
             let is_coming = |coming: &NodeId| self.feeds.contains_key(coming);
             cx.around.alive.contains(node) && self.tally.lacks(*node, is_coming)
@@ -209,7 +209,7 @@ impl ScanPages {
         Some(self.candidates.remove(next))
     }
 
-    fn ask(&mut self, cx: &mut Cx<'_>, nodes: &[NodeId]) {
+    fn ask(&mut self, cx: &mut StepContext<'_>, nodes: &[NodeId]) {
         // If many rows were deleted, ask for more rows at once, so that a short page does not take many
         // questions.
         let deleted = self.examined - self.rows.len();
@@ -245,7 +245,7 @@ impl ScanPages {
     }
 
     /// Merges the row at `next` from all feeds that contain it, and adds it to the page if it is live.
-    fn take(&mut self, cx: &mut Cx<'_>, next: Position) {
+    fn take(&mut self, cx: &mut StepContext<'_>, next: Position) {
         let mut shown: Vec<(NodeId, Option<Bytes>)> = Vec::with_capacity(self.feeds.len());
         for (node, feed) in &mut self.feeds {
             let has_it = feed.rows.front().is_some_and(|(c, k, _)| (c, k) == (&next.0, &next.1));
@@ -278,7 +278,7 @@ impl ScanPages {
 
     /// Merges the objects of a row that differ between replicas, and sends each replica what it lacks. An
     /// object that cannot be decoded counts as missing.
-    fn merge(&self, cx: &mut Cx<'_>, position: &Position, shown: &[(NodeId, Option<Bytes>)]) -> Bytes {
+    fn merge(&self, cx: &mut StepContext<'_>, position: &Position, shown: &[(NodeId, Option<Bytes>)]) -> Bytes {
         let decoded = |bytes: &Option<Bytes>| {
             bytes.as_ref().and_then(|bytes| Object::decode_shared(bytes).ok()).unwrap_or_default()
         };
@@ -294,7 +294,13 @@ impl ScanPages {
         merged.encode()
     }
 
-    fn repair(&self, cx: &mut Cx<'_>, (collection, key): &Position, merged: &Object, shown: &[(NodeId, Object)]) {
+    fn repair(
+        &self,
+        cx: &mut StepContext<'_>,
+        (collection, key): &Position,
+        merged: &Object,
+        shown: &[(NodeId, Object)],
+    ) {
         let place = Place { keyspace: self.scan.keyspace, collection: collection.clone(), key: key.clone() };
         for (node, object) in shown.iter().filter(|(_, object)| object != merged) {
             let (place, delta) = (place.clone(), merged.delta_for(object).encode());

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use shoal_protocol::client::QuorumMode;
 use shoal_protocol::id::{NodeId, Partition};
 
-use super::Surroundings;
+use super::ClusterView;
 
 /// The stand-ins of one write.
 #[derive(Debug, Default)]
@@ -33,7 +33,7 @@ impl StandIns {
 
     /// Creates the stand-ins of a write to `partition`: none if `mode` is strict.
     pub(crate) fn of(
-        around: Surroundings<'_>,
+        around: ClusterView<'_>,
         mode: QuorumMode,
         (partition, primaries): (Partition, &[NodeId]),
     ) -> Self {

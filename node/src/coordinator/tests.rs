@@ -75,8 +75,8 @@ impl Scene {
         }
     }
 
-    fn run(&mut self, act: impl FnOnce(&mut Coordinator<u8>, Surroundings<'_>, &mut Vec<Effect<u8>>)) {
-        let around = Surroundings {
+    fn run(&mut self, act: impl FnOnce(&mut Coordinator<u8>, ClusterView<'_>, &mut Vec<Effect<u8>>)) {
+        let around = ClusterView {
             now: self.now,
             me: NodeId(1),
             rings: &self.rings,
@@ -101,8 +101,12 @@ impl Scene {
                     self.answered = Some(result);
                     text
                 }
-                Effect::Owe(Owing { target, by, lsn: Some(_), .. }) => format!("{} owes it to {}\n", by.0, target.0),
-                Effect::Owe(Owing { target, by, lsn: None, .. }) => format!("{} compares with {}\n", by.0, target.0),
+                Effect::MissedWrite(MissedWrite { target, by, lsn: Some(_), .. }) => {
+                    format!("{} owes it to {}\n", by.0, target.0)
+                }
+                Effect::MissedWrite(MissedWrite { target, by, lsn: None, .. }) => {
+                    format!("{} compares with {}\n", by.0, target.0)
+                }
                 Effect::Exchange { with } => format!("exchange {}\n", with.0),
             });
         }

@@ -9,9 +9,9 @@ use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::peer::ReplicaRequest;
 use shoal_protocol::time::Instant;
 
-use super::figures::Noted;
+use super::figures::StepCounters;
 use super::shared_rows::SharedRows;
-use super::{Owing, Surroundings};
+use super::{ClusterView, MissedWrite};
 
 /// The result of a step.
 pub(crate) enum Step {
@@ -22,17 +22,17 @@ pub(crate) enum Step {
 }
 
 /// The context of a step: data to use, and effects to collect.
-pub(crate) struct Cx<'a> {
-    pub(crate) around: Surroundings<'a>,
+pub(crate) struct StepContext<'a> {
+    pub(crate) around: ClusterView<'a>,
     pub(crate) deadline: Instant,
     pub(crate) hedge_delay: Duration,
     pub(super) next_id: &'a mut u64,
     pub(super) questions: Vec<Question>,
     pub(super) exchange: Vec<NodeId>,
-    pub(super) owing: Vec<Owing>,
+    pub(super) owing: Vec<MissedWrite>,
     pub(super) wake: Option<Instant>,
     /// Counters to add to the coordinator's figures.
-    pub(crate) noted: Noted,
+    pub(crate) noted: StepCounters,
     /// Whether a write may wait for further acks after its answer.
     pub(crate) may_linger: bool,
     /// Approximate limit for the objects in one answer, in bytes.
@@ -50,7 +50,7 @@ pub(super) struct Question {
     pub(super) request: ReplicaRequest,
 }
 
-impl Cx<'_> {
+impl StepContext<'_> {
     /// Asks a replica. The answer is passed to this operation.
     pub(crate) fn ask(&mut self, to: NodeId, request: ReplicaRequest) {
         let ask = self.fresh();
@@ -69,7 +69,7 @@ impl Cx<'_> {
     }
 
     /// Notes that a primary did not acknowledge a write.
-    pub(crate) fn owe(&mut self, owing: Owing) {
+    pub(crate) fn note_missed_write(&mut self, owing: MissedWrite) {
         self.owing.push(owing);
     }
 

@@ -24,7 +24,7 @@ use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::watch::{self, Changes, Mark, WatchAnswer, WatchAsk};
 
 use super::quorum::{Tally, Verdict};
-use super::{Cx, Step, Surroundings, door};
+use super::{ClusterView, Step, StepContext, door};
 
 /// One question of a watch; see docs/design/requests.md#watches.
 #[derive(Debug)]
@@ -94,7 +94,7 @@ struct Reading {
 }
 
 impl Watch {
-    pub(crate) fn new(around: Surroundings<'_>, watch: watch::Watch) -> Result<Self, RequestError> {
+    pub(crate) fn new(around: ClusterView<'_>, watch: watch::Watch) -> Result<Self, RequestError> {
         let watch::Watch { place, cursor } = watch;
         let bad = |reason: &str| Err(RequestError::BadRequest { reason: reason.into() });
         let info = door::keyspace(around, place.keyspace)?;
@@ -133,7 +133,7 @@ impl Watch {
     }
 
     /// Asks every replica for its changes.
-    pub(crate) fn start(&mut self, cx: &mut Cx<'_>) -> Step {
+    pub(crate) fn start(&mut self, cx: &mut StepContext<'_>) -> Step {
         let owners = askable(cx.around, self.partition);
         let (found, needed) = self.quorum(cx).reach(|node| owners.contains(node));
         if found < needed {
@@ -148,14 +148,14 @@ impl Watch {
     }
 
     /// Asks everything again after a change of the view, because other nodes may hold the partition now.
-    pub(crate) fn view_changed(&mut self, cx: &mut Cx<'_>) {
+    pub(crate) fn view_changed(&mut self, cx: &mut StepContext<'_>) {
         if self.stage != Stage::Answered {
             self.stage = Stage::Behind;
             cx.wake_at(cx.around.now.instant);
         }
     }
 
-    pub(crate) fn answered(&mut self, cx: &mut Cx<'_>, from: NodeId, response: PeerResponse) -> Step {
+    pub(crate) fn answered(&mut self, cx: &mut StepContext<'_>, from: NodeId, response: PeerResponse) -> Step {
         if let PeerResponse::Watch(answer) = response {
             return match answer {
                 WatchAnswer::Changed { keys, through, is_gap } => self.heard(cx, from, (keys, through, is_gap)),
@@ -170,7 +170,7 @@ impl Watch {
     }
 
     /// Continues without `node`. Its mark stays where it is.
-    pub(crate) fn lost(&mut self, cx: &mut Cx<'_>, node: NodeId) -> Step {
+    pub(crate) fn lost(&mut self, cx: &mut StepContext<'_>, node: NodeId) -> Step {
         self.waiting.remove(&node);
         match self.stage {
             Stage::Behind | Stage::Answered => Step::Pending,
@@ -197,7 +197,7 @@ impl Watch {
     }
 
     /// Goes on when the time to gather reports is over, or when the view has changed.
-    pub(crate) fn woken(&mut self, cx: &mut Cx<'_>) -> Step {
+    pub(crate) fn woken(&mut self, cx: &mut StepContext<'_>) -> Step {
         match self.stage {
             Stage::Waiting | Stage::Reading | Stage::Answered => Step::Pending,
             Stage::Gathering if self.seen.is_none() => self.finish(),
@@ -214,7 +214,7 @@ impl Watch {
     }
 
     /// Answers at the deadline with the rows read so far, perhaps none.
-    pub(crate) fn expired(&mut self, cx: &Cx<'_>) -> Step {
+    pub(crate) fn expired(&mut self, cx: &StepContext<'_>) -> Step {
         if self.stage == Stage::Answered {
             Step::Pending
         } else if self.seen.is_none() {
@@ -238,7 +238,7 @@ impl Watch {
         self.stage == Stage::Answered
     }
 
-    fn follow(&mut self, cx: &mut Cx<'_>, node: NodeId) {
+    fn follow(&mut self, cx: &mut StepContext<'_>, node: NodeId) {
         let left = cx.deadline.since(cx.around.now.instant);
         let wait = left.saturating_sub((left / 10).min(ANSWER_TRAVELS));
         let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
@@ -251,7 +251,7 @@ impl Watch {
     /// Takes the changes that a replica reports.
     fn heard(
         &mut self,
-        cx: &mut Cx<'_>,
+        cx: &mut StepContext<'_>,
         from: NodeId,
         (keys, through, is_gap): (Vec<(Bytes, Lsn)>, Mark, bool),
     ) -> Step {
@@ -285,7 +285,7 @@ impl Watch {
 
     /// Goes on when all replicas have answered. After the first report the others get `GATHER` to report
     /// theirs.
-    fn advance(&mut self, cx: &mut Cx<'_>) -> Step {
+    fn advance(&mut self, cx: &mut StepContext<'_>) -> Step {
         let has_news = if self.seen.is_some() {
             !self.changed.is_empty()
         } else {
@@ -303,7 +303,7 @@ impl Watch {
     }
 
     /// Reads the changed keys, a few at a time, and answers after the last one.
-    fn read(&mut self, cx: &mut Cx<'_>) -> Step {
+    fn read(&mut self, cx: &mut StepContext<'_>) -> Step {
         self.stage = Stage::Reading;
         let owners = askable(cx.around, self.partition);
         let (replied, needed) = self.quorum(cx).reach(|node| owners.contains(node));
@@ -334,7 +334,7 @@ impl Watch {
 
     /// Takes the object that a replica shows for a key. When enough replicas have shown theirs, the key's row is
     /// complete.
-    fn shown(&mut self, cx: &mut Cx<'_>, (from, at): (NodeId, Mark), key: Bytes, object: Bytes) -> Step {
+    fn shown(&mut self, cx: &mut StepContext<'_>, (from, at): (NodeId, Mark), key: Bytes, object: Bytes) -> Step {
         let Some(reading) = self.reading.get_mut(&key) else { return Step::Pending };
         if reading.reporters.get(&from).is_some_and(|reported| at.lsn < *reported) {
             // This is the answer to an earlier question, perhaps of another watch, and lacks the reported
@@ -381,7 +381,7 @@ impl Watch {
     /// Returns a tally that needs enough replicas of each active layout to include one with every
     /// acknowledged write. The first question needs more replicas: the client reads all data after it, and
     /// each of these reads must ask one of the replicas that the cursor has a mark for.
-    fn quorum(&self, cx: &Cx<'_>) -> Tally {
+    fn quorum(&self, cx: &StepContext<'_>) -> Tally {
         let layout = |ring: &crate::ring::Ring| {
             let numbers = ring.numbers(self.partition.class);
             let met_by_reads = if self.seen.is_none() { numbers.n - numbers.r + 1 } else { 0 };
@@ -393,7 +393,7 @@ impl Watch {
 
     /// Returns whether, in some layout, enough replicas were followed without a gap to report every
     /// acknowledged write.
-    fn leads_on(&self, cx: &Cx<'_>, marks: &Marks) -> bool {
+    fn leads_on(&self, cx: &StepContext<'_>, marks: &Marks) -> bool {
         cx.around.rings.iter().any(|ring| {
             let primaries = &ring.preference(self.partition).primaries;
             let followed = primaries.iter().filter(|node| marks.get(*node).is_some_and(|seen| seen.is_whole));
@@ -403,7 +403,7 @@ impl Watch {
 }
 
 /// Returns the replicas that can be read from now.
-fn askable(around: Surroundings<'_>, partition: Partition) -> Vec<NodeId> {
+fn askable(around: ClusterView<'_>, partition: Partition) -> Vec<NodeId> {
     let mut owners = around.rings.owners(partition);
     owners.retain(|node| around.alive.contains(node) && !around.replaced.contains_key(node));
     owners

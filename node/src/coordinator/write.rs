@@ -27,7 +27,7 @@ use super::doors::Doors;
 use super::entry::{Entry, Errand};
 use super::quorum::{Tally, Verdict};
 use super::stand_ins::StandIns;
-use super::{Cx, Step, Surroundings, VIEW_RETRY, door};
+use super::{ClusterView, Step, StepContext, VIEW_RETRY, door};
 
 #[derive(Debug)]
 pub(crate) struct Write {
@@ -66,7 +66,7 @@ pub(crate) struct Write {
 
 impl Write {
     /// Creates a write from a delta that the session of the client's connection has bound.
-    pub(crate) fn bound(around: Surroundings<'_>, session: Actor, write: client::Write) -> Result<Self, RequestError> {
+    pub(crate) fn bound(around: ClusterView<'_>, session: Actor, write: client::Write) -> Result<Self, RequestError> {
         let info = door::keyspace(around, write.place.keyspace)?;
         let delta = door::delta(around, session, &write.place, (&write.delta, &write.contexts))?;
         let wanted = door::Wanted { w: write.w, quorum: write.quorum };
@@ -76,7 +76,7 @@ impl Write {
     }
 
     fn new(
-        around: Surroundings<'_>,
+        around: ClusterView<'_>,
         info: &KeyspaceInfo,
         (place, wanted): (Place, door::Wanted),
         entry: Entry,
@@ -119,7 +119,7 @@ impl Write {
     }
 
     /// Adds the quorums of newly active layouts, and sends the delta to their holders.
-    pub(crate) fn view_changed(&mut self, cx: &mut Cx<'_>) {
+    pub(crate) fn view_changed(&mut self, cx: &mut StepContext<'_>) {
         if self.answered {
             return;
         }
@@ -142,13 +142,13 @@ impl Write {
         }
     }
 
-    pub(crate) fn start(&mut self, cx: &mut Cx<'_>) -> Step {
+    pub(crate) fn start(&mut self, cx: &mut StepContext<'_>) -> Step {
         let step = self.next_door(cx);
         self.settle(cx, false);
         step
     }
 
-    pub(crate) fn answered(&mut self, cx: &mut Cx<'_>, from: NodeId, response: PeerResponse) -> Step {
+    pub(crate) fn answered(&mut self, cx: &mut StepContext<'_>, from: NodeId, response: PeerResponse) -> Step {
         if !matches!(response, PeerResponse::Admitted) {
             self.waiting.remove(&from);
         }
@@ -185,14 +185,14 @@ impl Write {
     }
 
     /// Continues without `node`, which will not answer but may have accepted the write.
-    pub(crate) fn lost(&mut self, cx: &mut Cx<'_>, node: NodeId) -> Step {
+    pub(crate) fn lost(&mut self, cx: &mut StepContext<'_>, node: NodeId) -> Step {
         let step = self.gone(cx, node);
         self.settle(cx, false);
         step
     }
 
     /// Repeats questions that were refused because of a differing view, and replaces slow replicas.
-    pub(crate) fn woken(&mut self, cx: &mut Cx<'_>) -> Step {
+    pub(crate) fn woken(&mut self, cx: &mut StepContext<'_>) -> Step {
         for node in std::mem::take(&mut self.behind) {
             self.send(cx, node);
         }
@@ -206,13 +206,13 @@ impl Write {
     }
 
     /// Asks the next replica to admit the write, because the current one is too slow.
-    fn pass_by(&mut self, cx: &mut Cx<'_>) -> Step {
+    fn pass_by(&mut self, cx: &mut StepContext<'_>) -> Step {
         self.doors.pass_by();
         self.next_door(cx)
     }
 
     /// Answers the client at its deadline, if that has not happened yet, and keeps waiting for acks.
-    pub(crate) fn out_of_time(&mut self, cx: &mut Cx<'_>) -> Step {
+    pub(crate) fn out_of_time(&mut self, cx: &mut StepContext<'_>) -> Step {
         if self.answered {
             return Step::Pending;
         }
@@ -223,7 +223,7 @@ impl Write {
     }
 
     /// Ends the write at its deadline. Missing acks become debts.
-    pub(crate) fn expired(&mut self, cx: &mut Cx<'_>) -> Step {
+    pub(crate) fn expired(&mut self, cx: &mut StepContext<'_>) -> Step {
         let verdict = Err(self.outcome_unknown());
         self.answered = true;
         self.settle(cx, true);
@@ -262,7 +262,7 @@ impl Write {
     }
 
     /// Stops waiting for `node`, which may have accepted the write.
-    fn gone(&mut self, cx: &mut Cx<'_>, node: NodeId) -> Step {
+    fn gone(&mut self, cx: &mut StepContext<'_>, node: NodeId) -> Step {
         self.waiting.remove(&node);
         self.behind.remove(&node);
         self.maybe |= !self.binders.remove(&node);
@@ -289,7 +289,7 @@ impl Write {
         }
     }
 
-    fn next_door(&mut self, cx: &mut Cx<'_>) -> Step {
+    fn next_door(&mut self, cx: &mut StepContext<'_>) -> Step {
         if let Some(node) = self.doors.next(cx.around) {
             self.send(cx, node);
             self.doors.until().into_iter().for_each(|at| cx.wake_at(at));
@@ -303,7 +303,7 @@ impl Write {
 
     /// Continues a write that no primary has admitted. Fallbacks can still hold a bound one, unless a primary has checked
     /// it and found it unfit: hints are not checked.
-    fn no_door(&mut self, cx: &mut Cx<'_>) -> Step {
+    fn no_door(&mut self, cx: &mut StepContext<'_>) -> Step {
         if matches!(self.entry, Entry::Bound { .. }) && self.stand_ins.left() > 0 && !self.is_unfit {
             for primary in std::mem::take(&mut self.others) {
                 self.tally.lose(primary);
@@ -314,7 +314,7 @@ impl Write {
     }
 
     /// Notes that `node` has admitted the delta, and sends it to all others.
-    fn through(&mut self, cx: &mut Cx<'_>, node: NodeId) {
+    fn through(&mut self, cx: &mut StepContext<'_>, node: NodeId) {
         self.maybe = true;
         if !self.doors.open(node) {
             return;
@@ -324,7 +324,7 @@ impl Write {
     }
 
     /// Sends the delta to all primaries that were not asked yet.
-    fn spread(&mut self, cx: &mut Cx<'_>) {
+    fn spread(&mut self, cx: &mut StepContext<'_>) {
         self.maybe = true;
         for other in std::mem::take(&mut self.others) {
             if self.waiting.contains(&other) {
@@ -343,7 +343,7 @@ impl Write {
     }
 
     /// Counts an ack, and revokes earlier acks of stores that are now known to be replaced.
-    fn acked(&mut self, cx: &Cx<'_>, from: NodeId, applied: Applied) {
+    fn acked(&mut self, cx: &StepContext<'_>, from: NodeId, applied: Applied) {
         self.tally.answer(self.stand_ins.hold(from).unwrap_or(from));
         self.acks.take(from, applied);
         let void: Vec<NodeId> = self.acks.void(cx.around.replaced).collect();
@@ -356,7 +356,7 @@ impl Write {
         }
     }
 
-    fn refused(&mut self, cx: &mut Cx<'_>, from: NodeId, refusal: Refusal) -> Step {
+    fn refused(&mut self, cx: &mut StepContext<'_>, from: NodeId, refusal: Refusal) -> Step {
         if refusal == Refusal::UnknownView {
             cx.exchange(from);
             self.behind.insert(from);
@@ -405,7 +405,7 @@ impl Write {
         self.decide(cx)
     }
 
-    fn decide(&mut self, cx: &mut Cx<'_>) -> Step {
+    fn decide(&mut self, cx: &mut StepContext<'_>) -> Step {
         if self.answered || self.doors.at().is_some() {
             return Step::Pending;
         }
@@ -442,7 +442,7 @@ impl Write {
 
     /// Asks fallbacks to stand in for primaries that will not answer, if the quorum cannot be reached without them.
     /// Once `patience` is over, they also stand in for primaries that have not answered yet.
-    fn ask_stand_ins(&mut self, cx: &mut Cx<'_>) {
+    fn ask_stand_ins(&mut self, cx: &mut StepContext<'_>) {
         if self.stand_ins.left() == 0 || !matches!(self.entry, Entry::Bound { .. }) {
             return;
         }
@@ -467,7 +467,7 @@ impl Write {
         }
     }
 
-    fn send(&mut self, cx: &mut Cx<'_>, node: NodeId) {
+    fn send(&mut self, cx: &mut StepContext<'_>, node: NodeId) {
         let errand = match self.stand_ins.primary_of(node) {
             Some(target) => Errand::Hold { target },
             None if self.is_unbound() && node != cx.around.me => Errand::Bind,

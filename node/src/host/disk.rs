@@ -22,7 +22,7 @@ use super::private_files;
 use crate::storage::engine::cells::directory_name;
 use crate::storage::engine::log::{BLOCK_BYTES, Blocks};
 use crate::storage::engine::{Disk, LogMode, OpenError};
-use crate::storage::{CellId, Failure};
+use crate::storage::{CellId, StoreFailure};
 
 /// The locked data directory of a node, or the directory of one of its further cells inside it. Clones refer
 /// to the same directory. All of them share the lock.
@@ -206,7 +206,7 @@ fn own(path: &Path) -> io::Result<()> {
 }
 
 fn failed(error: io::Error) -> OpenError {
-    OpenError::Disk(Failure::from(error))
+    OpenError::Disk(StoreFailure::from(error))
 }
 
 const LOCK_FILE: &str = "lock";

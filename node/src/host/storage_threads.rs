@@ -22,7 +22,7 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use self::inbox::{Inbox, Taken};
 use crate::storage::engine::{Disk, Doubt, Engine, Lane, LogLane, OpenError, OpenOptions, ReadLane, Rest, RowsLane};
-use crate::storage::{CellId, Failure, LogEffect, ReadEffect, Recovered, RowsEffect, StoreDone, StoreEffect};
+use crate::storage::{CellId, LogEffect, ReadEffect, Recovered, RowsEffect, StoreDone, StoreEffect, StoreFailure};
 
 /// Receives the results, in batches, each with the cell of its store.
 pub type Completions = UnboundedSender<(CellId, Vec<StoreDone>)>;
@@ -258,7 +258,7 @@ impl<D: Disk> Shared<D> {
         self.done.send((self.options.place.cell, done)).is_ok()
     }
 
-    fn doubt(&self, failure: &Failure) {
+    fn doubt(&self, failure: &StoreFailure) {
         let mut doubt = locked(&self.doubt);
         *doubt = failure.doubt().max(*doubt);
     }

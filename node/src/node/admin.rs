@@ -8,7 +8,7 @@ use shoal_protocol::time::Now;
 use super::calls::Owner;
 use super::{ClientTag, Effect, Node, clients};
 use crate::coordinator::Call;
-use crate::system::{Change, KeyspaceCommand, SystemInput};
+use crate::system::{KeyspaceCall, KeyspaceCommand, SystemInput};
 
 impl Node {
     pub(super) fn manage_keyspaces(
@@ -34,6 +34,6 @@ impl Node {
         };
         let request = self.calls.fresh(Owner::System);
         self.system_calls.changes.insert(request, tag);
-        self.tell_system(now, SystemInput::Change(Change { request, deadline, command }), out);
+        self.tell_system(now, SystemInput::Change(KeyspaceCall { request, deadline, command }), out);
     }
 }

@@ -15,7 +15,7 @@ use shoal_protocol::time::{Instant, Now};
 
 use super::Asker;
 use crate::replica::{RefillsError, Repaired, Replica, ReplicaEffect};
-use crate::storage::{CellId, CellPlace, Memory, Room, Store, Written};
+use crate::storage::{CellId, CellPlace, DiskSpace, Memory, Store, WriteVolume};
 
 #[derive(Debug)]
 pub(super) struct Cells {
@@ -91,7 +91,7 @@ impl Cells {
     }
 
     /// Returns the room on the fullest disk.
-    pub(super) fn room(&self) -> Room {
+    pub(super) fn room(&self) -> DiskSpace {
         self.cells.iter().map(|cell| cell.store().room()).max().unwrap_or_default()
     }
 
@@ -111,8 +111,8 @@ impl Cells {
 
     /// Returns what all stores together have written to their rows, and the bytes written to their logs since
     /// each was opened.
-    pub(super) fn written(&self) -> (Written, u64) {
-        let (mut sum, mut log_bytes) = (Written::default(), 0);
+    pub(super) fn written(&self) -> (WriteVolume, u64) {
+        let (mut sum, mut log_bytes) = (WriteVolume::default(), 0);
         for (_, cell) in self.iter() {
             let (written, log) = cell.store().written();
             sum.add(&written);
@@ -177,7 +177,7 @@ mod tests {
 
     use super::*;
     use crate::node::rig::{CLASS, Rig, place_in, recovered};
-    use crate::storage::{Failure, StoreDone};
+    use crate::storage::{StoreDone, StoreFailure};
 
     const COUNT: u8 = 3;
 
@@ -210,15 +210,15 @@ mod tests {
         let mut rig = Rig::start(COUNT);
         let keyspace = rig.keyspace();
         assert_eq!(rig.status().serving, Ok(()));
-        rig.stored(1, StoreDone::Failed(Failure::Full));
+        rig.stored(1, StoreDone::Failed(StoreFailure::Full));
         get_from(&mut rig, keyspace, 1);
         assert_eq!((std::mem::take(&mut rig.refusals), rig.reads.len()), (vec![Refusal::Storage], 0));
         get_from(&mut rig, keyspace, 2);
         assert_eq!((rig.refusals.len(), std::mem::take(&mut rig.reads)), (0, BTreeSet::from([CellId(2)])));
         let status = rig.status();
         assert!(status.serving.unwrap_err().contains("1 of 3") && status.members[0].is_reachable());
-        rig.stored(0, StoreDone::Failed(Failure::Full));
-        rig.stored(2, StoreDone::Failed(Failure::Full));
+        rig.stored(0, StoreDone::Failed(StoreFailure::Full));
+        rig.stored(2, StoreDone::Failed(StoreFailure::Full));
         assert!(!rig.status().members[0].is_reachable());
         for cell in 0..COUNT {
             rig.stored(cell, StoreDone::Reopened(Box::new(recovered(cell, 0))));
@@ -238,8 +238,8 @@ mod tests {
         assert_eq!(before, [Actor(100), Actor(101), Actor(102)]);
         assert!(!rig.status().members[0].catching_up);
         // The home store cannot be renewed while it has failed, so that happens once it serves again.
-        rig.stored(0, StoreDone::Failed(Failure::Full));
-        rig.stored(2, StoreDone::Failed(Failure::Full));
+        rig.stored(0, StoreDone::Failed(StoreFailure::Full));
+        rig.stored(2, StoreDone::Failed(StoreFailure::Full));
         rig.stored(2, StoreDone::Reopened(Box::new(recovered(2, 1))));
         assert_eq!((of(&rig, 0), of(&rig, 2) == before[2]), (before[0], false));
         assert!(rig.status().members[0].catching_up);

@@ -6,7 +6,7 @@ use shoal_protocol::member::{Member, Presence, StoreLease};
 use shoal_protocol::object::Limits;
 
 use crate::repair::{HandoffLimits, RepairConfig};
-use crate::storage::Budget;
+use crate::storage::StoreBudget;
 use crate::system::JoinMode;
 
 /// The identity of a node and its settings.
@@ -52,7 +52,7 @@ pub struct NodeLimits {
     /// overloaded.
     pub replica_requests_max: usize,
     /// Memory of memtables and object cache.
-    pub storage: Budget,
+    pub storage: StoreBudget,
     /// Limits of hints, and the rate at which missed writes are given back.
     pub handoff: HandoffLimits,
     /// Intervals and rates of repair.
@@ -86,7 +86,7 @@ impl Default for NodeLimits {
             requests_max: 10_000,
             client_bytes_max: 256 << 20,
             replica_requests_max: 50_000,
-            storage: Budget::default(),
+            storage: StoreBudget::default(),
             handoff: HandoffLimits::default(),
             repair: RepairConfig::default(),
         }

@@ -22,10 +22,10 @@ use shoal_protocol::time::{Instant, Now};
 use super::calls::Owner;
 use super::departure::Receivers;
 use super::{Asker, Effect, Node, Work};
-use crate::coordinator::Owing;
-use crate::repair::{GiveId, HandoffEffect, HintsPage, JobId, Outcome, RepairInput, Row};
+use crate::coordinator::MissedWrite;
+use crate::repair::{DeliveryId, DeliveryOutcome, HandoffEffect, HandoffRow, HintsPage, JobId, RepairInput};
 use crate::storage::{
-    CellId, CellPlace, DropId, FeedId, FeedRequest, Room, RowKey, ScanId, ScanPage, StoreEvent, data_partition,
+    CellId, CellPlace, DiskSpace, DropId, FeedId, FeedRequest, RowKey, ScanId, ScanPage, StoreEvent, data_partition,
     hint_partition, hint_place, hinted, hints_for,
 };
 
@@ -39,7 +39,7 @@ pub(super) struct HandoffCalls {
     /// Each with the last lsn of its store when the scan began.
     scans: BTreeMap<(CellId, ScanId), (JobId, Lsn)>,
     drops: BTreeMap<(CellId, DropId), JobId>,
-    gives: BTreeMap<RequestId, (GiveId, NodeId)>,
+    gives: BTreeMap<RequestId, (DeliveryId, NodeId)>,
     /// Searches for stored hints, which each store needs after it was opened.
     searches: BTreeMap<CellId, ScanId>,
     /// Debts that their nodes must still be told, each with the LSN after which data is owed, or `None` if both
@@ -69,8 +69,8 @@ impl HandoffCalls {
 impl Node {
     /// Notes the debt from a write that a primary did not acknowledge. If another node has to pay it, that
     /// node is told later.
-    pub(super) fn owe(&mut self, now: Now, owing: Owing, work: &mut VecDeque<Work>) {
-        let Owing { target, partition, by, lsn } = owing;
+    pub(super) fn owe(&mut self, now: Now, owing: MissedWrite, work: &mut VecDeque<Work>) {
+        let MissedWrite { target, partition, by, lsn } = owing;
         if !self.rings.as_ref().is_some_and(|rings| rings.is_owner(target, partition)) {
             return;
         }
@@ -92,7 +92,7 @@ impl Node {
         work: &mut VecDeque<Work>,
     ) {
         if let Some(after) = after {
-            self.handoff.owe(now.instant, (target, partition), after);
+            self.handoff.note_missed_write(now.instant, (target, partition), after);
         } else {
             let partitions = BTreeSet::from([partition]);
             self.tell_repair(now, RepairInput::Lost { peer: target, partitions }, work);
@@ -109,7 +109,7 @@ impl Node {
         let Some(rings) = &self.rings else { return };
         // A debt stays if this node no longer holds the partition itself: it may be the only one that has the
         // write.
-        self.handoff.keep_debts(|target, partition| rings.is_owner(target, partition));
+        self.handoff.retain_missed_writes(|target, partition| rings.is_owner(target, partition));
     }
 
     /// Notes a debt of this node, as another node asks.
@@ -149,7 +149,7 @@ impl Node {
         if !replica.store().is_serving() {
             return Err(Refusal::Storage);
         }
-        if replica.store().room() >= Room::Low {
+        if replica.store().room() >= DiskSpace::Low {
             return Err(Refusal::Full);
         }
         // Primaries refuse writes to objects above the limit, but none has checked this write. Without a
@@ -264,16 +264,16 @@ impl Node {
     pub(super) fn handoff_given(
         &mut self,
         now: Now,
-        (id, response): (GiveId, &PeerResponse),
+        (id, response): (DeliveryId, &PeerResponse),
         to: (&mut VecDeque<Work>, &mut Vec<Effect>),
     ) {
         let gone = |why: &Refusal| matches!(why, Refusal::Request(RequestError::KeyspaceGone { .. }));
         let outcome = if matches!(response, PeerResponse::Applied(_)) {
-            Outcome::Taken
+            DeliveryOutcome::Taken
         } else if matches!(response, PeerResponse::Refused(why) if gone(why)) {
-            Outcome::Void
+            DeliveryOutcome::Void
         } else {
-            Outcome::Failed
+            DeliveryOutcome::Failed
         };
         let mut effects = Vec::new();
         self.handoff.given(now.instant, id, outcome, &mut effects);
@@ -404,7 +404,7 @@ impl Node {
         let partition = first.map(|row| data_partition(row.key.partition()));
         let rows = page.rows.iter().filter_map(|row| {
             let (_, place) = hinted(&row.key.place())?;
-            Some(Row { place, delta: row.object.clone() })
+            Some(HandoffRow { place, delta: row.object.clone() })
         });
         let rows = rows.filter(|row| !self.system.state().is_dropped(row.place.keyspace));
         let is_damaged = !page.damaged.is_empty() || page.nameless_count > 0;
@@ -429,11 +429,11 @@ impl Node {
     fn give(
         &mut self,
         now: Now,
-        (id, to): (GiveId, NodeId),
-        (hold_for, row): (Option<NodeId>, Row),
+        (id, to): (DeliveryId, NodeId),
+        (hold_for, row): (Option<NodeId>, HandoffRow),
         (work, out): (&mut VecDeque<Work>, &mut Vec<Effect>),
     ) {
-        let Row { place, delta } = row;
+        let HandoffRow { place, delta } = row;
         let request = match hold_for {
             Some(target) => ReplicaRequest::Hold { target, place, delta },
             None => ReplicaRequest::Apply { place, delta, cause: ApplyCause::Handoff },

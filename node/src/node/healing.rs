@@ -5,7 +5,7 @@ use shoal_protocol::time::Instant;
 
 use super::Node;
 use crate::repair::Moved;
-use crate::replica::Joined;
+use crate::replica::RepairCount;
 
 impl Node {
     /// Returns this node's report.
@@ -22,7 +22,7 @@ impl Node {
         let pulls = room.pulls();
         RepairReport {
             compared: compared.collect(),
-            owed: self.handoff.owed(now),
+            owed: self.handoff.undelivered(now),
             unsettled_count: (self.coordinator.lingering_count() + self.untold_debts_count()) as u64,
             repaired: vec![
                 (RepairCause::ReadRepair, amount(joined.read_repair)),
@@ -44,7 +44,7 @@ impl Node {
     }
 }
 
-const fn amount(Joined { keys, bytes }: Joined) -> Amount {
+const fn amount(RepairCount { keys, bytes }: RepairCount) -> Amount {
     Amount { keys, bytes }
 }
 

@@ -18,8 +18,8 @@ use shoal_protocol::time::{Instant, Now};
 
 use super::calls::Owner;
 use super::{ClientTag, Effect, Node, clients};
-use crate::ring::{Ring, Step};
-use crate::system::{IntentChange, IntentCommand, SystemInput};
+use crate::ring::{Ring, TransitionStep};
+use crate::system::{IntentCall, IntentCommand, SystemInput};
 
 impl Node {
     /// Handles an operator's command to change the layout.
@@ -58,7 +58,7 @@ impl Node {
             |node: &Self| ClientResponse::Layouts(node.layouts_report())
         };
         self.system_calls.intents.insert(request, (tag, report));
-        self.tell_system(now, SystemInput::Intend(IntentChange { request, deadline, command }), out);
+        self.tell_system(now, SystemInput::Intend(IntentCall { request, deadline, command }), out);
     }
 
     /// Returns the command that removes a node. If enough replicas are left, the node is treated like one
@@ -158,14 +158,14 @@ impl Node {
             active: rings.ids().collect(),
             nodes: nodes.into_iter().map(node).collect(),
             moves: classes.iter().map(|&class| moves(class, (before, &after), sizes)).collect(),
-            waits: rings.older().iter().map(|from| self.wait(Step { from, to: target })).collect(),
+            waits: rings.older().iter().map(|from| self.wait(TransitionStep { from, to: target })).collect(),
             pulls: self.transition.counts(),
             parting: self.parting(),
         }
     }
 
     /// Returns the nodes that still prevent the end of an older layout.
-    fn wait(&self, step: Step<'_>) -> LayoutWait {
+    fn wait(&self, step: TransitionStep<'_>) -> LayoutWait {
         let evidence = self.evidence(step);
         let has_all = |node: &NodeId| {
             self.system.state().classes().into_iter().all(|class| evidence.synced.contains(&(*node, class)))

@@ -19,7 +19,7 @@ use shoal_protocol::time::{Instant, Now};
 use super::calls::{CallId, Owner};
 use super::{Asker, Effect, Node, NodeConfig, Work};
 use crate::repair::{
-    Asked, Held, Holding, KEYS_BYTES_MAX, QuestionId, Repair, RepairEffect, RepairInput, ServeEffect, Server,
+    HeldData, Holding, KEYS_BYTES_MAX, QuestionId, Repair, RepairEffect, RepairInput, RowServer, RowsQuery, ServeEffect,
 };
 use crate::replica::{DotFloor, Question, ReplicaEffect};
 use crate::storage::{CellId, IngestId, KeysId, KeysRequest, RowKey, StoreEffect, StoreEvent};
@@ -28,7 +28,7 @@ use crate::storage::{CellId, IngestId, KeysId, KeysRequest, RowKey, StoreEffect,
 #[derive(Debug)]
 pub(super) struct Repairs {
     pub(super) room: Repair,
-    server: Server<Asker>,
+    server: RowServer<Asker>,
     /// Questions that wait for flushes, each with the lsn up to which the cells must flush.
     flushes: BTreeMap<QuestionId, BTreeMap<CellId, Lsn>>,
     ingests: BTreeMap<(CellId, IngestId), RequestId>,
@@ -51,7 +51,7 @@ impl Repairs {
     pub(super) fn new(config: &NodeConfig, cells_count: usize, seed: [u8; 32]) -> Self {
         Self {
             room: Repair::new(config.node, config.limits.repair, seed),
-            server: Server::new(u8::try_from(cells_count).unwrap_or(u8::MAX)),
+            server: RowServer::new(u8::try_from(cells_count).unwrap_or(u8::MAX)),
             flushes: BTreeMap::new(),
             ingests: BTreeMap::new(),
             held_by: None,
@@ -86,7 +86,7 @@ impl Node {
     }
 
     /// Returns what this node holds, if that has changed since the last call.
-    pub(super) fn newly_held(&mut self) -> Option<Held> {
+    pub(super) fn newly_held(&mut self) -> Option<HeldData> {
         let rings = self.rings.as_ref()?;
         let mut keyspaces = Keyspaces::new();
         for info in self.system.keyspaces().values() {
@@ -96,7 +96,7 @@ impl Node {
         if self.repairs.held_by.as_ref() == Some(&held_by) {
             return None;
         }
-        let (me, mut held) = (self.config.node, Held::default());
+        let (me, mut held) = (self.config.node, HeldData::default());
         for partition in &held_by.leftovers {
             let others: BTreeSet<NodeId> = rings.owners(*partition).into_iter().collect();
             held.partitions.insert(*partition, Holding { heal_count: others.len(), others, is_leftover: true });
@@ -127,16 +127,16 @@ impl Node {
         let asked = match ask {
             RepairAsk::Roots { partitions, .. } => {
                 let shown = |partition| (partition, is_shown(&partition));
-                Ok(Asked::Roots(partitions.into_iter().map(shown).collect()))
+                Ok(RowsQuery::Roots(partitions.into_iter().map(shown).collect()))
             }
             RepairAsk::Nodes { partition, level, nodes, .. } if is_shown(&partition) => {
-                Ok(Asked::Nodes { partition, level, nodes })
+                Ok(RowsQuery::Nodes { partition, level, nodes })
             }
             RepairAsk::Keys { partition, buckets, since, .. } if is_shown(&partition) => {
-                Ok(Asked::Keys { partition, buckets, since })
+                Ok(RowsQuery::Keys { partition, buckets, since })
             }
             RepairAsk::Nodes { .. } | RepairAsk::Keys { .. } => Err(Refusal::NotSynced),
-            RepairAsk::Sizes => Ok(Asked::Sizes(self.repairs.room.partitions().collect())),
+            RepairAsk::Sizes => Ok(RowsQuery::Sizes(self.repairs.room.partitions().collect())),
         };
         let mut effects = Vec::new();
         match asked {

@@ -12,7 +12,7 @@ use shoal_protocol::time::Instant;
 
 use super::{Node, clients};
 use crate::coordinator::{CoordinatorFigures, HotCollection};
-use crate::storage::{Census, Room, SizedCollection};
+use crate::storage::{Census, DiskSpace, SizedCollection};
 
 /// The figures of a node, for operators.
 #[derive(Clone, Debug)]
@@ -120,7 +120,7 @@ impl Node {
             ("gossip_over_limits".into(), self.gossip.dropped().members + self.gossip.dropped().relays),
             ("storage_pressure_percent".into(), (self.cells.pressure() * 100.0) as u64),
             ("writes_near_limits".into(), self.cells.writes_near_limits()),
-            ("disk_low".into(), u64::from(self.cells.room() >= Room::Low)),
+            ("disk_low".into(), u64::from(self.cells.room() >= DiskSpace::Low)),
         ];
         let (written, log_bytes) = self.cells.written();
         let memory = self.cells.memory();
@@ -147,8 +147,8 @@ impl Node {
             ("hints_bytes", figures.hints_bytes),
             ("hints_oldest_s", figures.hints_oldest_s),
             ("hints_refused", figures.hints_refused),
-            ("debts", figures.debts),
-            ("debts_lost", figures.debts_lost),
+            ("debts", figures.missed_writes),
+            ("debts_lost", figures.missed_writes_lost),
             ("handoff_keys", figures.keys),
             ("handoff_bytes", figures.bytes),
         ]
@@ -208,14 +208,16 @@ impl Node {
             warnings.push("memtables are more than half full: writers are slowed".into());
         }
         match self.cells.room() {
-            Room::Enough => {}
-            Room::Scarce => {
+            DiskSpace::Enough => {}
+            DiskSpace::Scarce => {
                 warnings.push(
                     "the disk fills up: clients that have written much are refused, so that others can go on".into(),
                 );
             }
-            Room::Low => warnings.push("the disk is nearly full: writes are refused, reads and deletes go on".into()),
-            Room::None => warnings.push("the disk is full: the ballast file was deleted; free some space".into()),
+            DiskSpace::Low => {
+                warnings.push("the disk is nearly full: writes are refused, reads and deletes go on".into())
+            }
+            DiskSpace::None => warnings.push("the disk is full: the ballast file was deleted; free some space".into()),
         }
         if self.handoff.is_half_full() {
             warnings.push(

@@ -68,7 +68,7 @@ impl Node {
     fn given_to(&self, now: Now) -> BTreeSet<NodeId> {
         let is_settled = self.rings.as_ref().is_some_and(|rings| rings.older().is_empty()) && self.is_synced();
         let is_back = |node: &NodeId| !self.replaced.contains_key(node) && self.returning.is_back(now.instant, *node);
-        self.handoff.debt_targets().into_iter().filter(|node| is_settled && is_back(node)).collect()
+        self.handoff.missed_write_targets().into_iter().filter(|node| is_settled && is_back(node)).collect()
     }
 }
 

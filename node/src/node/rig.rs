@@ -19,8 +19,8 @@ use shoal_protocol::time::{Instant, Now, WallTime};
 
 use super::{Caller, ConnectionId, Effect, Input, LinkId, Node, NodeConfig, NodeLimits, Principal};
 use crate::storage::{
-    CellId, Leases, LoadedRow, LogEffect, Memtable, ReadEffect, Recovered, Room, RowRead, RowsAt, ScannedRows,
-    StoreDone, StoreEffect, is_hint_partition,
+    CellId, DiskSpace, LoadedRow, LogEffect, Memtable, ReadEffect, Recovered, RowRead, RowsAt, ScannedRows, StoreDone,
+    StoreEffect, StoreLeases, is_hint_partition,
 };
 
 /// Node 1, the only node of its cluster.
@@ -156,9 +156,9 @@ pub(super) fn recovered(cell: u8, damaged_records: usize) -> Recovered {
     Recovered {
         created: false,
         cluster: Some(ClusterId(1)),
-        leases: Leases { incarnation: Actor(100 + u64::from(cell)), dots_end: 0, lsns_end: 0 },
+        leases: StoreLeases { incarnation: Actor(100 + u64::from(cell)), dots_end: 0, lsns_end: 0 },
         memtable: Memtable::default(),
-        room: Room::Enough,
+        room: DiskSpace::Enough,
         rows: RowsAt::default(),
         blobs: BTreeMap::new(),
         damaged_records,

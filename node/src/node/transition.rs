@@ -28,7 +28,7 @@ use shoal_protocol::time::Now;
 use self::pulls::{Against, Pull, Pulls, Purpose, Source};
 use super::{Effect, Node};
 use crate::repair::RepairInput;
-use crate::ring::{Evidence, Ring, Rings, Step};
+use crate::ring::{Evidence, Ring, Rings, TransitionStep};
 use crate::rules::Rule;
 use crate::system::{Fenced, Synced, SystemInput};
 
@@ -82,7 +82,7 @@ impl Node {
             self.tell_system(now, SystemInput::CaughtUp, out);
         }
         for from in rings.older() {
-            self.take_in(now, (Step { from, to: rings.target() }, &mut wanted), out);
+            self.take_in(now, (TransitionStep { from, to: rings.target() }, &mut wanted), out);
         }
         self.want(now, wanted, out);
         self.retire_layouts(now, &rings, out);
@@ -194,7 +194,12 @@ impl Node {
 
     /// Chooses the pulls of partitions that come in from an older layout. Attests each class for which they
     /// are complete.
-    fn take_in(&mut self, now: Now, (step, wanted): (Step<'_>, &mut BTreeSet<Source>), out: &mut Vec<Effect>) {
+    fn take_in(
+        &mut self,
+        now: Now,
+        (step, wanted): (TransitionStep<'_>, &mut BTreeSet<Source>),
+        out: &mut Vec<Effect>,
+    ) {
         let (me, store) = (self.config.node, self.incarnation());
         let (from, to) = (step.from.layout().id(), step.to.layout().id());
         if !step.to.layout().lists(me) {
@@ -213,7 +218,7 @@ impl Node {
     }
 
     /// Returns the pull of a partition that comes in.
-    fn incoming(&self, step: Step<'_>, partition: Partition) -> Pull {
+    fn incoming(&self, step: TransitionStep<'_>, partition: Partition) -> Pull {
         let me = self.config.node;
         let layout = step.from.layout();
         let holders = &step.from.preference(partition).primaries;
@@ -268,7 +273,7 @@ impl Node {
 
     fn retire_layouts(&mut self, now: Now, rings: &Rings, out: &mut Vec<Effect>) {
         for from in rings.older() {
-            let step = Step { from, to: rings.target() };
+            let step = TransitionStep { from, to: rings.target() };
             if step.is_over(self.classes(), &self.evidence(step)) {
                 let (layout, successor) = (from.layout().id(), rings.target().layout().id());
                 tracing::info!(%layout, %successor, "nothing depends on the older layout any more");
@@ -278,7 +283,7 @@ impl Node {
     }
 
     /// Returns what the system state tells of the stores of both layouts' members.
-    pub(super) fn evidence(&self, step: Step<'_>) -> Evidence {
+    pub(super) fn evidence(&self, step: TransitionStep<'_>) -> Evidence {
         let state = self.system.state();
         let (from, to) = (step.from.layout().id(), step.to.layout().id());
         let members = || step.from.layout().members().iter().chain(step.to.layout().members()).copied();

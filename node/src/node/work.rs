@@ -11,7 +11,7 @@ use shoal_protocol::time::Now;
 
 use super::traced::{self, Traced};
 use super::{Asker, ClientTag, Effect, Node};
-use crate::coordinator::{self, Ask, Coordinator, Surroundings};
+use crate::coordinator::{self, Ask, ClusterView, Coordinator};
 use crate::repair::{RepairEffect, RepairInput, ServeEffect};
 use crate::replica::{Question, Replica, ReplicaEffect};
 use crate::storage::{CellId, StoreEvent, is_hint_partition};
@@ -52,10 +52,10 @@ impl Node {
         &mut self,
         now: Now,
         work: &mut VecDeque<Work>,
-        run: impl FnOnce(&mut Coordinator<ClientTag>, Surroundings<'_>, &mut Vec<coordinator::Effect<ClientTag>>),
+        run: impl FnOnce(&mut Coordinator<ClientTag>, ClusterView<'_>, &mut Vec<coordinator::Effect<ClientTag>>),
     ) {
         let (Some(rings), Some(keys)) = (&self.rings, self.system.keys()) else { return };
-        let around = Surroundings {
+        let around = ClusterView {
             now,
             me: self.config.node,
             rings,
@@ -129,7 +129,7 @@ impl Node {
             coordinator::Effect::Answer { to: ClientTag { connection, request }, result, held } => {
                 out.push(Effect::AnswerClient { connection, request, result, held: Some(held) });
             }
-            coordinator::Effect::Owe(owing) => self.owe(now, owing, work),
+            coordinator::Effect::MissedWrite(owing) => self.owe(now, owing, work),
             coordinator::Effect::Exchange { with } => self.tell_system(now, SystemInput::Differs(with), out),
         }
     }

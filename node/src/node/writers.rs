@@ -15,7 +15,7 @@ use shoal_protocol::client::ClientRequest;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::time::Instant;
 
-use crate::storage::Room;
+use crate::storage::DiskSpace;
 
 /// The bytes that principals have written recently.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub(super) struct Left {
     /// How full the memory for writes is; 1 means full.
     pub(super) pressure: f32,
     /// The room on the fullest disk.
-    pub(super) room: Room,
+    pub(super) room: DiskSpace,
 }
 
 impl Writers {
@@ -50,7 +50,7 @@ impl Writers {
         Left { pressure, room }: Left,
     ) -> Result<(), RequestError> {
         let bytes = OPERATION_BYTES + request.written_bytes();
-        if room == Room::Scarce
+        if room == DiskSpace::Scarce
             && self.to_disk.of(name) > SCARCE_BYTES
             && !self.to_disk.is_small(name)
             && request.brings_content()
@@ -170,7 +170,7 @@ mod tests {
     fn a_principal_that_fills_the_memory_is_refused_and_others_go_on() {
         let (mut writers, now) = (Writers::new(), Instant(0));
         let mut admits = |name: &str, request: &ClientRequest, pressure: f32| {
-            writers.admit(now, (&name.into(), request), Left { pressure, room: Room::Enough }).is_ok()
+            writers.admit(now, (&name.into(), request), Left { pressure, room: DiskSpace::Enough }).is_ok()
         };
         let (large, small) = (write(1 << 20), write(10));
         assert!((0..10).all(|_| admits("hog", &large, 0.9)));
@@ -183,14 +183,14 @@ mod tests {
     #[test]
     fn a_principal_that_fills_the_disk_may_only_remove_and_others_go_on() {
         let (mut writers, now) = (Writers::new(), Instant(0));
-        let mut admit = |name: &str, request: &ClientRequest, room: Room| {
+        let mut admit = |name: &str, request: &ClientRequest, room: DiskSpace| {
             writers.admit(now, (&name.into(), request), Left { pressure: 0.0, room })
         };
         let large = operate(Operation::Put { value: Value::json("x".repeat(1 << 20)) });
-        assert!((0..200).all(|_| admit("hog", &large, Room::Enough).is_ok()));
-        assert_eq!(admit("hog", &large, Room::Scarce), Err(RequestError::DiskFull));
-        assert_eq!(admit("hog", &operate(Operation::Delete), Room::Scarce), Ok(()));
-        assert!((0..16).all(|_| admit("other", &large, Room::Scarce).is_ok()));
-        assert!(admit("hog", &large, Room::Enough).is_ok(), "there is room again");
+        assert!((0..200).all(|_| admit("hog", &large, DiskSpace::Enough).is_ok()));
+        assert_eq!(admit("hog", &large, DiskSpace::Scarce), Err(RequestError::DiskFull));
+        assert_eq!(admit("hog", &operate(Operation::Delete), DiskSpace::Scarce), Ok(()));
+        assert!((0..16).all(|_| admit("other", &large, DiskSpace::Scarce).is_ok()));
+        assert!(admit("hog", &large, DiskSpace::Enough).is_ok(), "there is room again");
     }
 }

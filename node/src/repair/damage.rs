@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use shoal_protocol::id::{KeyspaceId, Partition};
 
-use super::{Held, Repair, RepairEffect};
+use super::{HeldData, Repair, RepairEffect};
 use crate::storage::{RowKey, VerifyReport};
 
 impl Repair {
@@ -27,7 +27,7 @@ impl Repair {
     }
 
     /// Forgets damaged rows that this node no longer has to hold.
-    pub(super) fn let_damage_go(&mut self, held: &Held) {
+    pub(super) fn let_damage_go(&mut self, held: &HeldData) {
         self.heals.keep(|key| {
             let is_there = |keyspaces: &BTreeSet<KeyspaceId>| keyspaces.contains(&key.place().keyspace);
             let keyspaces = held.keyspaces.get(&key.partition().class);

@@ -24,7 +24,7 @@ struct Debt {
 
 impl Debts {
     /// Notes that `target` may have missed changes after `after`.
-    pub(super) fn owe(&mut self, target: NodeId, partition: Partition, after: Lsn) {
+    pub(super) fn note_missed_write(&mut self, target: NodeId, partition: Partition, after: Lsn) {
         let debt = self.0.entry((target, partition)).or_insert(Debt { after, is_renewed: true });
         debt.after = debt.after.min(after);
         debt.is_renewed = true;
@@ -126,7 +126,7 @@ mod tests {
                         lsn += 1;
                         feed[key] = lsn;
                         writes[key].push(lsn);
-                        if missed { debts.owe(TARGET, PARTITION, Lsn(lsn - 1)) } else { has[key].push(lsn) }
+                        if missed { debts.note_missed_write(TARGET, PARTITION, Lsn(lsn - 1)) } else { has[key].push(lsn) }
                     }
                     Step::Begin(rows_max) if reading.is_none() => {
                         let Some((_, after)) = debts.begin(TARGET) else { continue };

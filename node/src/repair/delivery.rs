@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use shoal_protocol::id::NodeId;
 use shoal_protocol::time::Instant;
 
-use super::errand::{GiveId, Row};
+use super::errand::{DeliveryId, HandoffRow};
 
 /// An object to be delivered.
 #[derive(Clone, Debug)]
@@ -17,7 +17,7 @@ pub(super) struct Gift {
     /// The node for which the receiver is to keep the object as a hint; `None` if the receiver is to merge it
     /// into its own data.
     pub(super) hold_for: Option<NodeId>,
-    pub(super) row: Row,
+    pub(super) row: HandoffRow,
 }
 
 /// The state of a page's delivery.
@@ -25,7 +25,7 @@ pub(super) struct Gift {
 pub(super) struct Delivery {
     waiting: VecDeque<Gift>,
     /// Objects that were sent and are not confirmed: size in bytes, and time of sending.
-    open: BTreeMap<GiveId, (usize, Instant)>,
+    open: BTreeMap<DeliveryId, (usize, Instant)>,
 }
 
 impl Gift {
@@ -46,18 +46,18 @@ impl Delivery {
     }
 
     /// Takes the next object for sending under the name `id`.
-    pub(super) fn send(&mut self, now: Instant, id: GiveId) -> Option<Gift> {
+    pub(super) fn send(&mut self, now: Instant, id: DeliveryId) -> Option<Gift> {
         let gift = self.waiting.pop_front()?;
         self.open.insert(id, (gift.bytes(), now));
         Some(gift)
     }
 
     /// Handles a confirmation. Returns the object's size in bytes and when it was sent.
-    pub(super) fn taken(&mut self, id: GiveId) -> Option<(usize, Instant)> {
+    pub(super) fn taken(&mut self, id: DeliveryId) -> Option<(usize, Instant)> {
         self.open.remove(&id)
     }
 
-    pub(super) fn is_open(&self, id: GiveId) -> bool {
+    pub(super) fn is_open(&self, id: DeliveryId) -> bool {
         self.open.contains_key(&id)
     }
 

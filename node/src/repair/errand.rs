@@ -28,7 +28,7 @@ pub struct JobId(pub(super) u64);
 
 /// Names an object that was sent to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct GiveId(pub(super) u64);
+pub struct DeliveryId(pub(super) u64);
 
 /// Work that handoff requests. Each variant names the function that takes the result.
 #[derive(Clone, Debug)]
@@ -52,13 +52,13 @@ pub enum HandoffEffect {
     },
     /// Ask a node to merge an object, or to keep it for another node. Result: `given`.
     Give {
-        id: GiveId,
+        id: DeliveryId,
         /// The receiver, which can be this node.
         to: NodeId,
         /// The node for which the receiver is to keep the object; `None` if the receiver is to merge it into
         /// its own data.
         hold_for: Option<NodeId>,
-        row: Row,
+        row: HandoffRow,
     },
     /// Delete hints that were delivered. Result: `dropped`.
     DropHints {
@@ -76,7 +76,7 @@ pub enum HandoffEffect {
 
 /// An object, or a delta of one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Row {
+pub struct HandoffRow {
     pub place: Place,
     /// Canonical bytes.
     pub delta: Bytes,
@@ -86,7 +86,7 @@ pub struct Row {
 #[derive(Clone, Debug)]
 pub struct HintsPage {
     /// The hints, without those of deleted keyspaces.
-    pub rows: Vec<Row>,
+    pub rows: Vec<HandoffRow>,
     /// The receivers: the target itself, the partition's current holders, or a fallback that is to keep the
     /// hints.
     pub receivers: Vec<NodeId>,
@@ -104,7 +104,7 @@ pub struct HintsPage {
 
 /// How the delivery of an object ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum DeliveryOutcome {
     /// The receiver has synced it.
     Taken,
     /// The keyspace was deleted, so the object is no longer needed.
@@ -125,9 +125,9 @@ pub struct HandoffFigures {
     /// Hints refused because a limit was reached.
     pub hints_refused: u64,
     /// Pairs of a partition and a target that may have missed changes.
-    pub debts: u64,
+    pub missed_writes: u64,
     /// Debts and hints that could no longer be read when they were to be delivered.
-    pub debts_lost: u64,
+    pub missed_writes_lost: u64,
     /// Objects delivered.
     pub keys: u64,
     /// Bytes of the objects delivered.

@@ -22,8 +22,10 @@ use shoal_protocol::time::Instant;
 use super::budget::{Budget, Moved};
 use super::debts::Debts;
 use super::delivery::{Delivery, Gift};
-use super::errand::{GiveId, HandoffEffect, HandoffFigures, HandoffLimits, HintsPage, JobId, Outcome, Row};
-use super::hints::{Held, Hints};
+use super::errand::{
+    DeliveryId, DeliveryOutcome, HandoffEffect, HandoffFigures, HandoffLimits, HandoffRow, HintsPage, JobId,
+};
+use super::hints::{HeldHints, Hints};
 use super::pace::Pace;
 use crate::storage::{FeedPage, data_partition};
 
@@ -63,7 +65,7 @@ struct Job {
 #[derive(Debug)]
 enum Source {
     Debt { from: Lsn, through: Lsn, finished: bool },
-    Hints { held: Held, through: Option<Lsn>, next: Option<(Bytes, Bytes)> },
+    Hints { held: HeldHints, through: Option<Lsn>, next: Option<(Bytes, Bytes)> },
 }
 
 impl Source {
@@ -103,14 +105,14 @@ impl Handoff {
 
     /// Notes that `target` may have missed changes of `partition` after `after`, an lsn of this node's change
     /// feed.
-    pub fn owe(&mut self, now: Instant, (target, partition): (NodeId, Partition), after: Lsn) {
-        self.debts.owe(target, partition, after);
+    pub fn note_missed_write(&mut self, now: Instant, (target, partition): (NodeId, Partition), after: Lsn) {
+        self.debts.note_missed_write(target, partition, after);
         self.wake_for(now, target);
     }
 
     /// Drops the debts for which `is_owed` is false. New holders of a partition pull it, so they need no
     /// debts.
-    pub fn keep_debts(&mut self, is_owed: impl Fn(NodeId, Partition) -> bool) {
+    pub fn retain_missed_writes(&mut self, is_owed: impl Fn(NodeId, Partition) -> bool) {
         self.debts.keep(is_owed);
     }
 
@@ -156,7 +158,7 @@ impl Handoff {
 
     /// Returns the nodes that may have missed changes.
     #[must_use]
-    pub fn debt_targets(&self) -> Vec<NodeId> {
+    pub fn missed_write_targets(&self) -> Vec<NodeId> {
         self.debts.targets()
     }
 
@@ -180,7 +182,7 @@ impl Handoff {
             hints_pending: count,
             hints_bytes: self.hints.bytes(),
             hints_oldest_s: oldest.map_or(0, |oldest| now.since(oldest).as_secs()),
-            debts: self.debts.len() as u64,
+            missed_writes: self.debts.len() as u64,
             ..self.figures
         }
     }
@@ -238,12 +240,12 @@ impl Handoff {
         let gifts = page.changes.into_iter().map(|change| Gift {
             to,
             hold_for: None,
-            row: Row { place: change.key.place(), delta: change.object },
+            row: HandoffRow { place: change.key.place(), delta: change.object },
         });
         job.stage = Stage::Giving(Delivery::new(gifts));
         job.since = now;
         if is_lost {
-            self.figures.debts_lost += 1;
+            self.figures.missed_writes_lost += 1;
             out.push(HandoffEffect::Lost { peer: job.target, partition: job.partition });
         }
         self.give(now, id, out);
@@ -265,7 +267,7 @@ impl Handoff {
         job.stage = Stage::Giving(Delivery::new(gifts));
         job.since = now;
         if page.is_damaged {
-            self.figures.debts_lost += 1;
+            self.figures.missed_writes_lost += 1;
             out.push(HandoffEffect::Lost { peer: target, partition: data_partition(job.partition) });
         }
         if is_nobodys {
@@ -276,25 +278,25 @@ impl Handoff {
     }
 
     /// Handles the answer to the delivery of an object.
-    pub fn given(&mut self, now: Instant, id: GiveId, outcome: Outcome, out: &mut Vec<HandoffEffect>) {
+    pub fn given(&mut self, now: Instant, id: DeliveryId, outcome: DeliveryOutcome, out: &mut Vec<HandoffEffect>) {
         let is_its = |job: &Job| matches!(&job.stage, Stage::Giving(delivery) if delivery.is_open(id));
         let Some((&job_id, job)) = self.jobs.iter_mut().find(|(_, job)| is_its(job)) else { return };
         let Stage::Giving(delivery) = &mut job.stage else { return };
         let Some((bytes, sent_at)) = delivery.taken(id) else { return };
         job.since = now;
-        if outcome == Outcome::Taken {
+        if outcome == DeliveryOutcome::Taken {
             // Only syncs are measured. A refusal comes at once, and would make the target look faster than it
             // is.
             self.paces.entry(job.target).or_default().answered(now.since(sent_at));
         }
         match outcome {
-            Outcome::Failed => {
+            DeliveryOutcome::Failed => {
                 self.fail(now, job_id);
                 self.plan(now);
             }
-            Outcome::Taken | Outcome::Void => {
-                self.figures.keys += u64::from(outcome == Outcome::Taken);
-                self.figures.bytes += if outcome == Outcome::Taken { bytes as u64 } else { 0 };
+            DeliveryOutcome::Taken | DeliveryOutcome::Void => {
+                self.figures.keys += u64::from(outcome == DeliveryOutcome::Taken);
+                self.figures.bytes += if outcome == DeliveryOutcome::Taken { bytes as u64 } else { 0 };
                 self.give(now, job_id, out);
             }
         }
@@ -343,7 +345,7 @@ impl Handoff {
             }
             self.budget.spend(Moved { bytes: bytes as u64, objects: 1 });
             self.next_id += 1;
-            let id = GiveId(self.next_id);
+            let id = DeliveryId(self.next_id);
             if let Some(Gift { to, hold_for, row }) = delivery.send(now, id) {
                 job.since = now;
                 out.push(HandoffEffect::Give { id, to, hold_for, row });
@@ -468,7 +470,7 @@ mod tests {
         let effects = later(&mut handoff, &mut now);
         let [HandoffEffect::ReadHints { job, .. }] = effects[..] else { panic!("{effects:?}") };
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
-        let rows = vec![Row { place, delta: Bytes::new() }];
+        let rows = vec![HandoffRow { place, delta: Bytes::new() }];
         let (receivers, hold_for) = (vec![heir], Some(target));
         let page = HintsPage { rows, receivers, hold_for, next: None, is_damaged: false, at: Lsn(9) };
         let mut effects = Vec::new();
@@ -476,7 +478,7 @@ mod tests {
         let [HandoffEffect::Give { id, to, hold_for, .. }] = effects[..] else { panic!("{effects:?}") };
         assert_eq!((to, hold_for, handoff.has_no_hints()), (heir, Some(target), false));
         let mut effects = Vec::new();
-        handoff.given(now, id, Outcome::Taken, &mut effects);
+        handoff.given(now, id, DeliveryOutcome::Taken, &mut effects);
         assert!(matches!(effects[..], [HandoffEffect::DropHints { through: Lsn(9), .. }]), "{effects:?}");
         handoff.dropped(now, job);
         assert!(handoff.has_no_hints());
@@ -487,7 +489,7 @@ mod tests {
         let (mut handoff, mut now, target) = (Handoff::new(HandoffLimits::default()), Instant(1_000_000), NodeId(5));
         let partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 7 };
         handoff.reach(now, BTreeSet::from([target]));
-        handoff.owe(now, (target, partition), Lsn(0));
+        handoff.note_missed_write(now, (target, partition), Lsn(0));
         let effects = later(&mut handoff, &mut now);
         let [HandoffEffect::ReadFeed { job, .. }] = effects[..] else { panic!("{effects:?}") };
         let key = RowKey::new(partition, &Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() });
@@ -497,7 +499,7 @@ mod tests {
         handoff.feed_read(now, job, page, &mut effects);
         let [HandoffEffect::Give { id, .. }] = effects[..] else { panic!("{effects:?}") };
         let before = handoff.paces[&target].window();
-        handoff.given(now, id, Outcome::Failed, &mut Vec::new());
+        handoff.given(now, id, DeliveryOutcome::Failed, &mut Vec::new());
         let pace = handoff.paces.get_mut(&target).unwrap();
         (0..100).for_each(|_| pace.answered(Duration::from_millis(3)));
         assert!(pace.window() > before, "{pace:?}");

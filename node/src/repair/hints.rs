@@ -15,7 +15,7 @@ use super::errand::HandoffLimits;
 
 #[derive(Debug)]
 pub(super) struct Hints {
-    held: BTreeMap<(NodeId, Partition), Held>,
+    held: BTreeMap<(NodeId, Partition), HeldHints>,
     bytes_by_target: BTreeMap<NodeId, u64>,
     bytes: u64,
     limits: HandoffLimits,
@@ -23,7 +23,7 @@ pub(super) struct Hints {
 
 /// The hints for one target and partition.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Held {
+pub(super) struct HeldHints {
     count: u64,
     bytes: u64,
     oldest: Instant,
@@ -41,14 +41,14 @@ impl Hints {
         let fits = of_target + bytes <= self.limits.hint_bytes_per_target_max as u64
             && self.bytes + bytes <= self.limits.hint_bytes_max as u64;
         if fits {
-            self.count(to, Held { count: 1, bytes, oldest: now });
+            self.count(to, HeldHints { count: 1, bytes, oldest: now });
         }
         fits
     }
 
     /// Counts a hint that was stored before this process started.
     pub(super) fn found(&mut self, now: Instant, to: (NodeId, Partition), bytes: usize) {
-        self.count(to, Held { count: 1, bytes: bytes as u64, oldest: now });
+        self.count(to, HeldHints { count: 1, bytes: bytes as u64, oldest: now });
     }
 
     /// Returns a hint partition with hints for `target`.
@@ -58,18 +58,18 @@ impl Hints {
 
     /// Removes and returns the count of the hints whose delivery begins. Their bytes still count towards the
     /// limits.
-    pub(super) fn take(&mut self, to: (NodeId, Partition)) -> Option<Held> {
+    pub(super) fn take(&mut self, to: (NodeId, Partition)) -> Option<HeldHints> {
         self.held.remove(&to)
     }
 
     /// Returns a count after a failed delivery.
-    pub(super) fn put_back(&mut self, to: (NodeId, Partition), held: Held) {
+    pub(super) fn put_back(&mut self, to: (NodeId, Partition), held: HeldHints) {
         self.uncount(to.0, held);
         self.count(to, held);
     }
 
     /// Releases the bytes of hints that were delivered and deleted.
-    pub(super) fn given(&mut self, target: NodeId, held: Held) {
+    pub(super) fn given(&mut self, target: NodeId, held: HeldHints) {
         self.uncount(target, held);
     }
 
@@ -97,12 +97,12 @@ impl Hints {
     }
 
     /// Returns the hints that wait, without those being delivered, with their targets.
-    pub(super) fn waiting(&self) -> impl Iterator<Item = (NodeId, &Held)> {
+    pub(super) fn waiting(&self) -> impl Iterator<Item = (NodeId, &HeldHints)> {
         self.held.iter().map(|((target, _), held)| (*target, held))
     }
 
-    fn count(&mut self, to: (NodeId, Partition), more: Held) {
-        let held = self.held.entry(to).or_insert(Held { count: 0, bytes: 0, oldest: more.oldest });
+    fn count(&mut self, to: (NodeId, Partition), more: HeldHints) {
+        let held = self.held.entry(to).or_insert(HeldHints { count: 0, bytes: 0, oldest: more.oldest });
         held.count += more.count;
         held.bytes += more.bytes;
         held.oldest = held.oldest.min(more.oldest);
@@ -110,7 +110,7 @@ impl Hints {
         self.bytes += more.bytes;
     }
 
-    fn uncount(&mut self, target: NodeId, held: Held) {
+    fn uncount(&mut self, target: NodeId, held: HeldHints) {
         self.bytes = self.bytes.saturating_sub(held.bytes);
         if let Some(bytes) = self.bytes_by_target.get_mut(&target) {
             *bytes = bytes.saturating_sub(held.bytes);
@@ -119,7 +119,7 @@ impl Hints {
     }
 }
 
-impl Held {
+impl HeldHints {
     pub(super) fn count(&self) -> u64 {
         self.count
     }

@@ -39,7 +39,7 @@ impl Default for RepairConfig {
 
 /// The partitions and keyspaces that this node holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Held {
+pub struct HeldData {
     pub partitions: BTreeMap<Partition, Holding>,
     pub keyspaces: BTreeMap<Class, BTreeSet<KeyspaceId>>,
 }
@@ -50,7 +50,7 @@ pub enum RepairInput {
     /// Time has passed `next_deadline`.
     Tick,
     /// The partitions that this node holds, or their other holders, have changed.
-    Held(Held),
+    Held(HeldData),
     /// A peer can be reached now.
     PeerUp(NodeId),
     /// A peer can no longer be reached.

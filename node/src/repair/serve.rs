@@ -25,7 +25,7 @@ pub type QuestionId = u64;
 
 /// A question about this node's rows. The node has already checked which partitions the asker may see.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Asked {
+pub enum RowsQuery {
     /// Return the roots of these partitions, in order. `false`: the asker may not see this one.
     Roots(Vec<(Partition, bool)>),
     /// Return the children of some tree nodes.
@@ -41,7 +41,7 @@ pub enum Asked {
     Sizes(Vec<Partition>),
 }
 
-/// Work that `Server` requests. Each variant names the function that takes the result.
+/// Work that `RowServer` requests. Each variant names the function that takes the result.
 #[derive(Debug)]
 pub enum ServeEffect<T> {
     /// Send an answer.
@@ -64,7 +64,7 @@ pub enum ServeEffect<T> {
 
 /// Answers questions about this node's rows.
 #[derive(Debug)]
-pub struct Server<T> {
+pub struct RowServer<T> {
     cells: BTreeMap<CellId, Cell>,
     cells_count: u8,
     questions: BTreeMap<QuestionId, Question<T>>,
@@ -147,7 +147,7 @@ impl About {
     }
 }
 
-impl<T: Clone> Server<T> {
+impl<T: Clone> RowServer<T> {
     /// Creates a server for the rows of `cells_count` cells.
     #[must_use]
     pub fn new(cells_count: u8) -> Self {
@@ -157,7 +157,7 @@ impl<T: Clone> Server<T> {
     }
 
     /// Handles a question.
-    pub fn ask(&mut self, from: T, asked: Asked, out: &mut Vec<ServeEffect<T>>) {
+    pub fn ask(&mut self, from: T, asked: RowsQuery, out: &mut Vec<ServeEffect<T>>) {
         if self.questions.len() >= QUESTIONS_MAX {
             return refuse(from, Refusal::Overloaded, out);
         }
@@ -167,25 +167,25 @@ impl<T: Clone> Server<T> {
         self.questions_count += 1;
         let id = self.questions_count;
         let about = match asked {
-            Asked::Roots(partitions) => {
+            RowsQuery::Roots(partitions) => {
                 let shown: Vec<Partition> = partitions.iter().filter(|(_, shown)| *shown).map(|(p, _)| *p).collect();
                 let unlisted = shown.iter().map(|partition| self.cell_of(*partition)).collect();
                 out.push(ServeEffect::Flush { question: id, partitions: shown });
                 About::Roots { roots: vec![None; partitions.len()], partitions, unlisted, unread: BTreeMap::new() }
             }
-            Asked::Sizes(partitions) => {
+            RowsQuery::Sizes(partitions) => {
                 let unlisted = partitions.iter().map(|partition| self.cell_of(*partition)).collect();
                 out.push(ServeEffect::Flush { question: id, partitions: partitions.clone() });
                 About::Sizes { partitions: partitions.into_iter().collect(), sizes: Vec::new(), unlisted }
             }
-            Asked::Nodes { partition, level, nodes } => {
+            RowsQuery::Nodes { partition, level, nodes } => {
                 if let Some(tree) = self.trees.get(&partition) {
                     return answer_nodes(from, tree, (level, &nodes), out);
                 }
                 self.unread.push_back((id, partition));
                 About::Nodes { partition, level, nodes }
             }
-            Asked::Keys { partition, buckets, since } => {
+            RowsQuery::Keys { partition, buckets, since } => {
                 let had = self.had.get(&partition).into_iter().flatten();
                 let after = had.rev().find(|(root, _)| Some(*root) == since).map(|(_, through)| *through);
                 out.push(ServeEffect::Keys { question: id, partition, buckets: buckets.into_iter().collect(), after });
@@ -383,7 +383,7 @@ impl<T: Clone> Server<T> {
     }
 }
 
-impl Asked {
+impl RowsQuery {
     /// Whether the lists are in ascending order and not too long.
     fn is_bounded(&self) -> bool {
         match self {
@@ -455,12 +455,12 @@ mod tests {
 
     #[test]
     fn roots_are_read_once_per_change_of_the_rows_and_only_of_partitions_that_have_any() {
-        let mut server: Server<u8> = Server::new(1);
-        let ask = |server: &mut Server<u8>, from| {
+        let mut server: RowServer<u8> = RowServer::new(1);
+        let ask = |server: &mut RowServer<u8>, from| {
             let mut out = Vec::new();
             server.ask(
                 from,
-                Asked::Roots(vec![(partition(1), true), (partition(2), true), (partition(3), false)]),
+                RowsQuery::Roots(vec![(partition(1), true), (partition(2), true), (partition(3), false)]),
                 &mut out,
             );
             assert!(matches!(&out[..], [ServeEffect::Flush { question, .. }] if *question == u64::from(from)));
@@ -484,11 +484,11 @@ mod tests {
 
     #[test]
     fn only_what_changed_is_read_again() {
-        let mut server: Server<u8> = Server::new(1);
+        let mut server: RowServer<u8> = RowServer::new(1);
         let amount = Amount { keys: 1, bytes: 90 };
-        let ask = |server: &mut Server<u8>, question| {
+        let ask = |server: &mut RowServer<u8>, question| {
             let mut out = Vec::new();
-            server.ask(1, Asked::Roots(vec![(partition(1), true), (partition(2), true)]), &mut out);
+            server.ask(1, RowsQuery::Roots(vec![(partition(1), true), (partition(2), true)]), &mut out);
             server.flushed(question, &mut out);
             server.listed(CellId::HOME, [(partition(1), amount), (partition(2), amount)].into(), &mut out);
             let read = |effect| if let ServeEffect::Digests(read) = effect { Some(read.index) } else { None };
@@ -508,9 +508,9 @@ mod tests {
 
     #[test]
     fn a_few_partitions_are_read_at_a_time_until_all_are_known() {
-        let mut server: Server<u8> = Server::new(1);
+        let mut server: RowServer<u8> = RowServer::new(1);
         let (mut out, all) = (Vec::new(), (0..50).map(partition));
-        server.ask(1, Asked::Roots(all.clone().map(|partition| (partition, true)).collect()), &mut out);
+        server.ask(1, RowsQuery::Roots(all.clone().map(|partition| (partition, true)).collect()), &mut out);
         server.flushed(1, &mut out);
         server.listed(
             CellId::HOME,
@@ -533,9 +533,9 @@ mod tests {
 
     #[test]
     fn sizes_are_of_the_partitions_asked_about_once_every_cell_has_listed_its_own() {
-        let mut server: Server<u8> = Server::new(2);
+        let mut server: RowServer<u8> = RowServer::new(2);
         let (mut out, size) = (Vec::new(), Amount { keys: 3, bytes: 500 });
-        server.ask(1, Asked::Sizes(vec![partition(1), partition(2), partition(4)]), &mut out);
+        server.ask(1, RowsQuery::Sizes(vec![partition(1), partition(2), partition(4)]), &mut out);
         server.flushed(1, &mut out);
         assert!(matches!(&out[..], [ServeEffect::Flush { .. }, ServeEffect::List(_), ServeEffect::List(_)]));
         server.listed(CellId(0), [(partition(2), size), (partition(6), size)].into(), &mut out);
@@ -548,14 +548,14 @@ mod tests {
 
     #[test]
     fn digests_read_before_a_change_are_answered_but_not_cached() {
-        let mut server: Server<u8> = Server::new(1);
+        let mut server: RowServer<u8> = RowServer::new(1);
         let mut out = Vec::new();
-        server.ask(1, Asked::Nodes { partition: partition(1), level: 0, nodes: vec![0] }, &mut out);
+        server.ask(1, RowsQuery::Nodes { partition: partition(1), level: 0, nodes: vec![0] }, &mut out);
         server.changed(CellId::HOME, None);
         server.digests_read(partition(1), &digests(1), &mut out);
         assert!(matches!(&out[1], ServeEffect::Answer { to: 1, .. }));
         assert!(server.trees.is_empty());
-        server.ask(2, Asked::Nodes { partition: partition(1), level: 0, nodes: vec![0] }, &mut out);
+        server.ask(2, RowsQuery::Nodes { partition: partition(1), level: 0, nodes: vec![0] }, &mut out);
         server.failed(CellId::HOME, &mut out);
         let refused = PeerResponse::Refused(Refusal::Storage);
         assert!(matches!(out.last(), Some(ServeEffect::Answer { to: 2, response }) if *response == refused));
@@ -563,15 +563,15 @@ mod tests {
 
     #[test]
     fn lists_that_are_too_long_or_not_in_order_are_refused() {
-        let mut server: Server<u8> = Server::new(1);
-        let malformed = |server: &mut Server<u8>, asked| {
+        let mut server: RowServer<u8> = RowServer::new(1);
+        let malformed = |server: &mut RowServer<u8>, asked| {
             let mut out = Vec::new();
             server.ask(1, asked, &mut out);
             matches!(&out[..], [ServeEffect::Answer { response: PeerResponse::Refused(Refusal::Malformed), .. }])
         };
-        let nodes = |nodes| Asked::Nodes { partition: partition(1), level: 0, nodes };
-        let keys = |buckets| Asked::Keys { partition: partition(1), buckets, since: None };
-        assert!(malformed(&mut server, Asked::Roots(vec![(partition(1), true); ROOTS_MAX + 1])));
+        let nodes = |nodes| RowsQuery::Nodes { partition: partition(1), level: 0, nodes };
+        let keys = |buckets| RowsQuery::Keys { partition: partition(1), buckets, since: None };
+        assert!(malformed(&mut server, RowsQuery::Roots(vec![(partition(1), true); ROOTS_MAX + 1])));
         assert!(malformed(&mut server, nodes(vec![1, 1])) && malformed(&mut server, nodes((0..300).collect())));
         assert!(malformed(&mut server, keys(vec![])) && malformed(&mut server, keys(vec![BUCKETS_COUNT])));
         assert!(!malformed(&mut server, keys(vec![0, 5])));

@@ -1,4 +1,4 @@
-//! Tests of `Repair` and `Server` together: two or three nodes, each with a map of objects in place of a store,
+//! Tests of `Repair` and `RowServer` together: two or three nodes, each with a map of objects in place of a store,
 //! become equal.
 
 use std::collections::VecDeque;
@@ -26,7 +26,7 @@ type Objects = BTreeMap<RowKey, Object>;
 /// A node. All of its data is synced.
 struct Side {
     repair: Repair,
-    server: Server<(usize, RequestId)>,
+    server: RowServer<(usize, RequestId)>,
     objects: Objects,
     pulled: Vec<(Partition, NodeId)>,
     is_synced: bool,
@@ -70,7 +70,7 @@ impl Side {
     fn new(index: usize, objects: Objects) -> Self {
         let config = RepairConfig { bytes_per_s: 1 << 40, objects_per_s: 1 << 40, ..RepairConfig::default() };
         let repair = Repair::new(NODES[index], config, [index as u8; 32]);
-        Self { repair, server: Server::new(1), objects, pulled: Vec::new(), is_synced: true }
+        Self { repair, server: RowServer::new(1), objects, pulled: Vec::new(), is_synced: true }
     }
 
     fn digests(&self, partition: Partition) -> PartitionDigests {
@@ -143,7 +143,7 @@ impl Rig {
         };
         for index in 0..COUNT {
             let holding = Holding { others: rig.others(index).collect(), heal_count: 1, is_leftover: false };
-            let held = Held {
+            let held = HeldData {
                 partitions: partitions.iter().map(|partition| (*partition, holding.clone())).collect(),
                 keyspaces: [(CLASS, KEYSPACES.into())].into(),
             };
@@ -224,10 +224,10 @@ impl Rig {
         let is_shown = from.0 == at || side.is_synced;
         let asked = match ask {
             RepairAsk::Roots { partitions, .. } => {
-                Asked::Roots(partitions.into_iter().map(|partition| (partition, is_shown)).collect())
+                RowsQuery::Roots(partitions.into_iter().map(|partition| (partition, is_shown)).collect())
             }
-            RepairAsk::Nodes { partition, level, nodes, .. } => Asked::Nodes { partition, level, nodes },
-            RepairAsk::Keys { partition, buckets, since, .. } => Asked::Keys { partition, buckets, since },
+            RepairAsk::Nodes { partition, level, nodes, .. } => RowsQuery::Nodes { partition, level, nodes },
+            RepairAsk::Keys { partition, buckets, since, .. } => RowsQuery::Keys { partition, buckets, since },
             RepairAsk::Sizes => panic!("these are not for comparing"),
         };
         let mut effects = Vec::new();

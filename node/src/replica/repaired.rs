@@ -6,16 +6,16 @@ use shoal_protocol::peer::ApplyCause;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Repaired {
     /// Sent because a read found this replica behind.
-    pub read_repair: Joined,
+    pub read_repair: RepairCount,
     /// Writes that this replica had missed, and that another node owed it or kept as a hint.
-    pub handoff: Joined,
+    pub handoff: RepairCount,
     /// Found by a comparison of hash trees.
-    pub exchange: Joined,
+    pub exchange: RepairCount,
 }
 
 /// Number and size of merged deltas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Joined {
+pub struct RepairCount {
     /// Number of deltas.
     pub keys: u64,
     /// Their canonical bytes.

@@ -1,7 +1,7 @@
 //! The transition from an older layout to the target: which node pulls which partition, and when the older
 //! layout can be retired.
 //!
-//! Shape: `Step` has two rings. If the same stores hold a partition under both, every quorum under one is a
+//! Shape: `TransitionStep` has two rings. If the same stores hold a partition under both, every quorum under one is a
 //! quorum under the other, and nothing moves. Otherwise each new holder pulls the partition from P old ones.
 //! The older layout can be retired when, for every partition, F old holders are fenced and S new ones are
 //! synced (see `Numbers`). Also, a majority of its members must be fenced: then the node that retires it
@@ -18,7 +18,7 @@ use super::Ring;
 
 /// The transition from an older layout to the target.
 #[derive(Clone, Copy, Debug)]
-pub struct Step<'a> {
+pub struct TransitionStep<'a> {
     /// Ring of the older layout.
     pub from: &'a Ring,
     /// Ring of the target.
@@ -45,7 +45,7 @@ impl Evidence {
     }
 }
 
-impl Step<'_> {
+impl TransitionStep<'_> {
     /// Returns whether the new holders must pull a partition.
     #[must_use]
     pub fn moves(&self, partition: Partition) -> bool {
@@ -107,7 +107,7 @@ mod tests {
         Ring::new(Layout::new(Intent { nodes }, (1..=count).map(|n| (NodeId(n), store(n))).collect()))
     }
 
-    fn is_over(step: Step<'_>, fenced: &[u64], synced: &[u64]) -> bool {
+    fn is_over(step: TransitionStep<'_>, fenced: &[u64], synced: &[u64]) -> bool {
         step.is_over([CLASS], &evidence(fenced, synced, &[]))
     }
 
@@ -122,21 +122,21 @@ mod tests {
     #[test]
     fn only_partitions_moved_by_a_join_are_pulled() {
         let (three, four) = (ring(3, None), ring(4, None));
-        let step = Step { from: &three, to: &four };
+        let step = TransitionStep { from: &three, to: &four };
         let moved: Vec<usize> = (1..=4).map(|n| step.incoming(CLASS, NodeId(n)).count()).collect();
         // Each partition that the fourth node takes over is pulled by all three of its new holders, so that a
         // quorum has it.
         let fourth = moved[3];
         assert!((150..=220).contains(&fourth), "{moved:?}");
         assert_eq!(moved.iter().sum::<usize>(), 3 * fourth);
-        let same = Step { from: &three, to: &three };
+        let same = TransitionStep { from: &three, to: &three };
         assert!((1..=3).all(|n| same.incoming(CLASS, NodeId(n)).next().is_none()));
     }
 
     #[test]
     fn a_layout_is_retired_when_enough_old_holders_are_fenced_and_enough_new_ones_synced() {
         let (three, four) = (ring(3, None), ring(4, None));
-        let step = Step { from: &three, to: &four };
+        let step = TransitionStep { from: &three, to: &four };
         assert!(!is_over(step, &[1], &[1, 2, 3, 4]));
         assert!(is_over(step, &[1, 2], &[1, 2, 3, 4]));
         assert!(is_over(step, &[1, 3], &[1, 2, 4]), "any one holder may be missing");
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn a_renewed_store_pulls_again_and_retiring_a_layout_without_keyspaces_needs_a_majority() {
         let (before, after) = (ring(3, None), ring(3, Some(2)));
-        let step = Step { from: &before, to: &after };
+        let step = TransitionStep { from: &before, to: &after };
         let holders: BTreeSet<u64> =
             (1..=3).filter(|n| step.incoming(CLASS, NodeId(*n)).count() == usize::from(PARTITIONS_COUNT)).collect();
         assert_eq!(holders, BTreeSet::from([1, 2, 3]));
@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn lost_stores_are_not_waited_for() {
         let (three, two) = (ring(3, None), ring(2, None));
-        let step = Step { from: &three, to: &two };
+        let step = TransitionStep { from: &three, to: &two };
         assert!(!step.is_over([CLASS], &evidence(&[1], &[1], &[])));
         assert!(!step.is_over([CLASS], &evidence(&[1], &[1], &[3])), "two holders are left");
         assert!(step.is_over([CLASS], &evidence(&[1], &[1], &[2, 3])));

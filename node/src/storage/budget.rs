@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// The limits of one store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Budget {
+pub struct StoreBudget {
     /// Bytes for memtables and the cache of decoded objects together. The memtables may take seven eighths;
     /// the cache gets the rest.
     pub bytes: usize,
@@ -13,7 +13,7 @@ pub struct Budget {
     pub log_bytes: usize,
 }
 
-impl Budget {
+impl StoreBudget {
     /// Divides the limits among `count` stores.
     #[must_use]
     pub fn shared_by(self, count: u8) -> Self {
@@ -46,7 +46,7 @@ impl Budget {
     }
 }
 
-impl Default for Budget {
+impl Default for StoreBudget {
     fn default() -> Self {
         Self { bytes: 256 << 20, log_bytes: 512 << 20 }
     }

@@ -80,13 +80,13 @@ impl Held {
 
 /// A readable object.
 #[derive(Debug)]
-pub struct Shown<'a> {
+pub struct ObjectRef<'a> {
     visible: &'a mut VisibleObject,
     key: &'a RowKey,
     digest_key: Option<&'a DigestKey>,
 }
 
-impl<'a> Shown<'a> {
+impl<'a> ObjectRef<'a> {
     pub(super) const fn new(visible: &'a mut VisibleObject, of: (&'a RowKey, Option<&'a DigestKey>)) -> Self {
         Self { visible, key: of.0, digest_key: of.1 }
     }

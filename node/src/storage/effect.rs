@@ -15,11 +15,11 @@ use shoal_protocol::object::DigestKey;
 use super::dropping::{DropId, DropRows};
 use super::exchange::{KeysId, KeysRequest};
 use super::key::{RowKey, RowRange};
-use super::lease::Leases;
+use super::lease::StoreLeases;
 use super::memtable::Memtable;
 use super::progress::RowsAt;
 use super::rowset::{
-    BucketKeys, FeedRow, FeedRows, IngestRow, LoadedRow, PartitionDigests, ScannedRows, VerifyReport, Written,
+    BucketKeys, FeedRow, FeedRows, IngestRow, LoadedRow, PartitionDigests, ScannedRows, VerifyReport, WriteVolume,
 };
 use super::watching::Changed;
 
@@ -42,14 +42,14 @@ pub enum StoreEffect {
 pub enum LogEffect {
     /// Write this record to the log, after those before it, and sync. `Synced` answers, once for all records
     /// synced together.
-    Append(Record),
+    Append(LogRecord),
     /// Drop log records that are in the rows. There is no answer.
     Trim {
         /// Records up to here are not needed any more.
         replay_from: Lsn,
     },
     /// Make a lease durable. `Leased` answers.
-    Lease(Leases),
+    Lease(StoreLeases),
     /// Store a small named blob in the meta file. `Persisted` answers.
     Persist {
         /// Repeated in the answer.
@@ -95,7 +95,7 @@ pub enum ReadEffect {
 
 /// One delta in the log, as received.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
+pub struct LogRecord {
     pub lsn: Lsn,
     pub key: RowKey,
     /// The delta in canonical bytes.
@@ -209,32 +209,32 @@ pub enum StoreDone {
         id: IngestId,
         keys: Vec<RowKey>,
         /// Amount of data written.
-        written: Written,
+        written: WriteVolume,
     },
     /// The rows are removed durably: no crash brings them back.
     Dropped {
         work: DropRows,
         /// Amount of data written.
-        written: Written,
+        written: WriteVolume,
     },
     /// The digests of a partition were computed again and compared.
     Verified { partition: Partition, report: Box<VerifyReport> },
     /// The room left on the disk changed.
-    Space(Room),
+    Space(DiskSpace),
     /// A piece of a memtable is in the rows.
     Flushed {
         /// The value in the `Flush`.
         replay_from: Option<Lsn>,
         /// Amount of data written.
-        written: Written,
+        written: WriteVolume,
     },
     /// The lease is durable.
-    Leased(Leases),
+    Leased(StoreLeases),
     /// The blob is durable.
     Persisted { ticket: PersistTicket },
     /// The engine failed. Unfinished work may or may not be on disk. No other completion follows before
     /// `Reopened`.
-    Failed(Failure),
+    Failed(StoreFailure),
     /// The engine was opened again, with the state on disk.
     Reopened(Box<Recovered>),
 }
@@ -310,7 +310,7 @@ pub enum StoreEvent {
     /// are dropped. For every delta above `synced()` it is unknown whether it was stored. Callers must forget
     /// the lsns of these deltas: they are never used again, so a later, higher `synced()` says nothing about
     /// them.
-    Failed(Failure),
+    Failed(StoreFailure),
     /// The store works again, with everything that it ever reported as synced.
     Reopened {
         /// See `Recovered::damaged_records`.
@@ -337,7 +337,7 @@ pub struct FeedPage {
 
 /// The room left on a disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Room {
+pub enum DiskSpace {
     /// Enough for all writes.
     #[default]
     Enough,
@@ -374,7 +374,7 @@ pub struct ScanRow {
 
 /// Why an engine failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Failure {
+pub enum StoreFailure {
     /// No space left. Reads work again after reopening; writes work once there is space.
     #[error("no space left on the disk")]
     Full,
@@ -397,11 +397,11 @@ pub struct Recovered {
     /// The cluster that the store belongs to, once known.
     pub cluster: Option<ClusterId>,
     /// Incarnation and lease ends.
-    pub leases: Leases,
+    pub leases: StoreLeases,
     /// The replayed log.
     pub memtable: Memtable,
     /// The room left on the disk.
-    pub room: Room,
+    pub room: DiskSpace,
     /// The state of the rows.
     pub rows: RowsAt,
     /// The named blobs.

@@ -23,7 +23,7 @@ use std::any::Any;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::effect::{Failure, StoreDone, StoreEffect};
+use super::effect::{StoreDone, StoreEffect, StoreFailure};
 
 pub use disk::{Disk, LogMode};
 pub use lanes::{Lane, LogLane, ReadLane, Rest, RowsLane};
@@ -84,31 +84,32 @@ fn failed_in(done: &[StoreDone]) -> bool {
 }
 
 /// Runs redb code. It panics on some damaged pages; a panic becomes a failure.
-fn guarded<T>(work: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
+fn guarded<T>(work: impl FnOnce() -> Result<T, StoreFailure>) -> Result<T, StoreFailure> {
     // A panic can leave only the database in an inconsistent state, and that is closed and never used again.
-    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| Err(Failure::Panicked { reason: message(&*panic) }))
+    catch_unwind(AssertUnwindSafe(work))
+        .unwrap_or_else(|panic| Err(StoreFailure::Panicked { reason: message(&*panic) }))
 }
 
 fn message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(ToString::to_string);
     text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default()
 }
-fn failed(error: impl Into<redb::Error>) -> Failure {
+fn failed(error: impl Into<redb::Error>) -> StoreFailure {
     let error = error.into();
     if let redb::Error::Io(error) = error {
         error.into()
     } else if matches!(error, redb::Error::PreviousIo | redb::Error::DatabaseClosed) {
-        Failure::Io { reason: error.to_string() }
+        StoreFailure::Io { reason: error.to_string() }
     } else if matches!(error, redb::Error::LockPoisoned(_)) {
-        Failure::Panicked { reason: error.to_string() }
+        StoreFailure::Panicked { reason: error.to_string() }
     } else {
         // The file was not written by this program: an invalid tree, or a missing table or one of another
         // type.
-        Failure::Damaged { reason: error.to_string() }
+        StoreFailure::Damaged { reason: error.to_string() }
     }
 }
 
-impl From<io::Error> for Failure {
+impl From<io::Error> for StoreFailure {
     fn from(error: io::Error) -> Self {
         if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
             Self::Full

@@ -19,7 +19,7 @@ use super::effect::{
 use super::feed::join_feed;
 use super::hint::all_hints;
 use super::key::{Extent, RowKey};
-use super::rowset::{BucketKeys, FeedRows, IngestRow, Written};
+use super::rowset::{BucketKeys, FeedRows, IngestRow, WriteVolume};
 
 /// Identifies a listing of keys of one store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -135,7 +135,7 @@ impl Store {
 
     /// Returns the bytes written to the rows so far, and to the log since it was last opened.
     #[must_use]
-    pub fn written(&self) -> (Written, u64) {
+    pub fn written(&self) -> (WriteVolume, u64) {
         (self.written, self.memtables.log_end())
     }
 
@@ -145,7 +145,7 @@ impl Store {
         self.leases.last_lsn()
     }
 
-    pub(super) fn dropped(&mut self, work: DropRows, written: &Written, events: &mut Vec<StoreEvent>) {
+    pub(super) fn dropped(&mut self, work: DropRows, written: &WriteVolume, events: &mut Vec<StoreEvent>) {
         self.written.add(written);
         self.progress.dropped();
         // Rows read in between may have been read before the removal.

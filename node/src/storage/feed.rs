@@ -14,7 +14,7 @@ use shoal_protocol::id::Lsn;
 
 use super::effect::{FeedId, FeedPage, FeedRequest};
 use super::key::RowKey;
-use super::memtable::{Entry, Memtable};
+use super::memtable::{Memtable, MemtableEntry};
 use super::memtables::Parts;
 use super::rowset::{FeedRow, FeedRows};
 
@@ -81,7 +81,7 @@ pub(super) fn join_feed(request: &FeedRequest, read: FeedRows, memtables: Parts<
 
 enum Change<'a> {
     Row(FeedRow),
-    Held(&'a RowKey, &'a Entry),
+    Held(&'a RowKey, &'a MemtableEntry),
 }
 
 impl Change<'_> {

@@ -14,7 +14,7 @@ use shoal_protocol::object::{Object, merge};
 
 use super::Store;
 use super::cache::Joined;
-use super::effect::{LogEffect, Record, StoreEffect};
+use super::effect::{LogEffect, LogRecord, StoreEffect};
 use super::key::RowKey;
 use super::memtable::Delta;
 
@@ -54,7 +54,7 @@ impl Store {
             }
         };
         self.watches.joined(key, lsn);
-        let record = Record { lsn, key: key.clone(), delta: bytes, heals };
+        let record = LogRecord { lsn, key: key.clone(), delta: bytes, heals };
         out.push(StoreEffect::Log(LogEffect::Append(record)));
         self.renew_leases(out);
         self.flush_when_big(out);

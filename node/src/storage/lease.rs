@@ -15,7 +15,7 @@ use super::Store;
 
 /// The durable leases: the incarnation that mints, and the ends of both counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Leases {
+pub struct StoreLeases {
     /// The store incarnation of the dots.
     pub incarnation: Actor,
     /// Only dots below this may have been minted.
@@ -27,8 +27,8 @@ pub struct Leases {
 /// The counters and their leases.
 #[derive(Clone, Debug)]
 pub(super) struct LeaseBook {
-    durable: Leases,
-    asked: Leases,
+    durable: StoreLeases,
+    asked: StoreLeases,
     /// The lease that a majority confirmed: no other process mints as this incarnation below its end.
     confirmed: Option<StoreLease>,
     dot_next: u64,
@@ -38,13 +38,13 @@ pub(super) struct LeaseBook {
 impl LeaseBook {
     /// Continues above all numbers that may have been used: the leases' ends, and `last`, the last lsn in the
     /// log.
-    pub(super) fn new(durable: Leases, last: Lsn) -> Self {
+    pub(super) fn new(durable: StoreLeases, last: Lsn) -> Self {
         let dot_next = durable.dots_end.max(1);
         let lsn_next = durable.lsns_end.max(last.0 + 1);
         Self { durable, asked: durable, confirmed: None, dot_next, lsn_next }
     }
 
-    pub(super) fn durable(&self) -> Leases {
+    pub(super) fn durable(&self) -> StoreLeases {
         self.durable
     }
 
@@ -75,13 +75,13 @@ impl LeaseBook {
         Lsn(self.durable.lsns_end.saturating_sub(1))
     }
 
-    pub(super) fn change_incarnation(&mut self, incarnation: Actor) -> Leases {
+    pub(super) fn change_incarnation(&mut self, incarnation: Actor) -> StoreLeases {
         self.asked.incarnation = incarnation;
         self.asked
     }
 
     /// Returns the lease to write next, if less than half a block is left.
-    pub(super) fn wanted(&mut self) -> Option<Leases> {
+    pub(super) fn wanted(&mut self) -> Option<StoreLeases> {
         let dots = wanted(self.dot_next, self.asked.dots_end, DOTS_BLOCK);
         let lsns = wanted(self.lsn_next, self.asked.lsns_end, LSNS_BLOCK);
         if dots.is_none() && lsns.is_none() {
@@ -92,7 +92,7 @@ impl LeaseBook {
         Some(self.asked)
     }
 
-    pub(super) fn leased(&mut self, leases: Leases) {
+    pub(super) fn leased(&mut self, leases: StoreLeases) {
         self.durable = leases;
     }
 
@@ -117,7 +117,7 @@ impl Store {
     /// and requested by this process.
     #[must_use]
     pub fn lease_to_confirm(&self) -> Option<StoreLease> {
-        let Leases { incarnation, dots_end, .. } = self.leases.durable();
+        let StoreLeases { incarnation, dots_end, .. } = self.leases.durable();
         self.leases.is_own().then_some(StoreLease { incarnation, lease_end: dots_end })
     }
 
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     /// Makes the lease durable and confirmed.
-    fn grant(book: &mut LeaseBook, asked: Leases) {
+    fn grant(book: &mut LeaseBook, asked: StoreLeases) {
         book.leased(asked);
         book.confirmed(StoreLease { incarnation: asked.incarnation, lease_end: asked.dots_end });
     }
@@ -162,7 +162,7 @@ mod tests {
     }
 
     fn fresh() -> LeaseBook {
-        LeaseBook::new(Leases { incarnation: Actor(1), dots_end: 0, lsns_end: 0 }, Lsn(0))
+        LeaseBook::new(StoreLeases { incarnation: Actor(1), dots_end: 0, lsns_end: 0 }, Lsn(0))
     }
 
     #[test]

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use super::budget::Budget;
+use super::budget::StoreBudget;
 use super::effect::{StoreEffect, push_load};
 use super::key::RowKey;
 
@@ -20,7 +20,7 @@ pub(super) struct Loads {
 }
 
 impl Loads {
-    pub(super) const fn new(budget: Budget) -> Self {
+    pub(super) const fn new(budget: StoreBudget) -> Self {
         let reading_count_max = budget.bytes / OBJECT_BYTES + 1;
         Self { wanted: BTreeSet::new(), waiting: VecDeque::new(), reading_count: 0, reading_count_max, count: 0 }
     }
@@ -83,7 +83,7 @@ mod tests {
             Some(StoreEffect::Reads(ReadEffect::Load { keys })) => keys,
             _ => Vec::new(),
         };
-        let (mut loads, mut out) = (Loads::new(Budget { bytes: OBJECT_BYTES, log_bytes: 1 }), Vec::new());
+        let (mut loads, mut out) = (Loads::new(StoreBudget { bytes: OBJECT_BYTES, log_bytes: 1 }), Vec::new());
         (1..=4).chain(1..=4).for_each(|number| loads.want(&key(number), &mut out));
         assert_eq!((read(&mut out), loads.count), (vec![key(1), key(2)], 4));
         loads.done(&key(1));

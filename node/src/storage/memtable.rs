@@ -24,7 +24,7 @@ use super::key::RowKey;
 /// Joined deltas by object.
 #[derive(Clone, Debug, Default)]
 pub struct Memtable {
-    entries: BTreeMap<RowKey, Entry>,
+    entries: BTreeMap<RowKey, MemtableEntry>,
     orders: Orders,
     bytes: usize,
     last: Lsn,
@@ -44,7 +44,7 @@ pub struct Delta<'a> {
 
 /// The joined deltas of one object.
 #[derive(Clone, Debug)]
-pub struct Entry {
+pub struct MemtableEntry {
     held: Held,
     /// Number of deltas joined, up to 255.
     joined_count: u8,
@@ -78,7 +78,7 @@ impl Memtable {
     pub(super) fn hold(&mut self, key: &RowKey, whole: &[u8], (lsn, heals): (Lsn, bool)) {
         self.last = self.last.max(lsn);
         self.orders.note(key, lsn);
-        let mut entry = Entry { held: Held::Encoded(whole.into()), joined_count: 1, lsn, heals };
+        let mut entry = MemtableEntry { held: Held::Encoded(whole.into()), joined_count: 1, lsn, heals };
         self.bytes += entry.bytes();
         match self.entries.entry(key.clone()) {
             btree_map::Entry::Vacant(vacant) => {
@@ -104,7 +104,8 @@ impl Memtable {
                 let removal = lost.and_then(|lost| removal(delta.object.lww_losers(), lost));
                 let bytes = removal
                     .map_or_else(|| delta.bytes.into(), |removal| merge(delta.object, &removal).encode()[..].into());
-                let entry = Entry { held: Held::Encoded(bytes), joined_count: 1, lsn: delta.lsn, heals: delta.heals };
+                let entry =
+                    MemtableEntry { held: Held::Encoded(bytes), joined_count: 1, lsn: delta.lsn, heals: delta.heals };
                 self.bytes += key.as_bytes().len() + entry.bytes();
                 vacant.insert(entry);
                 self.orders.note(key, delta.lsn);
@@ -149,17 +150,20 @@ impl Memtable {
     }
 
     #[must_use]
-    pub fn get(&self, key: &RowKey) -> Option<&Entry> {
+    pub fn get(&self, key: &RowKey) -> Option<&MemtableEntry> {
         self.entries.get(key)
     }
 
     /// Iterates over all entries in row order.
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&RowKey, &Entry)> {
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&RowKey, &MemtableEntry)> {
         self.entries.iter()
     }
 
     /// Iterates over the entries between two bounds, which must be in order.
-    pub fn range(&self, bounds: (Bound<RowKey>, Bound<RowKey>)) -> impl DoubleEndedIterator<Item = (&RowKey, &Entry)> {
+    pub fn range(
+        &self,
+        bounds: (Bound<RowKey>, Bound<RowKey>),
+    ) -> impl DoubleEndedIterator<Item = (&RowKey, &MemtableEntry)> {
         self.entries.range(bounds)
     }
 
@@ -181,7 +185,7 @@ impl Memtable {
     }
 }
 
-impl Entry {
+impl MemtableEntry {
     /// Returns the joined deltas as an object.
     ///
     /// # Panics

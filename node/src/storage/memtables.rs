@@ -14,9 +14,9 @@ use std::sync::Arc;
 use shoal_protocol::causality::Context;
 use shoal_protocol::id::{Lsn, Partition};
 
-use super::budget::Budget;
+use super::budget::StoreBudget;
 use super::key::{Extent, RowKey, partition_bounds};
-use super::memtable::{Delta, Entry, Memtable};
+use super::memtable::{Delta, Memtable, MemtableEntry};
 
 #[derive(Debug)]
 pub(super) struct Memtables {
@@ -26,7 +26,7 @@ pub(super) struct Memtables {
     log_end: u64,
     /// Length of the log when `active` began.
     active_from: u64,
-    budget: Budget,
+    budget: StoreBudget,
 }
 
 #[derive(Debug)]
@@ -52,7 +52,7 @@ pub(super) type Parts<T> = [Option<T>; 3];
 
 impl Memtables {
     /// Starts with the replayed log, all of which is synced.
-    pub(super) fn new(budget: Budget, replayed: Memtable) -> Self {
+    pub(super) fn new(budget: StoreBudget, replayed: Memtable) -> Self {
         Self { active: replayed, frozen: None, log_end: 0, active_from: 0, budget }
     }
 
@@ -92,7 +92,7 @@ impl Memtables {
     }
 
     /// Returns the entries of `key`.
-    pub(super) fn entries(&self, key: &RowKey) -> Parts<&Entry> {
+    pub(super) fn entries(&self, key: &RowKey) -> Parts<&MemtableEntry> {
         self.tables().map(|memtable| memtable?.get(key))
     }
 
@@ -183,7 +183,7 @@ mod tests {
 
     use super::*;
 
-    const BUDGET: Budget = Budget { bytes: 64 << 10, log_bytes: 1 << 20 };
+    const BUDGET: StoreBudget = StoreBudget { bytes: 64 << 10, log_bytes: 1 << 20 };
 
     /// Joins deltas under new keys until `memtables` hold this many bytes.
     fn fill(memtables: &mut Memtables, lsns: &mut std::ops::RangeFrom<u64>, bytes: usize) {

@@ -168,7 +168,7 @@ impl VerifyReport {
 
 /// Amount of data written by flushes and ingests: keys and values, not pages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Written {
+pub struct WriteVolume {
     pub chunks: u64,
     pub rows: u64,
     /// Bytes of rows.
@@ -181,7 +181,7 @@ pub struct Written {
 
 /// A chunk of rows that was committed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Chunk {
+pub struct CommittedChunk {
     pub rows: u64,
     /// Bytes of all keys and values written.
     pub bytes: u64,
@@ -199,7 +199,7 @@ pub struct IngestRow {
     pub lsn: Lsn,
 }
 
-impl Written {
+impl WriteVolume {
     /// Adds the amount of other work.
     pub fn add(&mut self, other: &Self) {
         self.chunks += other.chunks;

@@ -15,7 +15,7 @@ use shoal_protocol::object::Object;
 use super::cache::{Cache, Cached};
 use super::effect::{ScanId, ScanPage, ScanRequest, ScanRow};
 use super::key::RowKey;
-use super::memtable::{Entry, Memtable};
+use super::memtable::{Memtable, MemtableEntry};
 use super::memtables::Parts;
 use super::rowset::{ScannedRow, ScannedRows};
 
@@ -69,7 +69,7 @@ pub(super) struct Tables<'a> {
 #[derive(Default)]
 struct Found<'a> {
     row: Option<&'a ScannedRow>,
-    entries: Parts<&'a Entry>,
+    entries: Parts<&'a MemtableEntry>,
 }
 
 /// Builds the page of visible objects from `read` and the memtables. Takes an object that would have to be

@@ -36,11 +36,11 @@ pub enum KeyspaceCommand {
 }
 
 /// Result of a change: the keyspace after the change (before it, for a drop), or the error.
-pub type Verdict = Result<KeyspaceInfo, RequestError>;
+pub type KeyspaceResult = Result<KeyspaceInfo, RequestError>;
 
 /// A command with its request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Change {
+pub struct KeyspaceCall {
     /// Repeated in the verdict.
     pub request: RequestId,
     /// When the caller stops waiting.
@@ -84,7 +84,7 @@ impl Pending {
     }
 
     /// Returns the verdict when there is one. May start the next step in `state`.
-    fn advance(&mut self, now: Instant, state: &mut SystemState) -> Option<Verdict> {
+    fn advance(&mut self, now: Instant, state: &mut SystemState) -> Option<KeyspaceResult> {
         let id = self.info.id;
         let (stored, needed) = state.majority(&self.stored);
         let (acked, needed_u8) = (saturated(stored), saturated(needed));
@@ -176,10 +176,10 @@ impl Changes {
     pub(super) fn begin(
         &mut self,
         wall: WallTime,
-        change: Change,
+        change: KeyspaceCall,
         state: &mut SystemState,
         rng: &mut ChaCha8Rng,
-    ) -> Option<Verdict> {
+    ) -> Option<KeyspaceResult> {
         if state.formed().is_none() {
             return Some(Err(RequestError::NotServing { reason: "the cluster is not formed yet".into() }));
         }
@@ -213,7 +213,7 @@ impl Changes {
         &mut self,
         now: Instant,
         state: &mut SystemState,
-        verdicts: &mut Vec<(RequestId, Verdict)>,
+        verdicts: &mut Vec<(RequestId, KeyspaceResult)>,
     ) -> bool {
         let left_over = self.left_over(state);
         for id in &left_over {

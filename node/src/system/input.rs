@@ -5,8 +5,8 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, Class, LayoutId, NodeId, RequestId, SystemId};
 use shoal_protocol::layout::NodeRole;
 
-use super::changes::{Change, Verdict};
-use super::intents::IntentChange;
+use super::changes::{KeyspaceCall, KeyspaceResult};
+use super::intents::IntentCall;
 use super::layouts::StoresId;
 use super::state::StateError;
 
@@ -80,10 +80,10 @@ pub enum SystemInput {
         /// The version from the effect.
         version: u64,
     },
-    /// Change a keyspace. One `Verdict` answers.
-    Change(Change),
+    /// Change a keyspace. One `KeyspaceResult` answers.
+    Change(KeyspaceCall),
     /// Change the layout or a credential. One `Intended` answers.
-    Intend(IntentChange),
+    Intend(IntentCall),
     /// Time has passed.
     Tick,
 }
@@ -115,8 +115,8 @@ pub enum SystemEffect {
     },
     /// The durable state changed: read `view`, `layouts` and `keyspaces` again.
     Changed,
-    /// Result of a `Change`.
-    Verdict { request: RequestId, verdict: Verdict },
+    /// Result of a `KeyspaceCall`.
+    Verdict { request: RequestId, verdict: KeyspaceResult },
     /// Result of an `Intend`.
     Intended {
         request: RequestId,

@@ -54,7 +54,7 @@ impl IntentCommand {
 
 /// A command with its request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct IntentChange {
+pub struct IntentCall {
     /// Repeated in the verdict.
     pub request: RequestId,
     /// When the caller stops waiting.
@@ -166,8 +166,8 @@ pub(super) struct Intents {
 
 impl Intents {
     /// Begins a change, or refuses it.
-    pub(super) fn begin(&mut self, change: IntentChange, state: &SystemState) -> Result<(), RequestError> {
-        let IntentChange { request, deadline, command } = change;
+    pub(super) fn begin(&mut self, change: IntentCall, state: &SystemState) -> Result<(), RequestError> {
+        let IntentCall { request, deadline, command } = change;
         if state.formed().is_none() {
             return Err(RequestError::NotServing { reason: "the cluster is not formed yet".into() });
         }

@@ -60,7 +60,7 @@ struct World {
     machines: Vec<Machine>,
     links: BTreeSet<(usize, usize)>,
     formed: BTreeSet<LayoutId>,
-    verdicts: BTreeMap<RequestId, Verdict>,
+    verdicts: BTreeMap<RequestId, KeyspaceResult>,
     intended: BTreeMap<RequestId, Result<(), RequestError>>,
     requests_count: u64,
 }
@@ -314,7 +314,7 @@ impl World {
         self.requests_count += 1;
         let request = RequestId(self.requests_count);
         let deadline = Instant(self.now.0 + 5_000_000);
-        self.handle(node, SystemInput::Change(Change { request, deadline, command }));
+        self.handle(node, SystemInput::Change(KeyspaceCall { request, deadline, command }));
         request
     }
 

@@ -4,7 +4,7 @@
 use shoal_node::host::disk::DirectoryDisk;
 use shoal_node::storage::engine::Disk;
 use shoal_node::storage::engine::log::{Log, LogOptions};
-use shoal_node::storage::{Record, RowKey};
+use shoal_node::storage::{LogRecord, RowKey};
 use shoal_protocol::address::Place;
 use shoal_protocol::id::{Class, KeyspaceId, Lsn, Partition};
 use tempfile::TempDir;
@@ -37,7 +37,7 @@ impl Syncing {
             let group = self.last + 1..=end.min(self.last + at_once);
             self.last = *group.end();
             let record =
-                |lsn| Record { lsn: Lsn(lsn), key: key.clone(), delta: vec![0; VALUE_BYTES].into(), heals: false };
+                |lsn| LogRecord { lsn: Lsn(lsn), key: key.clone(), delta: vec![0; VALUE_BYTES].into(), heals: false };
             self.log.append(&self.disk, &group.map(record).collect::<Vec<_>>())?;
             if self.log.position() - self.released >= LogOptions::default().segment_bytes {
                 self.released = self.log.position();

@@ -18,11 +18,11 @@ use shoal_protocol::time::WallTime;
 
 use super::{Write, door};
 use crate::coordinator::entry::Entry;
-use crate::coordinator::{Cx, Step, Surroundings};
+use crate::coordinator::{ClusterView, Step, StepContext};
 
 impl Write {
     /// Creates a write from an operation that no session has bound.
-    pub(crate) fn minted(around: Surroundings<'_>, operate: Operate) -> Result<Self, RequestError> {
+    pub(crate) fn minted(around: ClusterView<'_>, operate: Operate) -> Result<Self, RequestError> {
         let info = door::keyspace(around, operate.place.keyspace)?;
         let observed = operate.context.map(|context| door::open(around, &operate.place, &context)).transpose()?;
         let expires_at = info.spec.ttl_s.map(|s| WallTime(around.now.wall.0 + u64::from(s) * 1_000));
@@ -36,7 +36,7 @@ impl Write {
     }
 
     /// Takes the delta that `node` has bound as the write, and sends it to all primaries.
-    pub(super) fn bound_by(&mut self, cx: &mut Cx<'_>, node: NodeId, delta: Bytes) -> Step {
+    pub(super) fn bound_by(&mut self, cx: &mut StepContext<'_>, node: NodeId, delta: Bytes) -> Step {
         let Ok(object) = Object::decode(&delta) else { return self.gone(cx, node) };
         self.bound = Some((object.context().clone(), object.hlc_max()));
         self.entry = Entry::Bound { delta };
@@ -49,7 +49,7 @@ impl Write {
     /// or refused it. The late delta is not used. But `node` binds nothing more for this key under the same
     /// actor before it sees its dot (`PeerResponse::Bound`), so it gets the dot without content. Then it gets
     /// the write, like all others.
-    pub(super) fn bound_late(&mut self, cx: &mut Cx<'_>, node: NodeId, response: &PeerResponse) -> Step {
+    pub(super) fn bound_late(&mut self, cx: &mut StepContext<'_>, node: NodeId, response: &PeerResponse) -> Step {
         if let PeerResponse::Bound { delta, author } = response
             && let Ok(unused) = Object::decode(delta)
         {

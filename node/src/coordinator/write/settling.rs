@@ -5,12 +5,12 @@ use shoal_protocol::address::Place;
 use shoal_protocol::id::NodeId;
 
 use super::super::entry::Entry;
-use super::super::{Cx, Owing};
+use super::super::{MissedWrite, StepContext};
 use super::Write;
 
 impl Write {
     /// Notes the debts of an answered write once no more acks are expected. Until then, frees the delta if possible.
-    pub(super) fn settle(&mut self, cx: &mut Cx<'_>, is_over: bool) {
+    pub(super) fn settle(&mut self, cx: &mut StepContext<'_>, is_over: bool) {
         if !self.answered || self.settled {
             return;
         }
@@ -32,19 +32,19 @@ impl Write {
         };
         let lsn = Some(lsn);
         for target in self.primaries.iter().copied().filter(|node| !has(node) && !self.stand_ins.holds_for(*node)) {
-            cx.owe(Owing { target, partition: self.partition, by, lsn });
+            cx.note_missed_write(MissedWrite { target, partition: self.partition, by, lsn });
         }
     }
 
     /// Lets every pair of replicas compare the partition, if no replica has acknowledged the write and any of them may
     /// have it. This happens to a coordinator that can send to the replicas and receives nothing from them.
-    fn compare_replicas(&self, cx: &mut Cx<'_>) {
+    fn compare_replicas(&self, cx: &mut StepContext<'_>) {
         if !self.may_apply() {
             return;
         }
         for (index, by) in self.primaries.iter().enumerate() {
             for target in &self.primaries[index + 1..] {
-                cx.owe(Owing { target: *target, partition: self.partition, by: *by, lsn: None });
+                cx.note_missed_write(MissedWrite { target: *target, partition: self.partition, by: *by, lsn: None });
             }
         }
     }

@@ -12,7 +12,7 @@ use super::{Handoff, Source};
 impl Handoff {
     /// Returns what each target may not have yet, ordered by node.
     #[must_use]
-    pub fn owed(&self, now: Instant) -> Vec<Owed> {
+    pub fn undelivered(&self, now: Instant) -> Vec<Owed> {
         let mut owed: BTreeMap<NodeId, Owed> = BTreeMap::new();
         let nothing = |target| Owed { target, hints: Amount::default(), hints_oldest_s: 0, partitions: Vec::new() };
         let giving = self.jobs.values().filter_map(|job| match &job.source {
@@ -49,16 +49,16 @@ mod tests {
         let partition = |n| Partition { class: Class { n, r: 0, w: 0 }, index: 7 };
         handoff.admit(now, (a, partition(0x83)), 100);
         handoff.admit(now, (a, partition(0x84)), 50);
-        handoff.owe(now, (b, partition(3)), Lsn(4));
+        handoff.note_missed_write(now, (b, partition(3)), Lsn(4));
         let later = now + Duration::from_secs(9);
         let hints = Amount { keys: 2, bytes: 150 };
         let to_a = Owed { target: a, hints, hints_oldest_s: 9, partitions: Vec::new() };
         let to_b = Owed { target: b, hints: Amount::default(), hints_oldest_s: 0, partitions: vec![partition(3)] };
-        assert_eq!(handoff.owed(later), [to_a.clone(), to_b.clone()]);
+        assert_eq!(handoff.undelivered(later), [to_a.clone(), to_b.clone()]);
         handoff.reach(later, BTreeSet::from([a]));
         handoff.tick(later, &mut Vec::new());
-        assert_eq!(handoff.owed(later), [to_a, to_b], "a hint that is being delivered is still owed");
-        handoff.keep_debts(|_, _| false);
-        assert_eq!(handoff.owed(later).len(), 1);
+        assert_eq!(handoff.undelivered(later), [to_a, to_b], "a hint that is being delivered is still owed");
+        handoff.retain_missed_writes(|_, _| false);
+        assert_eq!(handoff.undelivered(later).len(), 1);
     }
 }

@@ -17,7 +17,7 @@ use super::open::{LOG_FILES, META_FILE, OpenError, ROWS_FILE, damaged, exists, i
 use super::rows::RowsWriter;
 use crate::storage::cell::CellPlace;
 use crate::storage::hint::is_hint_partition;
-use crate::storage::lease::Leases;
+use crate::storage::lease::StoreLeases;
 use crate::storage::progress::RowsAt;
 use crate::storage::rowset::VerifyReport;
 
@@ -44,7 +44,7 @@ pub struct Identity {
     /// Number of this store among those of the node.
     pub place: CellPlace,
     /// Incarnation and lease ends.
-    pub leases: Leases,
+    pub leases: StoreLeases,
 }
 
 /// Content of a store, in numbers.

@@ -9,8 +9,10 @@ use super::meta::Meta;
 use super::room::RoomWatch;
 use super::rows::{RowsReader, RowsWriter, Rules};
 use super::{Disk, guarded};
-use crate::storage::effect::{Failure, FeedRequest, Ingest, LogEffect, ReadEffect, Record, RowsEffect, StoreDone};
-use crate::storage::rowset::{Chunk, IngestRow, VerifyReport};
+use crate::storage::effect::{
+    FeedRequest, Ingest, LogEffect, LogRecord, ReadEffect, RowsEffect, StoreDone, StoreFailure,
+};
+use crate::storage::rowset::{CommittedChunk, IngestRow, VerifyReport};
 
 /// One worker of an engine.
 pub trait Lane {
@@ -33,7 +35,7 @@ pub trait Lane {
 struct Mortal<T>(Option<T>);
 
 impl<T> Mortal<T> {
-    fn work(&mut self, work: impl FnOnce(&mut T, &mut Vec<StoreDone>) -> Result<(), Failure>) -> Vec<StoreDone> {
+    fn work(&mut self, work: impl FnOnce(&mut T, &mut Vec<StoreDone>) -> Result<(), StoreFailure>) -> Vec<StoreDone> {
         let mut done = Vec::new();
         let Some(alive) = &mut self.0 else { return done };
         if let Err(failure) = guarded(|| work(alive, &mut done)) {
@@ -105,8 +107,8 @@ impl<D: Disk> Lane for LogLane<D> {
 }
 
 impl<D: Disk> LogWork<D> {
-    fn perform(&mut self, effects: Vec<LogEffect>, done: &mut Vec<StoreDone>) -> Result<(), Failure> {
-        let mut records: Vec<Record> = Vec::with_capacity(effects.len());
+    fn perform(&mut self, effects: Vec<LogEffect>, done: &mut Vec<StoreDone>) -> Result<(), StoreFailure> {
+        let mut records: Vec<LogRecord> = Vec::with_capacity(effects.len());
         let mut others = Vec::new();
         for effect in effects {
             match effect {
@@ -138,7 +140,7 @@ impl<D: Disk> LogWork<D> {
         Ok(())
     }
 
-    fn look(&mut self, done: &mut Vec<StoreDone>) -> Result<(), Failure> {
+    fn look(&mut self, done: &mut Vec<StoreDone>) -> Result<(), StoreFailure> {
         self.looked_at = self.log.position();
         done.extend(self.room.look(&self.disk)?.map(StoreDone::Space));
         Ok(())
@@ -152,7 +154,7 @@ pub struct RowsLane {
 }
 
 /// Called after every written chunk of rows. It may sleep to leave time for the other lanes.
-pub type Rest = Box<dyn FnMut(Chunk) + Send>;
+pub type Rest = Box<dyn FnMut(CommittedChunk) + Send>;
 
 impl RowsLane {
     pub(super) fn new(rows: RowsWriter) -> Self {
@@ -217,7 +219,7 @@ impl Lane for RowsLane {
 
 /// Ingests rows. Several loads become one transaction, because a transaction for each costs more than writing
 /// its rows.
-fn ingest(rows: &mut RowsWriter, loads: Vec<Ingest>, rest: &mut Rest) -> Result<Vec<StoreDone>, Failure> {
+fn ingest(rows: &mut RowsWriter, loads: Vec<Ingest>, rest: &mut Rest) -> Result<Vec<StoreDone>, StoreFailure> {
     let mut all: Vec<IngestRow> = loads.iter().flat_map(|load| load.rows.iter().cloned()).collect();
     all.sort_by(|a, b| a.key.cmp(&b.key));
     let mut written = Vec::new();

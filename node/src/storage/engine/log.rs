@@ -28,7 +28,7 @@ use std::collections::VecDeque;
 use redb::StorageBackend;
 use shoal_protocol::id::Lsn;
 
-use crate::storage::effect::{Failure, Record};
+use crate::storage::effect::{LogRecord, StoreFailure};
 
 use super::disk::Disk;
 use group::{GROUP_BYTES_MAX, Place, fitting, group_bytes};
@@ -123,8 +123,8 @@ impl<F: StorageBackend> Log<F> {
         store_id: u64,
         replay_from: Lsn,
         options: LogOptions,
-        visit: &mut dyn FnMut(Record),
-    ) -> Result<(Self, Replayed), Failure> {
+        visit: &mut dyn FnMut(LogRecord),
+    ) -> Result<(Self, Replayed), StoreFailure> {
         let block = BLOCK_BYTES as u64;
         let LogOptions { segment_bytes } = options;
         assert!(segment_bytes.is_multiple_of(block) && segment_bytes >= 2 * block, "segments of {segment_bytes} bytes");
@@ -160,7 +160,7 @@ impl<F: StorageBackend> Log<F> {
     ///
     /// # Panics
     /// Panics if an lsn is not higher than all previous ones.
-    pub fn append<D: Disk<LogFile = F>>(&mut self, disk: &D, records: &[Record]) -> Result<(), Failure> {
+    pub fn append<D: Disk<LogFile = F>>(&mut self, disk: &D, records: &[LogRecord]) -> Result<(), StoreFailure> {
         self.stopping(|log| {
             let grow = records.is_sorted_by(|before, after| before.lsn < after.lsn);
             assert!(grow && records.first().is_none_or(|first| first.lsn > log.last), "lsns grow");
@@ -184,7 +184,7 @@ impl<F: StorageBackend> Log<F> {
     ///
     /// # Errors
     /// The disk failed.
-    pub fn seal<D: Disk<LogFile = F>>(&mut self, disk: &D) -> Result<(), Failure> {
+    pub fn seal<D: Disk<LogFile = F>>(&mut self, disk: &D) -> Result<(), StoreFailure> {
         self.stopping(|log| {
             if log.is_unsealed {
                 if log.active.as_ref().is_some_and(|active| active.room() > 0) {
@@ -202,7 +202,7 @@ impl<F: StorageBackend> Log<F> {
     ///
     /// # Errors
     /// The disk failed.
-    pub fn prepare<D: Disk<LogFile = F>>(&mut self, disk: &D) -> Result<(), Failure> {
+    pub fn prepare<D: Disk<LogFile = F>>(&mut self, disk: &D) -> Result<(), StoreFailure> {
         self.stopping(|log| log.make_free(disk, log.options.segment_bytes))
     }
 
@@ -211,7 +211,7 @@ impl<F: StorageBackend> Log<F> {
     ///
     /// # Errors
     /// The disk failed.
-    pub fn keep_ahead<D: Disk<LogFile = F>>(&mut self, disk: &D) -> Result<(), Failure> {
+    pub fn keep_ahead<D: Disk<LogFile = F>>(&mut self, disk: &D) -> Result<(), StoreFailure> {
         let used = self.active.as_ref().map_or(0, |active| active.offset);
         let piece = (self.options.segment_bytes / PIECES_COUNT).next_multiple_of(BLOCK_BYTES as u64);
         self.stopping(|log| log.make_free(disk, (2 * used).next_multiple_of(piece)))
@@ -222,7 +222,7 @@ impl<F: StorageBackend> Log<F> {
     ///
     /// # Errors
     /// The disk failed.
-    pub fn release<D: Disk<LogFile = F>>(&mut self, disk: &D, replay_from: Lsn) -> Result<(), Failure> {
+    pub fn release<D: Disk<LogFile = F>>(&mut self, disk: &D, replay_from: Lsn) -> Result<(), StoreFailure> {
         self.stopping(|log| {
             let is_done = |segment: &mut Segment| segment.records.is_none_or(|(_, last)| last <= replay_from);
             while let Some(mut segment) = log.full.pop_front_if(is_done) {
@@ -258,9 +258,9 @@ impl<F: StorageBackend> Log<F> {
     }
 
     /// Runs `work`. After an error or a panic in it, the log refuses everything until it is opened again.
-    fn stopping<T>(&mut self, work: impl FnOnce(&mut Self) -> Result<T, Failure>) -> Result<T, Failure> {
+    fn stopping<T>(&mut self, work: impl FnOnce(&mut Self) -> Result<T, StoreFailure>) -> Result<T, StoreFailure> {
         if self.has_failed {
-            return Err(Failure::Io { reason: "the log has failed and must be opened again".into() });
+            return Err(StoreFailure::Io { reason: "the log has failed and must be opened again".into() });
         }
         self.has_failed = true; // in case `work` panics
         let worked = work(self);
@@ -269,7 +269,7 @@ impl<F: StorageBackend> Log<F> {
     }
 
     /// Starts a segment with room for a group of `bytes` bytes. Its header names the last record before it.
-    fn activate<D: Disk<LogFile = F>>(&mut self, disk: &D, first: Lsn, bytes: u64) -> Result<(), Failure> {
+    fn activate<D: Disk<LogFile = F>>(&mut self, disk: &D, first: Lsn, bytes: u64) -> Result<(), StoreFailure> {
         if let Some(Active { segment, .. }) = self.active.take() {
             if segment.records.is_some() { self.full.push_back(segment) } else { self.free.push_back(segment) }
         }
@@ -290,7 +290,7 @@ impl<F: StorageBackend> Log<F> {
         Ok(())
     }
 
-    fn create<D: Disk<LogFile = F>>(&mut self, disk: &D, bytes: u64) -> Result<Segment, Failure> {
+    fn create<D: Disk<LogFile = F>>(&mut self, disk: &D, bytes: u64) -> Result<Segment, StoreFailure> {
         let unfinished = match self.unfinished.take().filter(|unfinished| unfinished.bytes == bytes) {
             Some(unfinished) => unfinished,
             None => Unfinished::begin(disk, bytes)?,
@@ -301,7 +301,7 @@ impl<F: StorageBackend> Log<F> {
     }
 
     /// Prepares the next segment up to the offset `through`, if no segment is free.
-    fn make_free<D: Disk<LogFile = F>>(&mut self, disk: &D, through: u64) -> Result<(), Failure> {
+    fn make_free<D: Disk<LogFile = F>>(&mut self, disk: &D, through: u64) -> Result<(), StoreFailure> {
         let bytes = self.options.segment_bytes;
         if self.free.iter().any(|segment| segment.bytes == bytes) {
             return Ok(());
@@ -311,12 +311,12 @@ impl<F: StorageBackend> Log<F> {
             return Ok(());
         }
         match self.make(disk, through) {
-            Err(Failure::Full) => Ok(()),
+            Err(StoreFailure::Full) => Ok(()),
             made => made,
         }
     }
 
-    fn make<D: Disk<LogFile = F>>(&mut self, disk: &D, through: u64) -> Result<(), Failure> {
+    fn make<D: Disk<LogFile = F>>(&mut self, disk: &D, through: u64) -> Result<(), StoreFailure> {
         let bytes = self.options.segment_bytes;
         let mut unfinished = match self.unfinished.take() {
             Some(unfinished) => unfinished,
@@ -332,7 +332,7 @@ impl<F: StorageBackend> Log<F> {
     }
 
     /// Writes and syncs a group of records that fit into the active segment.
-    fn write(&mut self, records: &[Record]) -> Result<(), Failure> {
+    fn write(&mut self, records: &[LogRecord]) -> Result<(), StoreFailure> {
         let Some(active) = &mut self.active else { return Ok(()) };
         let bytes = group_bytes(records);
         if self.buffer.len() < bytes {
@@ -373,8 +373,8 @@ pub fn inspect<D: Disk>(
     disk: &D,
     store_id: u64,
     replay_from: Lsn,
-    visit: &mut dyn FnMut(Record),
-) -> Result<(Vec<SegmentInfo>, Replayed), Failure> {
+    visit: &mut dyn FnMut(LogRecord),
+) -> Result<(Vec<SegmentInfo>, Replayed), StoreFailure> {
     let found = replay::read(disk, store_id, replay_from, visit)?;
     Ok((describe(found.free.iter(), found.full.iter(), std::iter::empty()), found.replayed))
 }
@@ -383,7 +383,7 @@ pub fn inspect<D: Disk>(
 ///
 /// # Errors
 /// The disk failed.
-pub fn files<D: Disk>(disk: &D) -> Result<Vec<String>, Failure> {
+pub fn files<D: Disk>(disk: &D) -> Result<Vec<String>, StoreFailure> {
     Ok(segment::files(disk)?.into_iter().map(|(_, name)| name).collect())
 }
 

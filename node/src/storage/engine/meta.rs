@@ -13,8 +13,8 @@ use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use shoal_protocol::id::{Actor, ClusterId, NodeId};
 
 use crate::storage::cell::{CellId, CellPlace};
-use crate::storage::effect::Failure;
-use crate::storage::lease::Leases;
+use crate::storage::effect::StoreFailure;
+use crate::storage::lease::StoreLeases;
 use crate::storage::row::{Kind, seal, unseal};
 
 use super::failed;
@@ -48,24 +48,24 @@ impl Meta {
     }
 
     /// Writes the initial content.
-    pub(super) fn begin(&self, identity: Identity, leases: Leases) -> Result<(), Failure> {
+    pub(super) fn begin(&self, identity: Identity, leases: StoreLeases) -> Result<(), StoreFailure> {
         self.put(&[(IDENTITY, &encode_identity(identity)), (LEASES, &encode_leases(leases))])
     }
 
-    pub(super) fn put_identity(&self, identity: Identity) -> Result<(), Failure> {
+    pub(super) fn put_identity(&self, identity: Identity) -> Result<(), StoreFailure> {
         self.put(&[(IDENTITY, &encode_identity(identity))])
     }
 
-    pub(super) fn put_leases(&self, leases: Leases) -> Result<(), Failure> {
+    pub(super) fn put_leases(&self, leases: StoreLeases) -> Result<(), StoreFailure> {
         self.put(&[(LEASES, &encode_leases(leases))])
     }
 
-    pub(super) fn put_blob(&self, name: &str, bytes: &[u8]) -> Result<(), Failure> {
+    pub(super) fn put_blob(&self, name: &str, bytes: &[u8]) -> Result<(), StoreFailure> {
         self.put(&[(&format!("{BLOB}{name}"), bytes)])
     }
 
     /// Reads and checks everything.
-    pub(super) fn read(&self) -> Result<(Identity, Leases, BTreeMap<String, Bytes>), Failure> {
+    pub(super) fn read(&self) -> Result<(Identity, StoreLeases, BTreeMap<String, Bytes>), StoreFailure> {
         let transaction = self.database.begin_read().map_err(failed)?;
         let table = transaction.open_table(META).map_err(failed)?;
         let (mut identity, mut leases, mut blobs) = (None, None, BTreeMap::new());
@@ -85,7 +85,7 @@ impl Meta {
         Ok((identity.ok_or_else(|| damaged(IDENTITY))?, leases.ok_or_else(|| damaged(LEASES))?, blobs))
     }
 
-    fn put(&self, values: &[(&str, &[u8])]) -> Result<(), Failure> {
+    fn put(&self, values: &[(&str, &[u8])]) -> Result<(), StoreFailure> {
         let mut transaction = self.database.begin_write().map_err(failed)?;
         transaction.set_two_phase_commit(true);
         {
@@ -98,8 +98,8 @@ impl Meta {
     }
 }
 
-fn damaged(name: &str) -> Failure {
-    Failure::Damaged { reason: format!("the entry `{name}` of the meta file is unreadable") }
+fn damaged(name: &str) -> StoreFailure {
+    StoreFailure::Damaged { reason: format!("the entry `{name}` of the meta file is unreadable") }
 }
 
 fn encode_identity(identity: Identity) -> Vec<u8> {
@@ -126,13 +126,13 @@ fn decode_identity(body: &[u8]) -> Option<Identity> {
     (cell < count).then_some(Identity { format, store_id, node: NodeId(node), cluster, place })
 }
 
-fn encode_leases(leases: Leases) -> Vec<u8> {
+fn encode_leases(leases: StoreLeases) -> Vec<u8> {
     [leases.incarnation.0, leases.dots_end, leases.lsns_end].iter().flat_map(|number| number.to_be_bytes()).collect()
 }
 
-fn decode_leases(body: &[u8]) -> Option<Leases> {
+fn decode_leases(body: &[u8]) -> Option<StoreLeases> {
     let [incarnation, dots_end, lsns_end] = numbers(body)?;
-    Some(Leases { incarnation: Actor(incarnation), dots_end, lsns_end })
+    Some(StoreLeases { incarnation: Actor(incarnation), dots_end, lsns_end })
 }
 
 fn numbers<const COUNT: usize>(body: &[u8]) -> Option<[u64; COUNT]> {

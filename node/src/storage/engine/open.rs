@@ -14,8 +14,8 @@ use shoal_protocol::id::{Actor, ClusterId, Lsn, NodeId};
 use shoal_protocol::object::Object;
 
 use crate::storage::cell::CellPlace;
-use crate::storage::effect::{Failure, Record, Recovered};
-use crate::storage::lease::Leases;
+use crate::storage::effect::{LogRecord, Recovered, StoreFailure};
+use crate::storage::lease::StoreLeases;
 use crate::storage::memtable::{Delta, Memtable};
 
 use super::disk::Disk;
@@ -62,7 +62,7 @@ pub enum Doubt {
     Disk,
 }
 
-impl Failure {
+impl StoreFailure {
     /// Returns how thoroughly to check when the store is opened after this failure.
     #[must_use]
     pub fn doubt(&self) -> Doubt {
@@ -103,7 +103,7 @@ pub enum OpenError {
     Damaged { file: &'static str, reason: String },
     /// The disk failed or is full. Repair it, or free some space, and start again.
     #[error("{0}")]
-    Disk(Failure),
+    Disk(StoreFailure),
 }
 
 impl<D: Disk> Engine<D> {
@@ -213,7 +213,7 @@ fn create<D: Disk>(
     disk: &D,
     options: &OpenOptions,
     file: &'static str,
-    fill: impl FnOnce(Database) -> Result<(), Failure>,
+    fill: impl FnOnce(Database) -> Result<(), StoreFailure>,
 ) -> Result<(), OpenError> {
     let new = if file == ROWS_FILE { ROWS_NEW_FILE } else { META_NEW_FILE };
     let database = open_file(disk, options, new)?;
@@ -224,10 +224,10 @@ fn create<D: Disk>(
     disk.rename(new, file).map_err(|error| OpenError::Disk(error.into()))
 }
 
-fn begin_meta(database: Database, store_id: u64, options: &OpenOptions) -> Result<(), Failure> {
+fn begin_meta(database: Database, store_id: u64, options: &OpenOptions) -> Result<(), StoreFailure> {
     let OpenOptions { node, cluster, place, .. } = *options;
     let identity = Identity { format: FORMAT, store_id, node, cluster, place };
-    let leases = Leases { incarnation: options.incarnation, dots_end: 0, lsns_end: 0 };
+    let leases = StoreLeases { incarnation: options.incarnation, dots_end: 0, lsns_end: 0 };
     Meta::new(database).begin(identity, leases)
 }
 
@@ -264,7 +264,7 @@ fn replay<D: Disk>(
     (store_id, replay_from): (u64, Lsn),
     marks: &Marks,
     options: &OpenOptions,
-) -> Result<(Log<D::LogFile>, Replay), Failure> {
+) -> Result<(Log<D::LogFile>, Replay), StoreFailure> {
     let mut replayed = Replay { memtable: Memtable::default(), damaged_records: 0 };
     let (log, found) = Log::open(disk, store_id, replay_from, options.log, &mut |record| {
         replayed.memtable.pass(record.lsn);
@@ -274,7 +274,7 @@ fn replay<D: Disk>(
         // The checksum was right, so these bytes should decode. If they do not, the record counts as damaged.
         match Object::decode_shared(&record.delta) {
             Ok(delta) => {
-                let Record { key, delta: bytes, lsn, heals } = &record;
+                let LogRecord { key, delta: bytes, lsn, heals } = &record;
                 let heals = *heals && marks.is_whole(key, *lsn);
                 replayed.memtable.join(key, Delta { object: &delta, bytes, lsn: *lsn, heals });
             }
@@ -329,10 +329,10 @@ fn is_damage(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }
 
-pub(super) fn in_file<T>(file: &'static str, work: impl FnOnce() -> Result<T, Failure>) -> Result<T, OpenError> {
+pub(super) fn in_file<T>(file: &'static str, work: impl FnOnce() -> Result<T, StoreFailure>) -> Result<T, OpenError> {
     guarded(work).map_err(|failure| match failure {
-        Failure::Damaged { reason } | Failure::Panicked { reason } => damaged(file, &reason),
-        Failure::Full | Failure::Io { .. } => OpenError::Disk(failure),
+        StoreFailure::Damaged { reason } | StoreFailure::Panicked { reason } => damaged(file, &reason),
+        StoreFailure::Full | StoreFailure::Io { .. } => OpenError::Disk(failure),
     })
 }
 
@@ -361,7 +361,7 @@ mod tests {
         let meta = Meta::new(database);
         let place = CellPlace::ALONE;
         let identity = Identity { format: FORMAT + 1, store_id: 1, node: NodeId(1), cluster: None, place };
-        meta.begin(identity, Leases { incarnation: Actor(1), dots_end: 0, lsns_end: 0 }).unwrap();
+        meta.begin(identity, StoreLeases { incarnation: Actor(1), dots_end: 0, lsns_end: 0 }).unwrap();
         let (identity, ..) = meta.read().unwrap();
         let options = OpenOptions {
             node: NodeId(1),

@@ -13,30 +13,30 @@ use std::io;
 use redb::StorageBackend;
 
 use super::Disk;
-use crate::storage::effect::Room;
+use crate::storage::effect::DiskSpace;
 
 /// Watches the disk of one store.
 #[derive(Debug)]
 pub(super) struct RoomWatch {
     reserve_bytes: u64,
     has_ballast: bool,
-    room: Room,
+    room: DiskSpace,
 }
 
 impl RoomWatch {
     /// Checks the free space for the first time, before any file is opened.
     pub(super) fn begin<D: Disk>(disk: &D, reserve_bytes: u64, has_ballast: bool) -> io::Result<Self> {
-        let mut watch = Self { reserve_bytes, has_ballast, room: Room::Enough };
+        let mut watch = Self { reserve_bytes, has_ballast, room: DiskSpace::Enough };
         watch.look(disk)?;
         Ok(watch)
     }
 
-    pub(super) fn room(&self) -> Room {
+    pub(super) fn room(&self) -> DiskSpace {
         self.room
     }
 
     /// Checks the free space again. Returns the room if it changed.
-    pub(super) fn look<D: Disk>(&mut self, disk: &D) -> io::Result<Option<Room>> {
+    pub(super) fn look<D: Disk>(&mut self, disk: &D) -> io::Result<Option<DiskSpace>> {
         let free = match disk.free_bytes() {
             // If the system does not report free space, a full disk is noticed only by failing writes.
             Err(error) if error.kind() == io::ErrorKind::Unsupported => return Ok(None),
@@ -45,13 +45,13 @@ impl RoomWatch {
         let before = self.room;
         let above = |bytes: u64, was_above: bool| if was_above { bytes } else { bytes / 4 * 5 };
         self.room = if free < self.reserve_bytes / 8 {
-            Room::None
-        } else if free < above(self.reserve_bytes, before < Room::Low) {
-            Room::Low
-        } else if free < above(2 * self.reserve_bytes, before < Room::Scarce) {
-            Room::Scarce
+            DiskSpace::None
+        } else if free < above(self.reserve_bytes, before < DiskSpace::Low) {
+            DiskSpace::Low
+        } else if free < above(2 * self.reserve_bytes, before < DiskSpace::Scarce) {
+            DiskSpace::Scarce
         } else {
-            Room::Enough
+            DiskSpace::Enough
         };
         if self.has_ballast {
             self.keep_ballast(disk, free)?;
@@ -62,11 +62,13 @@ impl RoomWatch {
     fn keep_ballast<D: Disk>(&self, disk: &D, free: u64) -> io::Result<()> {
         let is_there = disk.exists(BALLAST_FILE)?;
         match self.room {
-            Room::None if is_there => disk.remove(BALLAST_FILE),
-            Room::Enough | Room::Scarce if !is_there && free >= self.reserve_bytes + 2 * self.ballast_bytes() => {
+            DiskSpace::None if is_there => disk.remove(BALLAST_FILE),
+            DiskSpace::Enough | DiskSpace::Scarce
+                if !is_there && free >= self.reserve_bytes + 2 * self.ballast_bytes() =>
+            {
                 fill(disk, self.ballast_bytes())
             }
-            Room::None | Room::Low | Room::Scarce | Room::Enough => Ok(()),
+            DiskSpace::None | DiskSpace::Low | DiskSpace::Scarce | DiskSpace::Enough => Ok(()),
         }
     }
 

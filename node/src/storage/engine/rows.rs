@@ -33,7 +33,7 @@ use redb::{Database, ReadableDatabase, ReadableTableMetadata, TableDefinition, W
 use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::object::DigestKey;
 
-use crate::storage::effect::Failure;
+use crate::storage::effect::StoreFailure;
 use crate::storage::key::successor;
 use crate::storage::progress::RowsAt;
 use crate::storage::row::{Kind, seal, unseal};
@@ -74,7 +74,7 @@ struct Shared {
 }
 
 /// Creates the tables in an empty file of the store `store_id`.
-pub(super) fn begin(database: &Database, store_id: u64) -> Result<(), Failure> {
+pub(super) fn begin(database: &Database, store_id: u64) -> Result<(), StoreFailure> {
     let transaction = write(database)?;
     transaction.open_table(ROWS).map_err(failed)?;
     transaction.open_table(DIGESTS).map_err(failed)?;
@@ -87,7 +87,7 @@ pub(super) fn begin(database: &Database, store_id: u64) -> Result<(), Failure> {
 }
 
 /// Returns whether no row was ever written.
-pub(super) fn is_unused(database: &Database) -> Result<bool, Failure> {
+pub(super) fn is_unused(database: &Database) -> Result<bool, StoreFailure> {
     let transaction = database.begin_read().map_err(failed)?;
     transaction.open_table(ROWS).map_err(failed)?.is_empty().map_err(failed)
 }
@@ -95,10 +95,12 @@ pub(super) fn is_unused(database: &Database) -> Result<bool, Failure> {
 impl RowsWriter {
     /// Opens the rows in `database`, which must belong to the store `store_id`. `cache_bytes` is the size of
     /// redb's page cache.
-    pub(super) fn open(database: Database, store_id: u64, cache_bytes: usize) -> Result<Self, Failure> {
+    pub(super) fn open(database: Database, store_id: u64, cache_bytes: usize) -> Result<Self, StoreFailure> {
         let snapshot = Snapshot::take(&database)?;
         if snapshot.store_id != store_id {
-            return Err(Failure::Damaged { reason: "the file and the meta file belong to different stores".into() });
+            return Err(StoreFailure::Damaged {
+                reason: "the file and the meta file belong to different stores".into(),
+            });
         }
         let shared = Shared { current: Mutex::new(Arc::new(snapshot)), database };
         Ok(Self { shared: Arc::new(shared), bounds: Bounds::within(cache_bytes) })
@@ -110,7 +112,7 @@ impl RowsWriter {
     }
 
     /// Runs `work` in one transaction and shows the result to the readers.
-    fn commit<T>(&self, work: impl FnOnce(&WriteTransaction) -> Result<T, Failure>) -> Result<T, Failure> {
+    fn commit<T>(&self, work: impl FnOnce(&WriteTransaction) -> Result<T, StoreFailure>) -> Result<T, StoreFailure> {
         let transaction = write(&self.shared.database)?;
         let done = work(&transaction)?;
         transaction.commit().map_err(failed)?;
@@ -141,24 +143,24 @@ impl RowsReader {
 
 /// Begins a transaction that lets the file be opened without a long repair after a crash
 /// (docs/decisions/0011).
-fn write(database: &Database) -> Result<WriteTransaction, Failure> {
+fn write(database: &Database) -> Result<WriteTransaction, StoreFailure> {
     let mut transaction = database.begin_write().map_err(failed)?;
     transaction.set_quick_repair(true);
     Ok(transaction)
 }
 
-fn put_state(transaction: &WriteTransaction, name: &str, number: u64) -> Result<(), Failure> {
+fn put_state(transaction: &WriteTransaction, name: &str, number: u64) -> Result<(), StoreFailure> {
     let mut state = transaction.open_table(STATE).map_err(failed)?;
     let sealed = seal(Kind::State, name.as_bytes(), &[&number.to_be_bytes()]);
     state.insert(name, sealed.as_slice()).map_err(failed)?;
     Ok(())
 }
 
-fn state_number(name: &str, sealed: Option<&[u8]>) -> Result<u64, Failure> {
+fn state_number(name: &str, sealed: Option<&[u8]>) -> Result<u64, StoreFailure> {
     sealed
         .and_then(|sealed| unseal(Kind::State, name.as_bytes(), sealed)?.try_into().ok())
         .map(u64::from_be_bytes)
-        .ok_or_else(|| Failure::Damaged { reason: format!("the entry `{name}` is unreadable") })
+        .ok_or_else(|| StoreFailure::Damaged { reason: format!("the entry `{name}` is unreadable") })
 }
 
 /// Calls `over` with the range of all keys that begin with `prefix`.

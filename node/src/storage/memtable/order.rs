@@ -12,7 +12,7 @@ use shoal_protocol::id::{Lsn, Partition};
 
 use super::Memtable;
 use crate::storage::key::{RowKey, partition_bounds};
-use crate::storage::memtable::Entry;
+use crate::storage::memtable::MemtableEntry;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Orders {
@@ -73,7 +73,7 @@ impl Memtable {
         partition: Partition,
         after: Lsn,
         count_max: usize,
-    ) -> Vec<(&RowKey, &Entry)> {
+    ) -> Vec<(&RowKey, &MemtableEntry)> {
         let Some(order) = self.orders.by_partition.get(&partition) else {
             let entries = self.entries.range(partition_bounds(partition));
             let mut changed: Vec<_> = entries.filter(|(_, entry)| entry.lsn > after).collect();

@@ -18,7 +18,7 @@ impl World {
         self.requests_count += 1;
         let request = RequestId(self.requests_count);
         let deadline = Instant(self.now.0 + 5_000_000);
-        self.handle(node, SystemInput::Intend(IntentChange { request, deadline, command }));
+        self.handle(node, SystemInput::Intend(IntentCall { request, deadline, command }));
         loop {
             if let Some(result) = self.intended.remove(&request) {
                 return result;

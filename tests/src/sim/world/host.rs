@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_node::node::{ConnectionId, Node, NodeConfig, NodeLimits};
 use shoal_node::repair::RepairConfig;
-use shoal_node::storage::Budget;
+use shoal_node::storage::StoreBudget;
 use shoal_node::storage::engine::Doubt;
 use shoal_node::system::JoinMode;
 use shoal_protocol::id::{Actor, ClusterId, NodeId, RequestId};
@@ -154,7 +154,7 @@ pub(super) fn config(scenario: &Scenario, index: usize) -> NodeConfig {
         limits: NodeLimits {
             objects: scenario.limits,
             handoff: scenario.handoff,
-            storage: Budget { bytes: scenario.storage.budget_bytes, log_bytes: 8 << 20 },
+            storage: StoreBudget { bytes: scenario.storage.budget_bytes, log_bytes: 8 << 20 },
             repair: RepairConfig {
                 exchange_period_ms: EXCHANGE_PERIOD.as_millis() as usize,
                 scrub_period_s: scenario.scrub_period_s,

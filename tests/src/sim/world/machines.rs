@@ -5,7 +5,7 @@ use std::time::Duration;
 use shoal_node::node::{Input, Node};
 use shoal_node::storage::engine::log::LogOptions;
 use shoal_node::storage::engine::{Doubt, Engine, OpenError, OpenOptions, cells};
-use shoal_node::storage::{CellId, CellPlace, Failure, LogEffect, Recovered, StoreDone, StoreEffect};
+use shoal_node::storage::{CellId, CellPlace, LogEffect, Recovered, StoreDone, StoreEffect, StoreFailure};
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::Object;
 use shoal_protocol::time::Instant;
@@ -229,7 +229,7 @@ impl World {
         found
     }
 
-    fn doubt(&mut self, node: usize, cell: CellId, failure: &Failure) {
+    fn doubt(&mut self, node: usize, cell: CellId, failure: &StoreFailure) {
         let doubt = &mut self.hosts[node].doubt[usize::from(cell.0)];
         *doubt = failure.doubt().max(*doubt);
     }

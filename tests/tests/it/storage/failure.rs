@@ -1,7 +1,7 @@
 //! I/O errors and full disks: the store stops, reports the error, and after reopening has all synced data.
 
 use shoal_node::storage::engine::{OpenError, OpenOptions};
-use shoal_node::storage::{Failure, StoreEvent};
+use shoal_node::storage::{StoreEvent, StoreFailure};
 use shoal_tests::sim::disk::{SimDisk, Space, Survival};
 
 use super::rig::{History, KEYS_COUNT, Rig, check, key, options, random, workload};
@@ -88,7 +88,7 @@ fn a_read_error_stops_the_store_until_it_is_reopened() {
                 });
                 failures += usize::from(rig.has_failed());
             }
-            Err(OpenError::Disk(Failure::Io { .. })) => failures += 1,
+            Err(OpenError::Disk(StoreFailure::Io { .. })) => failures += 1,
             Err(other) => panic!("read error {point}: {other}"),
         }
         copy.calm();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use rand_chacha::ChaCha8Rng;
 use shoal_node::storage::engine::Engine;
-use shoal_node::storage::{Failure, RowKey, ScanId, ScanPage, StoreDone, StoreEffect, StoreEvent, Visible};
+use shoal_node::storage::{RowKey, ScanId, ScanPage, StoreDone, StoreEffect, StoreEvent, StoreFailure, Visible};
 use shoal_protocol::id::Lsn;
 use shoal_protocol::object::Object;
 use shoal_protocol::peer::PeerScan;
@@ -251,7 +251,7 @@ impl World {
     /// running reads arrive late.
     fn fail_and_reopen(&mut self) {
         self.failures += 1;
-        self.rig.take_in(StoreDone::Failed(Failure::Io { reason: "power".into() }));
+        self.rig.take_in(StoreDone::Failed(StoreFailure::Io { reason: "power".into() }));
         assert!(matches!(self.rig.store.visible(&key(0), &mut self.rig.out), Visible::Failed));
         let nothing = Object::default();
         self.refused.push(self.rig.store.apply(&key(0), &nothing, nothing.encode(), &mut self.rig.out));

@@ -12,8 +12,8 @@ use shoal_node::storage::engine::inspect::StoppedStore;
 use shoal_node::storage::engine::log::LogOptions;
 use shoal_node::storage::engine::{Doubt, Engine, OpenError, OpenOptions};
 use shoal_node::storage::{
-    Budget, CellPlace, Failure, PersistTicket, Recovered, RowKey, ScanPage, Store, StoreDone, StoreEffect, StoreEvent,
-    Visible,
+    CellPlace, PersistTicket, Recovered, RowKey, ScanPage, Store, StoreBudget, StoreDone, StoreEffect, StoreEvent,
+    StoreFailure, Visible,
 };
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::Dot;
@@ -29,7 +29,7 @@ pub(super) const LWW: KeyspaceId = KeyspaceId(2);
 const SESSION: Actor = Actor::session(30_000, 1);
 
 /// Small enough for several flushes during a hundred deltas.
-pub(super) const BUDGET: Budget = Budget { bytes: 16 << 10, log_bytes: 256 << 10 };
+pub(super) const BUDGET: StoreBudget = StoreBudget { bytes: 16 << 10, log_bytes: 256 << 10 };
 
 pub(super) fn options() -> OpenOptions {
     OpenOptions {
@@ -136,7 +136,7 @@ impl Rig {
         page.unwrap_or_default()
     }
 
-    pub(super) fn failure(&self) -> Option<Failure> {
+    pub(super) fn failure(&self) -> Option<StoreFailure> {
         self.events.iter().find_map(|event| match event {
             StoreEvent::Failed(failure) => Some(failure.clone()),
             _ => None,

@@ -12,7 +12,7 @@
 use bytes::Bytes;
 use shoal_protocol::id::Lsn;
 
-use crate::storage::effect::Record;
+use crate::storage::effect::LogRecord;
 use crate::storage::key::RowKey;
 
 use super::block::{BLOCK_BYTES, whole_blocks};
@@ -62,8 +62,8 @@ impl<'a> Group<'a> {
     }
 
     /// Decodes the records; `None` if they are invalid.
-    pub(super) fn records(&self) -> Option<Vec<Record>> {
-        let mut records: Vec<Record> = Vec::new();
+    pub(super) fn records(&self) -> Option<Vec<LogRecord>> {
+        let mut records: Vec<LogRecord> = Vec::new();
         let mut body = Fields(self.body);
         let mut previous = self.previous;
         for _ in 0..self.records_count {
@@ -80,12 +80,12 @@ impl<'a> Group<'a> {
 }
 
 /// Returns the length of a group with `records`.
-pub(super) fn group_bytes(records: &[Record]) -> usize {
+pub(super) fn group_bytes(records: &[LogRecord]) -> usize {
     whole_blocks(HEAD_BYTES + records.iter().map(record_bytes).sum::<usize>())
 }
 
 /// Returns how many of `records`, from the first on, make a group that fits into `room` bytes.
-pub(super) fn fitting(records: &[Record], room: u64) -> usize {
+pub(super) fn fitting(records: &[LogRecord], room: u64) -> usize {
     let mut bytes = HEAD_BYTES;
     let mut count = 0;
     for record in records {
@@ -100,7 +100,7 @@ pub(super) fn fitting(records: &[Record], room: u64) -> usize {
 
 /// Writes the group of `records` into `out`, and fills the rest with zeros. `previous` is the last record
 /// before the group.
-pub(super) fn write(out: &mut [u8], place: Place, previous: Lsn, records: &[Record]) {
+pub(super) fn write(out: &mut [u8], place: Place, previous: Lsn, records: &[LogRecord]) {
     let body_bytes: usize = records.iter().map(record_bytes).sum();
     let first = records.first().map_or(previous, |record| record.lsn);
     let last = records.last().map_or(previous, |record| record.lsn);
@@ -127,7 +127,7 @@ pub(super) fn write(out: &mut [u8], place: Place, previous: Lsn, records: &[Reco
     sum.copy_from_slice(&checksum(place.store_id, place.offset, rest));
 }
 
-fn record_bytes(record: &Record) -> usize {
+fn record_bytes(record: &LogRecord) -> usize {
     RECORD_HEAD_BYTES + record.key.as_bytes().len() + record.delta.len()
 }
 
@@ -186,13 +186,13 @@ impl<'a> Fields<'a> {
         Some(taken)
     }
 
-    fn record(&mut self) -> Option<Record> {
+    fn record(&mut self) -> Option<LogRecord> {
         let lsn = self.lsn()?;
         let [flags] = self.take()?;
         let (key_bytes, delta_bytes) = (self.length()?, self.length()?);
         let key = RowKey::decode(self.bytes(key_bytes)?)?;
         let delta = Bytes::copy_from_slice(self.bytes(delta_bytes)?);
-        (flags <= 1).then_some(Record { lsn, key, delta, heals: flags == 1 })
+        (flags <= 1).then_some(LogRecord { lsn, key, delta, heals: flags == 1 })
     }
 }
 
@@ -212,14 +212,14 @@ mod tests {
 
     const PLACE: Place = Place { store_id: 7, epoch: 3, offset: 4096 };
 
-    fn record(lsn: u64, delta_bytes: usize) -> Record {
+    fn record(lsn: u64, delta_bytes: usize) -> LogRecord {
         let place = address::Place { keyspace: KeyspaceId(9), collection: "c".into(), key: format!("{lsn}").into() };
         let key = RowKey::new(Partition { class: Class { n: 3, r: 0, w: 0 }, index: 7 }, &place);
-        Record { lsn: Lsn(lsn), key, delta: vec![b'd'; delta_bytes].into(), heals: lsn.is_multiple_of(2) }
+        LogRecord { lsn: Lsn(lsn), key, delta: vec![b'd'; delta_bytes].into(), heals: lsn.is_multiple_of(2) }
     }
 
     /// Creates a file with one group after its first block.
-    fn file(records: &[Record]) -> Vec<u8> {
+    fn file(records: &[LogRecord]) -> Vec<u8> {
         let mut file = vec![0; BLOCK_BYTES + group_bytes(records)];
         write(&mut file[BLOCK_BYTES..], PLACE, Lsn(4), records);
         file

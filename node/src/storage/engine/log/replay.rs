@@ -14,7 +14,7 @@
 use redb::StorageBackend;
 use shoal_protocol::id::Lsn;
 
-use crate::storage::effect::{Failure, Record};
+use crate::storage::effect::{LogRecord, StoreFailure};
 use crate::storage::engine::disk::Disk;
 
 use super::block::{BLOCK_BYTES, Blocks};
@@ -89,8 +89,8 @@ pub(super) fn read<D: Disk>(
     disk: &D,
     store_id: u64,
     replay_from: Lsn,
-    visit: &mut dyn FnMut(Record),
-) -> Result<Found, Failure> {
+    visit: &mut dyn FnMut(LogRecord),
+) -> Result<Found, StoreFailure> {
     let files = files(disk)?;
     let next_number = files.last().map_or(1, |(number, _)| number + 1);
     let mut candidates = Vec::new();
@@ -122,7 +122,7 @@ struct Candidate {
 
 /// Reads a segment's header. Without a readable header, the epoch is that of the segment's newest group,
 /// because the segment may still be in use.
-fn candidate<D: Disk>(disk: &D, store_id: u64, name: String) -> Result<Candidate, Failure> {
+fn candidate<D: Disk>(disk: &D, store_id: u64, name: String) -> Result<Candidate, StoreFailure> {
     let file = disk.open_log(&name)?;
     let bytes = file.len()?;
     let mut header = None;
@@ -130,7 +130,7 @@ fn candidate<D: Disk>(disk: &D, store_id: u64, name: String) -> Result<Candidate
         let mut block = Blocks::zeroed(BLOCK_BYTES);
         file.read(0, &mut block)?;
         let found = Header::decode(&block, store_id);
-        header = found.map_err(|foreign| Failure::Damaged { reason: format!("`{name}` {foreign}") })?;
+        header = found.map_err(|foreign| StoreFailure::Damaged { reason: format!("`{name}` {foreign}") })?;
     }
     let epoch = match header {
         Some(header) => header.epoch,
@@ -143,8 +143,9 @@ fn candidate<D: Disk>(disk: &D, store_id: u64, name: String) -> Result<Candidate
 }
 
 /// Reads the whole blocks of a file.
-fn content(file: &impl StorageBackend, bytes: u64) -> Result<Blocks, Failure> {
-    let bytes = usize::try_from(bytes).map_err(|_| Failure::Damaged { reason: "a log file is too long".into() })?;
+fn content(file: &impl StorageBackend, bytes: u64) -> Result<Blocks, StoreFailure> {
+    let bytes =
+        usize::try_from(bytes).map_err(|_| StoreFailure::Damaged { reason: "a log file is too long".into() })?;
     let mut content = Blocks::zeroed(bytes - bytes % BLOCK_BYTES);
     file.read(0, &mut content)?;
     Ok(content)
@@ -169,7 +170,7 @@ fn groups(content: &[u8], store_id: u64) -> impl Iterator<Item = (usize, Group<'
 struct Replay<'a> {
     store_id: u64,
     replay_from: Lsn,
-    visit: &'a mut dyn FnMut(Record),
+    visit: &'a mut dyn FnMut(LogRecord),
     replayed: Replayed,
     /// End of the last good group or header.
     end: Option<(String, u64)>,
@@ -183,7 +184,7 @@ impl Replay<'_> {
         disk: &D,
         segment: &mut Segment,
         header: Option<Header>,
-    ) -> Result<Option<Tail>, Failure> {
+    ) -> Result<Option<Tail>, StoreFailure> {
         if let Some(header) = header {
             self.follow(header.previous, &segment.name);
             self.replayed.last = self.replayed.last.max(header.previous);
@@ -232,7 +233,7 @@ impl Replay<'_> {
         self.replayed.last = self.replayed.last.max(group.last);
     }
 
-    fn record(&mut self, record: Record) {
+    fn record(&mut self, record: LogRecord) {
         if record.lsn > self.replay_from {
             self.replayed.records_count += 1;
             (self.visit)(record);

@@ -14,7 +14,7 @@ use std::io;
 use redb::StorageBackend;
 use shoal_protocol::id::Lsn;
 
-use crate::storage::effect::Failure;
+use crate::storage::effect::StoreFailure;
 use crate::storage::engine::disk::Disk;
 
 use super::block::{BLOCK_BYTES, Blocks};
@@ -89,7 +89,7 @@ pub(super) enum Foreign {
 }
 
 /// Returns the segments' files by number. The numbers do not give their order in the log.
-pub(super) fn files<D: Disk>(disk: &D) -> Result<Vec<(u64, String)>, Failure> {
+pub(super) fn files<D: Disk>(disk: &D) -> Result<Vec<(u64, String)>, StoreFailure> {
     let names = disk.list()?.into_iter();
     let mut files: Vec<_> = names.filter_map(|name| Some((number_of(&name)?, name))).collect();
     files.sort();
@@ -106,7 +106,7 @@ pub(super) struct Unfinished<F> {
 
 impl<F: StorageBackend> Unfinished<F> {
     /// Starts to create a file of `bytes` bytes, and removes any other unfinished one.
-    pub(super) fn begin<D: Disk<LogFile = F>>(disk: &D, bytes: u64) -> Result<Self, Failure> {
+    pub(super) fn begin<D: Disk<LogFile = F>>(disk: &D, bytes: u64) -> Result<Self, StoreFailure> {
         clear_unfinished(disk)?;
         let file = disk.open_log(NEW_FILE)?;
         let unfinished = Self { file, bytes, filled: 0 };
@@ -116,14 +116,14 @@ impl<F: StorageBackend> Unfinished<F> {
     }
 
     /// Fills the file with zeros up to `through`. Returns whether it is complete.
-    pub(super) fn fill<D: Disk<LogFile = F>>(&mut self, disk: &D, through: u64) -> Result<bool, Failure> {
+    pub(super) fn fill<D: Disk<LogFile = F>>(&mut self, disk: &D, through: u64) -> Result<bool, StoreFailure> {
         let filled = self.write_zeros(through.min(self.bytes));
         self.kept(disk, filled)?;
         Ok(self.filled == self.bytes)
     }
 
     /// Completes the file, and makes it durable under the name of `number`.
-    pub(super) fn finish<D: Disk<LogFile = F>>(mut self, disk: &D, number: u64) -> Result<Segment, Failure> {
+    pub(super) fn finish<D: Disk<LogFile = F>>(mut self, disk: &D, number: u64) -> Result<Segment, StoreFailure> {
         let synced = self.write_zeros(self.bytes).and_then(|()| self.file.sync_data());
         self.kept(disk, synced)?;
         let name = format!("{PREFIX}{number:06}");
@@ -143,7 +143,7 @@ impl<F: StorageBackend> Unfinished<F> {
     }
 
     /// Removes the file after an error, because the disk may be full.
-    fn kept<D: Disk>(&self, disk: &D, worked: io::Result<()>) -> Result<(), Failure> {
+    fn kept<D: Disk>(&self, disk: &D, worked: io::Result<()>) -> Result<(), StoreFailure> {
         worked.map_err(|error| {
             let _ = disk.remove(NEW_FILE);
             error.into()
@@ -152,7 +152,7 @@ impl<F: StorageBackend> Unfinished<F> {
 }
 
 /// Removes a file left from an interrupted creation.
-pub(super) fn clear_unfinished<D: Disk>(disk: &D) -> Result<(), Failure> {
+pub(super) fn clear_unfinished<D: Disk>(disk: &D) -> Result<(), StoreFailure> {
     if disk.exists(NEW_FILE)? {
         disk.remove(NEW_FILE)?;
     }

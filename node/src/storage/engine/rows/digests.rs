@@ -15,7 +15,7 @@ use redb::ReadableTable;
 use shoal_protocol::id::{Lsn, Partition};
 use shoal_protocol::object::Digest;
 
-use crate::storage::effect::Failure;
+use crate::storage::effect::StoreFailure;
 use crate::storage::engine::failed;
 use crate::storage::key::{PARTITION_BYTES, RowKey, encode_partition};
 use crate::storage::row::{Kind, Row, seal, unseal};
@@ -46,7 +46,7 @@ impl Sums {
     pub(super) fn of_rows(
         rows: &impl ReadableTable<&'static [u8], &'static [u8]>,
         partition: Partition,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, StoreFailure> {
         let mut sums = Self::default();
         let rows = with_range(&encode_partition(partition), |range| rows.range::<&[u8]>(range)).map_err(failed)?;
         for row in rows {
@@ -79,7 +79,7 @@ impl Sums {
     }
 
     /// Writes every group of `partition` and returns the number of bytes written.
-    pub(super) fn write(&self, table: &mut Bytes<'_>, partition: Partition) -> Result<u64, Failure> {
+    pub(super) fn write(&self, table: &mut Bytes<'_>, partition: Partition) -> Result<u64, StoreFailure> {
         let mut bytes = 0;
         for (group, buckets) in (0..).zip(self.0.chunks_exact(GROUP_BUCKETS)) {
             let mut full = Group::default();
@@ -93,7 +93,7 @@ impl Sums {
     pub(super) fn read(
         table: &impl ReadableTable<&'static [u8], &'static [u8]>,
         partition: Partition,
-    ) -> Result<(Self, Vec<u8>), Failure> {
+    ) -> Result<(Self, Vec<u8>), StoreFailure> {
         let (mut sums, mut damaged) = (Self::default(), Vec::new());
         for (group, buckets) in (0u8..).zip(sums.0.chunks_exact_mut(GROUP_BUCKETS)) {
             let key = group_key(partition, group);
@@ -114,7 +114,7 @@ pub(super) fn update(
     table: &mut Bytes<'_>,
     partition: Partition,
     changes: &[Change<'_>],
-) -> Result<Option<u64>, Failure> {
+) -> Result<Option<u64>, StoreFailure> {
     change_buckets(table, partition, changes.iter().map(|change| (change.bucket, |to: &mut _| carry(to, change))))
 }
 
@@ -125,7 +125,7 @@ pub(super) fn remove(
     table: &mut Bytes<'_>,
     partition: Partition,
     gone: &[(u16, Option<Digest>)],
-) -> Result<Option<u64>, Failure> {
+) -> Result<Option<u64>, StoreFailure> {
     change_buckets(table, partition, gone.iter().map(|(bucket, digest)| (*bucket, |to: &mut _| give_up(to, *digest))))
 }
 
@@ -134,7 +134,7 @@ fn change_buckets(
     table: &mut Bytes<'_>,
     partition: Partition,
     changes: impl Iterator<Item = (u16, impl FnOnce(&mut BucketDigest) -> bool)>,
-) -> Result<Option<u64>, Failure> {
+) -> Result<Option<u64>, StoreFailure> {
     let mut groups: BTreeMap<u8, Group> = BTreeMap::new();
     for (bucket, change) in changes {
         let (index, bucket) = (usize::from(bucket) / GROUP_BUCKETS, usize::from(bucket) % GROUP_BUCKETS);
@@ -182,7 +182,11 @@ fn carry(bucket: &mut BucketDigest, change: &Change<'_>) -> bool {
 impl Snapshot {
     /// Returns the digests of `partition`. If the stored ones are damaged, they are computed from the rows.
     /// `limit` is the highest lsn that was durable when the digests were requested.
-    pub(in crate::storage) fn digests(&self, partition: Partition, limit: Lsn) -> Result<PartitionDigests, Failure> {
+    pub(in crate::storage) fn digests(
+        &self,
+        partition: Partition,
+        limit: Lsn,
+    ) -> Result<PartitionDigests, StoreFailure> {
         let key = encode_partition(partition);
         let counts = self.counts.get(key.as_slice()).map_err(failed)?;
         let counts = counts.map_or(Some(Counts::default()), |sealed| Counts::decode(&key, sealed.value()));
@@ -208,7 +212,7 @@ impl Default for Group {
 }
 
 impl Group {
-    fn write(&self, table: &mut Bytes<'_>, key: &[u8]) -> Result<u64, Failure> {
+    fn write(&self, table: &mut Bytes<'_>, key: &[u8]) -> Result<u64, StoreFailure> {
         if self.0.iter().all(|bucket| bucket.count == 0) {
             table.remove(key).map_err(failed)?;
             return Ok(0);

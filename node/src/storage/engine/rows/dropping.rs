@@ -12,11 +12,11 @@ use redb::{ReadableTable, WriteTransaction};
 use shoal_protocol::id::Partition;
 
 use crate::storage::dropping::DropRows;
-use crate::storage::effect::Failure;
+use crate::storage::effect::StoreFailure;
 use crate::storage::engine::failed;
 use crate::storage::key::{RowKey, encode_partition, successor};
 use crate::storage::row::Row;
-use crate::storage::rowset::{Chunk, Written};
+use crate::storage::rowset::{CommittedChunk, WriteVolume};
 
 use super::counts::Counts;
 use super::digests::bucket_of;
@@ -30,9 +30,9 @@ impl RowsWriter {
     pub(in crate::storage) fn drop_rows(
         &mut self,
         work: &DropRows,
-        throttle: &mut dyn FnMut(Chunk),
-    ) -> Result<Written, Failure> {
-        let (mut written, mut from) = (Written::default(), Some(work.extent.prefix()));
+        throttle: &mut dyn FnMut(CommittedChunk),
+    ) -> Result<WriteVolume, StoreFailure> {
+        let (mut written, mut from) = (WriteVolume::default(), Some(work.extent.prefix()));
         let drops = self.reader().at().drops + 1;
         while let Some(start) = from {
             let (rows_max, is_first) = (self.bounds.rows_max, written.chunks == 0);
@@ -48,7 +48,7 @@ impl RowsWriter {
             })?;
             written.add(&chunk);
             let bytes = chunk.rows_bytes + chunk.digests_bytes + chunk.feed_bytes;
-            throttle(Chunk { rows: chunk.rows, bytes, is_first });
+            throttle(CommittedChunk { rows: chunk.rows, bytes, is_first });
             from = next;
         }
         Ok(written)
@@ -62,9 +62,9 @@ fn drop_chunk(
     work: &DropRows,
     start: &[u8],
     rows_max: usize,
-) -> Result<(Option<Vec<u8>>, Written), Failure> {
+) -> Result<(Option<Vec<u8>>, WriteVolume), StoreFailure> {
     let mut tables = Tables::open(transaction)?;
-    let mut written = Written { chunks: 1, ..Written::default() };
+    let mut written = WriteVolume { chunks: 1, ..WriteVolume::default() };
     let (mut gone, mut gone_bytes) = (Vec::new(), 0);
     let next = extract(&mut tables, work, start, rows_max, |key, value| {
         written.rows += 1;
@@ -105,7 +105,7 @@ fn extract(
     start: &[u8],
     rows_max: usize,
     mut each: impl FnMut(&[u8], &[u8]),
-) -> Result<Option<Vec<u8>>, Failure> {
+) -> Result<Option<Vec<u8>>, StoreFailure> {
     let end = successor(work.extent.prefix());
     let range = (Bound::Included(start), end.as_deref().map_or(Bound::Unbounded, Bound::Excluded));
     let is_unwanted = |key: &[u8], value: &[u8]| Row::decode(key, value).is_none_or(|row| row.lsn <= work.through);
@@ -125,20 +125,25 @@ fn extract(
     Ok((count == rows_max).then_some(last))
 }
 
-fn is_empty(tables: &Tables<'_>, partition: Partition) -> Result<bool, Failure> {
+fn is_empty(tables: &Tables<'_>, partition: Partition) -> Result<bool, StoreFailure> {
     let mut rows =
         with_range(&encode_partition(partition), |range| tables.rows.range::<&[u8]>(range)).map_err(failed)?;
     Ok(rows.next().is_none())
 }
 
-fn counted(tables: &Tables<'_>, partition: Partition) -> Result<Option<Counts>, Failure> {
+fn counted(tables: &Tables<'_>, partition: Partition) -> Result<Option<Counts>, StoreFailure> {
     let key = encode_partition(partition);
     let sealed = tables.counts.get(key.as_slice()).map_err(failed)?;
     Ok(sealed.and_then(|sealed| Counts::decode(&key, sealed.value())))
 }
 
 /// Cuts off the feed and writes the counts: `counts`, or the ones that a rebuild has just written.
-fn cut(tables: &mut Tables<'_>, work: &DropRows, counts: Option<Counts>, written: &mut Written) -> Result<(), Failure> {
+fn cut(
+    tables: &mut Tables<'_>,
+    work: &DropRows,
+    counts: Option<Counts>,
+    written: &mut WriteVolume,
+) -> Result<(), StoreFailure> {
     let partition = work.extent.partition;
     let rebuilt = if counts.is_some() { None } else { counted(tables, partition)? };
     let mut counts = counts.or(rebuilt).unwrap_or_default();

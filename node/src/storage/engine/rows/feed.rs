@@ -16,7 +16,7 @@ use bytes::Bytes;
 use redb::ReadableTable;
 use shoal_protocol::id::{Lsn, Partition};
 
-use crate::storage::effect::Failure;
+use crate::storage::effect::StoreFailure;
 use crate::storage::engine::failed;
 use crate::storage::key::{PARTITION_BYTES, RowKey, encode_partition};
 use crate::storage::row::{Kind, Row, seal, unseal};
@@ -51,7 +51,7 @@ pub(super) fn append(
     feed: &mut sorted::Bytes<'_>,
     counts: &mut Counts,
     mut entries: Vec<FeedEntry>,
-) -> Result<u64, Failure> {
+) -> Result<u64, StoreFailure> {
     entries.sort_by_key(|entry| entry.key);
     let mut bytes = 0;
     write_sorted(feed, &entries, usize::MAX, |entry, old| {
@@ -68,8 +68,8 @@ pub(super) fn append(
 }
 
 /// Reports that two rows have the same lsn: one of them would be missing in the feed.
-pub(super) fn claimed_twice() -> Failure {
-    Failure::Damaged { reason: "two rows have the same lsn".into() }
+pub(super) fn claimed_twice() -> StoreFailure {
+    StoreFailure::Damaged { reason: "two rows have the same lsn".into() }
 }
 
 /// Removes the oldest entries beyond two per row and `slack` more.
@@ -78,7 +78,7 @@ pub(super) fn trim(
     counts: &mut Counts,
     partition: Partition,
     slack: u64,
-) -> Result<(), Failure> {
+) -> Result<(), StoreFailure> {
     let surplus = counts.entries.saturating_sub(2 * counts.rows + slack);
     if surplus == 0 {
         return Ok(());
@@ -109,7 +109,7 @@ pub(super) fn cut(
     counts: &mut Counts,
     partition: Partition,
     through: Lsn,
-) -> Result<(), Failure> {
+) -> Result<(), StoreFailure> {
     let (from, to) = (encode_partition(partition), feed_key(partition, through));
     let mut cut = 0;
     let range = (Bound::Included(from.as_slice()), Bound::Included(to.as_slice()));
@@ -132,7 +132,7 @@ impl Snapshot {
         after: Lsn,
         rows_max: usize,
         bytes_max: usize,
-    ) -> Result<FeedRows, Failure> {
+    ) -> Result<FeedRows, StoreFailure> {
         let (rows_max, bytes_max) = (rows_max.max(1), bytes_max.max(1));
         let mut page = self.empty_page(partition, after)?;
         let (from, to) = (feed_key(partition, after), feed_key(partition, Lsn(u64::MAX)));
@@ -172,7 +172,7 @@ impl Snapshot {
         partition: Partition,
         after: Lsn,
         count_max: usize,
-    ) -> Result<Option<BTreeSet<RowKey>>, Failure> {
+    ) -> Result<Option<BTreeSet<RowKey>>, StoreFailure> {
         let mut changed = BTreeSet::new();
         if self.empty_page(partition, after)?.floor > after {
             return Ok(None);
@@ -190,7 +190,7 @@ impl Snapshot {
 
     /// Creates an empty page with the floor of `partition`. If the counts are damaged the floor is unknown,
     /// and the page says that the feed cannot be used.
-    fn empty_page(&self, partition: Partition, after: Lsn) -> Result<FeedRows, Failure> {
+    fn empty_page(&self, partition: Partition, after: Lsn) -> Result<FeedRows, StoreFailure> {
         let key = encode_partition(partition);
         let counts = self.counts.get(key.as_slice()).map_err(failed)?;
         let counts = counts.map_or(Some(Counts::default()), |sealed| Counts::decode(&key, sealed.value()));
@@ -205,7 +205,7 @@ impl Snapshot {
     }
 
     /// Returns the row that an entry at `lsn` refers to.
-    fn listed(&self, key: RowKey, lsn: Lsn) -> Result<Listed, Failure> {
+    fn listed(&self, key: RowKey, lsn: Lsn) -> Result<Listed, StoreFailure> {
         let value = self.rows.get(key.as_bytes()).map_err(failed)?;
         let row = value.as_ref().and_then(|value| Row::decode(key.as_bytes(), value.value()));
         Ok(match row {

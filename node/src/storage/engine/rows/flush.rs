@@ -11,10 +11,10 @@ use std::borrow::Cow;
 use redb::{ReadableTable, WriteTransaction};
 use shoal_protocol::id::{Lsn, Partition};
 
-use crate::storage::effect::{Failure, Flush};
+use crate::storage::effect::{Flush, StoreFailure};
 use crate::storage::engine::failed;
 use crate::storage::key::encode_partition;
-use crate::storage::rowset::{Chunk, IngestRow, Written};
+use crate::storage::rowset::{CommittedChunk, IngestRow, WriteVolume};
 
 use super::counts::Counts;
 use super::feed::{self, FeedEntry};
@@ -62,14 +62,14 @@ impl RowsWriter {
     pub(in crate::storage) fn flush(
         &mut self,
         work: &Flush,
-        throttle: &mut dyn FnMut(Chunk),
-    ) -> Result<Written, Failure> {
+        throttle: &mut dyn FnMut(CommittedChunk),
+    ) -> Result<WriteVolume, StoreFailure> {
         let rows: Vec<_> = work.rows.iter().map(|(key, entry)| Frozen { key, entry }).collect();
         let rules = Rules { lww: &work.lww, digest_key: &work.digest_key };
         let mut marks = vec![(PIECES, self.reader().at().pieces + 1)];
         marks.extend(work.replay_from.map(|replay_from| (REPLAY_FROM, replay_from.0)));
         self.write(&rows, rules, &marks, &mut |chunk| {
-            throttle(Chunk { is_first: chunk.is_first && work.is_first, ..chunk });
+            throttle(CommittedChunk { is_first: chunk.is_first && work.is_first, ..chunk });
         })
     }
 
@@ -79,8 +79,8 @@ impl RowsWriter {
         &mut self,
         rows: &[IngestRow],
         rules: Rules<'_>,
-        throttle: &mut dyn FnMut(Chunk),
-    ) -> Result<Written, Failure> {
+        throttle: &mut dyn FnMut(CommittedChunk),
+    ) -> Result<WriteVolume, StoreFailure> {
         assert!(rows.is_sorted_by(|a, b| a.key < b.key), "ingested rows must be in ascending order");
         let through = rows.iter().map(|row| row.lsn).max().unwrap_or(self.reader().at().ingested);
         let partitions = rows.chunk_by(|a, b| a.key.partition() == b.key.partition());
@@ -97,9 +97,9 @@ impl RowsWriter {
         mut rest: &[T],
         rules: Rules<'_>,
         marks: &[(&str, u64)],
-        throttle: &mut dyn FnMut(Chunk),
-    ) -> Result<Written, Failure> {
-        let mut written = Written::default();
+        throttle: &mut dyn FnMut(CommittedChunk),
+    ) -> Result<WriteVolume, StoreFailure> {
+        let mut written = WriteVolume::default();
         loop {
             let rows = &rest[..rest.len().min(self.bounds.rows_max)];
             let bounds = self.bounds;
@@ -119,7 +119,7 @@ impl RowsWriter {
             written.digests_bytes += chunk.digests_bytes;
             written.feed_bytes += chunk.feed_bytes;
             let bytes = chunk.rows_bytes + chunk.digests_bytes + chunk.feed_bytes;
-            throttle(Chunk { rows: chunk.rows, bytes, is_first: written.chunks == 1 });
+            throttle(CommittedChunk { rows: chunk.rows, bytes, is_first: written.chunks == 1 });
             if rest.is_empty() {
                 return Ok(written);
             }
@@ -136,7 +136,7 @@ pub(super) struct Tables<'txn> {
 }
 
 impl<'txn> Tables<'txn> {
-    pub(super) fn open(transaction: &'txn WriteTransaction) -> Result<Self, Failure> {
+    pub(super) fn open(transaction: &'txn WriteTransaction) -> Result<Self, StoreFailure> {
         Ok(Self {
             rows: transaction.open_table(ROWS).map_err(failed)?,
             digests: transaction.open_table(DIGESTS).map_err(failed)?,
@@ -152,9 +152,9 @@ fn write_chunk<T: Source>(
     rows: &[T],
     rules: Rules<'_>,
     bounds: Bounds,
-) -> Result<(usize, Written), Failure> {
+) -> Result<(usize, WriteVolume), StoreFailure> {
     let mut tables = Tables::open(transaction)?;
-    let (mut written, mut changes) = (Written::default(), Vec::new());
+    let (mut written, mut changes) = (WriteVolume::default(), Vec::new());
     let done = write_sorted(&mut tables.rows, rows, bounds.bytes_max, |row, beneath| {
         Ok(row.join(&rules, beneath)?.map(|joined| {
             written.rows += 1;
@@ -178,8 +178,8 @@ fn follow(
     tables: &mut Tables<'_>,
     changes: &[Change<'_>],
     bounds: Bounds,
-    written: &mut Written,
-) -> Result<bool, Failure> {
+    written: &mut WriteVolume,
+) -> Result<bool, StoreFailure> {
     let partition = changes[0].key.partition();
     let added = changes.iter().filter(|change| change.before == Before::Absent).count();
     let key = encode_partition(partition);
@@ -205,7 +205,7 @@ fn follow(
 }
 
 /// Writes the counts of `partition` and returns the number of bytes written.
-pub(super) fn put_counts(table: &mut Bytes<'_>, partition: Partition, counts: Counts) -> Result<u64, Failure> {
+pub(super) fn put_counts(table: &mut Bytes<'_>, partition: Partition, counts: Counts) -> Result<u64, StoreFailure> {
     let key = encode_partition(partition);
     let sealed = counts.encode(&key);
     table.insert(key.as_slice(), sealed.as_slice()).map_err(failed)?;

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use shoal_protocol::id::Lsn;
 use shoal_protocol::object::{Digest, Object};
 
-use crate::storage::effect::Failure;
+use crate::storage::effect::StoreFailure;
 use crate::storage::key::RowKey;
-use crate::storage::memtable::Entry;
+use crate::storage::memtable::MemtableEntry;
 use crate::storage::row::Row;
 use crate::storage::rowset::IngestRow;
 
@@ -21,7 +21,7 @@ use super::sorted::Pair;
 /// Something to be joined into a row.
 pub(super) trait Source: Pair {
     /// Returns the new row, given the stored one; `None` if nothing changes.
-    fn join(&self, rules: &Rules<'_>, beneath: Option<&[u8]>) -> Result<Option<Joined<'_>>, Failure>;
+    fn join(&self, rules: &Rules<'_>, beneath: Option<&[u8]>) -> Result<Option<Joined<'_>>, StoreFailure>;
 }
 
 /// The row to be written, and how it changes digests and counts.
@@ -56,7 +56,7 @@ pub(super) enum Before {
 /// An entry of a memtable.
 pub(super) struct Frozen<'a> {
     pub(super) key: &'a RowKey,
-    pub(super) entry: &'a Entry,
+    pub(super) entry: &'a MemtableEntry,
 }
 
 impl Pair for Frozen<'_> {
@@ -66,7 +66,7 @@ impl Pair for Frozen<'_> {
 }
 
 impl Source for Frozen<'_> {
-    fn join(&self, rules: &Rules<'_>, beneath: Option<&[u8]>) -> Result<Option<Joined<'_>>, Failure> {
+    fn join(&self, rules: &Rules<'_>, beneath: Option<&[u8]>) -> Result<Option<Joined<'_>>, StoreFailure> {
         let lww = rules.lww.contains(&self.key.keyspace());
         let mut row = Beneath::read(self.key, beneath);
         row.partial &= !self.entry.heals;
@@ -88,13 +88,13 @@ impl Pair for IngestRow {
 }
 
 impl Source for IngestRow {
-    fn join(&self, rules: &Rules<'_>, beneath: Option<&[u8]>) -> Result<Option<Joined<'_>>, Failure> {
+    fn join(&self, rules: &Rules<'_>, beneath: Option<&[u8]>) -> Result<Option<Joined<'_>>, StoreFailure> {
         let lww = rules.lww.contains(&self.key.keyspace());
         let mut row = Beneath::read(&self.key, beneath);
         if row.before == Before::Absent && !lww {
             return Ok(Some(row.replaced_by(&self.key, &self.object, self.lsn, rules)));
         }
-        let incoming = Object::decode(&self.object).map_err(|_| Failure::Damaged {
+        let incoming = Object::decode(&self.object).map_err(|_| StoreFailure::Damaged {
             reason: format!("the data loaded for {:?} is not a valid object", self.key),
         })?;
         let mut object = std::mem::take(&mut row.object);

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use redb::{ReadableDatabase, ReadableTable, WriteTransaction};
 use shoal_protocol::id::{Lsn, Partition};
 
-use crate::storage::effect::Failure;
+use crate::storage::effect::StoreFailure;
 use crate::storage::engine::failed;
 use crate::storage::key::{Extent, RowKey, encode_partition};
 
@@ -42,7 +42,7 @@ impl Marks {
 
 impl RowsWriter {
     /// Reads the marks for a replay of the log.
-    pub(in crate::storage::engine) fn marks(&self) -> Result<Marks, Failure> {
+    pub(in crate::storage::engine) fn marks(&self) -> Result<Marks, StoreFailure> {
         let transaction = self.shared.database.begin_read().map_err(failed)?;
         let state = transaction.open_table(STATE).map_err(failed)?;
         Ok(Marks(marks(&state)?.into_iter().collect()))
@@ -50,7 +50,7 @@ impl RowsWriter {
 }
 
 /// Adds a mark that an extent was dropped through an lsn.
-pub(super) fn mark_dropped(transaction: &WriteTransaction, extent: &Extent, through: Lsn) -> Result<(), Failure> {
+pub(super) fn mark_dropped(transaction: &WriteTransaction, extent: &Extent, through: Lsn) -> Result<(), StoreFailure> {
     let name = dropped(extent);
     let before = {
         let state = transaction.open_table(STATE).map_err(failed)?;
@@ -61,7 +61,7 @@ pub(super) fn mark_dropped(transaction: &WriteTransaction, extent: &Extent, thro
 }
 
 /// Removes the marks that are not needed for a log that begins after `replay_from`.
-pub(super) fn forget_marks(transaction: &WriteTransaction, replay_from: Lsn) -> Result<(), Failure> {
+pub(super) fn forget_marks(transaction: &WriteTransaction, replay_from: Lsn) -> Result<(), StoreFailure> {
     let mut state = transaction.open_table(STATE).map_err(failed)?;
     for (name, _) in marks(&state)?.into_iter().filter(|(_, through)| *through <= replay_from) {
         state.remove(name.as_str()).map_err(failed)?;
@@ -69,7 +69,7 @@ pub(super) fn forget_marks(transaction: &WriteTransaction, replay_from: Lsn) -> 
     Ok(())
 }
 
-fn marks(state: &impl ReadableTable<&'static str, &'static [u8]>) -> Result<Vec<(String, Lsn)>, Failure> {
+fn marks(state: &impl ReadableTable<&'static str, &'static [u8]>) -> Result<Vec<(String, Lsn)>, StoreFailure> {
     let mut found = Vec::new();
     for kind in [DROPPED, INGESTED] {
         for item in state.range(kind..).map_err(failed)? {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use shoal_protocol::object::{Digest, Object};
 use shoal_protocol::repair::bucket_of;
 
-use crate::storage::effect::{Failure, ScanRequest, StoreDone};
+use crate::storage::effect::{ScanRequest, StoreDone, StoreFailure};
 use crate::storage::engine::failed;
 use crate::storage::exchange::KeysRequest;
 use crate::storage::key::{RowKey, encode_partition};
@@ -21,7 +21,7 @@ use super::with_range;
 
 impl Snapshot {
     /// Performs a `Load`.
-    pub(in crate::storage) fn load(&self, keys: Vec<RowKey>) -> Result<StoreDone, Failure> {
+    pub(in crate::storage) fn load(&self, keys: Vec<RowKey>) -> Result<StoreDone, StoreFailure> {
         let mut rows = Vec::with_capacity(keys.len());
         for key in keys {
             let value = self.rows.get(key.as_bytes()).map_err(failed)?;
@@ -32,7 +32,7 @@ impl Snapshot {
     }
 
     /// Performs a `Scan`.
-    pub(in crate::storage) fn scan(&self, request: &ScanRequest) -> Result<ScannedRows, Failure> {
+    pub(in crate::storage) fn scan(&self, request: &ScanRequest) -> Result<ScannedRows, StoreFailure> {
         let mut page = ScannedRows { id: request.id, rows: Vec::new(), nameless_count: 0, finished: true, at: self.at };
         if request.range.is_empty() {
             return Ok(page);
@@ -65,7 +65,7 @@ impl Snapshot {
 impl Snapshot {
     /// Performs a `Keys`. Rows are in key order, not in the order of buckets. So this reads all rows of the
     /// partition, or only the changed ones if the change feed lists them.
-    pub(in crate::storage) fn bucket_keys(&self, request: &KeysRequest) -> Result<BucketKeys, Failure> {
+    pub(in crate::storage) fn bucket_keys(&self, request: &KeysRequest) -> Result<BucketKeys, StoreFailure> {
         let mut found: BTreeMap<u16, Vec<(RowKey, Digest)>> = BTreeMap::new();
         let mut keys = BucketKeys { through: request.buckets.last().copied().unwrap_or(0), ..BucketKeys::default() };
         let mut look = |key: RowKey, value: &[u8]| {

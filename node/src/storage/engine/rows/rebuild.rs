@@ -10,11 +10,11 @@ use std::ops::Bound::{Excluded, Unbounded};
 use redb::ReadableTable;
 use shoal_protocol::id::Partition;
 
-use crate::storage::effect::Failure;
+use crate::storage::effect::StoreFailure;
 use crate::storage::engine::failed;
 use crate::storage::key::{RowKey, encode_partition};
 use crate::storage::row::Row;
-use crate::storage::rowset::Written;
+use crate::storage::rowset::WriteVolume;
 
 use super::counts::Counts;
 use super::digests::Sums;
@@ -24,9 +24,9 @@ use super::{RowsWriter, with_range};
 
 impl RowsWriter {
     /// Rebuilds digests, feed and counts of `partition`, after a scrub found them wrong.
-    pub(in crate::storage) fn rebuild(&mut self, partition: Partition) -> Result<Written, Failure> {
+    pub(in crate::storage) fn rebuild(&mut self, partition: Partition) -> Result<WriteVolume, StoreFailure> {
         self.commit(|transaction| {
-            let mut written = Written { chunks: 1, ..Written::default() };
+            let mut written = WriteVolume { chunks: 1, ..WriteVolume::default() };
             rebuild(&mut Tables::open(transaction)?, partition, &mut written)?;
             Ok(written)
         })
@@ -34,7 +34,11 @@ impl RowsWriter {
 }
 
 /// Rebuilds digests, feed and counts of `partition` from its rows.
-pub(super) fn rebuild(tables: &mut Tables<'_>, partition: Partition, written: &mut Written) -> Result<(), Failure> {
+pub(super) fn rebuild(
+    tables: &mut Tables<'_>,
+    partition: Partition,
+    written: &mut WriteVolume,
+) -> Result<(), StoreFailure> {
     let prefix = encode_partition(partition);
     let (mut sums, mut bytes, mut by_lsn) = (Sums::default(), 0, BTreeMap::new());
     for row in with_range(&prefix, |range| tables.rows.range::<&[u8]>(range)).map_err(failed)? {

@@ -7,7 +7,7 @@ use std::fmt;
 use redb::{Database, ReadOnlyTable, ReadableDatabase};
 use shoal_protocol::id::Lsn;
 
-use crate::storage::effect::Failure;
+use crate::storage::effect::StoreFailure;
 use crate::storage::engine::failed;
 use crate::storage::progress::RowsAt;
 
@@ -29,7 +29,7 @@ pub(super) type ReadBytes = ReadOnlyTable<&'static [u8], &'static [u8]>;
 
 impl Snapshot {
     /// Opens the last commit.
-    pub(super) fn take(database: &Database) -> Result<Self, Failure> {
+    pub(super) fn take(database: &Database) -> Result<Self, StoreFailure> {
         let transaction = database.begin_read().map_err(failed)?;
         let state = transaction.open_table(STATE).map_err(failed)?;
         let number = |name: &str| {

@@ -9,7 +9,7 @@ use std::ops::Bound;
 
 use redb::{ReadableTable, Table};
 
-use crate::storage::effect::Failure;
+use crate::storage::effect::StoreFailure;
 use crate::storage::engine::failed;
 
 /// A table of bytes in a write transaction.
@@ -26,8 +26,8 @@ pub(super) fn write_sorted<'p, T: Pair>(
     table: &mut Bytes<'_>,
     pairs: &'p [T],
     bytes_max: usize,
-    mut value: impl FnMut(&'p T, Option<&[u8]>) -> Result<Option<Cow<'p, [u8]>>, Failure>,
-) -> Result<usize, Failure> {
+    mut value: impl FnMut(&'p T, Option<&[u8]>) -> Result<Option<Cow<'p, [u8]>>, StoreFailure>,
+) -> Result<usize, StoreFailure> {
     let (mut done, mut bytes) = (0, 0);
     while done < pairs.len() && bytes < bytes_max {
         let first = &pairs[done];

@@ -27,7 +27,7 @@ use crate::storage::effect::{Flush, ScanId, ScanRequest, StoreDone};
 use crate::storage::key::{Extent, RowKey, RowRange, decode_partition, encode_partition};
 use crate::storage::memtable::{Delta, Memtable};
 use crate::storage::row::Row;
-use crate::storage::rowset::{BucketDigest, FeedRows, IngestRow, RowRead, VerifyReport, Written};
+use crate::storage::rowset::{BucketDigest, FeedRows, IngestRow, RowRead, VerifyReport, WriteVolume};
 
 const LWW: KeyspaceId = KeyspaceId(2);
 const DIGEST_KEY: DigestKey = DigestKey([7; 32]);
@@ -212,7 +212,7 @@ impl World {
         self.last_flush = None;
     }
 
-    fn ingest(&mut self, rows: &[IngestRow]) -> Written {
+    fn ingest(&mut self, rows: &[IngestRow]) -> WriteVolume {
         let rules = Rules { lww: &BTreeSet::from([LWW]), digest_key: &DIGEST_KEY };
         self.writer.ingest(rows, rules, &mut |_| ()).unwrap()
     }

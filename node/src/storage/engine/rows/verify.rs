@@ -13,7 +13,7 @@ use shoal_protocol::healing::Amount;
 use shoal_protocol::id::{Lsn, Partition};
 use shoal_protocol::object::{Digest, DigestKey, Object};
 
-use crate::storage::effect::Failure;
+use crate::storage::effect::StoreFailure;
 use crate::storage::engine::failed;
 use crate::storage::key::{PARTITION_BYTES, RowKey, decode_partition, encode_partition, successor};
 use crate::storage::row::Row;
@@ -27,7 +27,7 @@ use super::with_range;
 
 impl Snapshot {
     /// Returns every partition that has any data in the file.
-    pub(in crate::storage) fn partitions(&self) -> Result<BTreeSet<Partition>, Failure> {
+    pub(in crate::storage) fn partitions(&self) -> Result<BTreeSet<Partition>, StoreFailure> {
         let mut found = BTreeSet::new();
         for table in [&self.rows, &self.digests, &self.feed, &self.counts] {
             let mut from = Some(Vec::new());
@@ -47,7 +47,7 @@ impl Snapshot {
     }
 
     /// Returns the partitions with the number and bytes of their rows; zeros if the counts are unreadable.
-    pub(in crate::storage) fn sizes(&self) -> Result<BTreeMap<Partition, Amount>, Failure> {
+    pub(in crate::storage) fn sizes(&self) -> Result<BTreeMap<Partition, Amount>, StoreFailure> {
         let size = |partition: Partition| {
             let key = encode_partition(partition);
             let sealed = self.counts.get(key.as_slice()).map_err(failed)?;
@@ -63,7 +63,7 @@ impl Snapshot {
         partition: Partition,
         digest_key: Option<&DigestKey>,
         report: &mut VerifyReport,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), StoreFailure> {
         report.partitions += 1;
         let rows = self.verify_rows(partition, digest_key, report)?;
         self.verify_digests(partition, &rows, report)?;
@@ -81,7 +81,7 @@ impl Snapshot {
         partition: Partition,
         digest_key: Option<&DigestKey>,
         report: &mut VerifyReport,
-    ) -> Result<Rows, Failure> {
+    ) -> Result<Rows, StoreFailure> {
         let mut rows = Rows::default();
         for row in range(&self.rows, partition)? {
             let (key, value) = row.map_err(failed)?;
@@ -117,7 +117,7 @@ impl Snapshot {
         Ok(rows)
     }
 
-    fn verify_digests(&self, partition: Partition, rows: &Rows, report: &mut VerifyReport) -> Result<(), Failure> {
+    fn verify_digests(&self, partition: Partition, rows: &Rows, report: &mut VerifyReport) -> Result<(), StoreFailure> {
         let (stored, damaged) = Sums::read(&self.digests, partition)?;
         for group in damaged {
             note(report, || format!("group {group} of the digests of {partition:?} is damaged"));
@@ -138,7 +138,7 @@ impl Snapshot {
         partition: Partition,
         rows: &Rows,
         report: &mut VerifyReport,
-    ) -> Result<(Lsn, Option<u64>), Failure> {
+    ) -> Result<(Lsn, Option<u64>), StoreFailure> {
         let key = encode_partition(partition);
         let sealed = self.counts.get(key.as_slice()).map_err(failed)?;
         if sealed.is_none() && rows.bytes == 0 && range(&self.feed, partition)?.next().is_none() {
@@ -161,7 +161,7 @@ impl Snapshot {
         floor: Lsn,
         mut listed: Vec<(Lsn, u64)>,
         report: &mut VerifyReport,
-    ) -> Result<u64, Failure> {
+    ) -> Result<u64, StoreFailure> {
         listed.retain(|(lsn, _)| *lsn > floor);
         listed.sort_unstable();
         let mut rows = listed.into_iter().peekable();
@@ -205,7 +205,7 @@ struct Rows {
 
 type Pairs = redb::Range<'static, &'static [u8], &'static [u8]>;
 
-fn range(table: &ReadBytes, partition: Partition) -> Result<Pairs, Failure> {
+fn range(table: &ReadBytes, partition: Partition) -> Result<Pairs, StoreFailure> {
     with_range(&encode_partition(partition), |range| table.range::<&[u8]>(range)).map_err(failed)
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use shoal_node::storage::engine::log::{Damaged, Log, LogOptions, SegmentState};
-use shoal_node::storage::{Failure, Record};
+use shoal_node::storage::{LogRecord, StoreFailure};
 use shoal_protocol::id::Lsn;
 use shoal_tests::sim::disk::{SimDisk, Survival};
 
@@ -11,7 +11,7 @@ use super::rig::{OPTIONS, STORE_ID, open, open_whole, record};
 
 /// Fills and reuses segments of four blocks, until three of them contain records above 40 that are followed by old
 /// groups, and seals the log. Returns the records above 40.
-fn sealed(disk: &SimDisk) -> Vec<Record> {
+fn sealed(disk: &SimDisk) -> Vec<LogRecord> {
     let options = LogOptions { segment_bytes: 4 * 4096 };
     let (mut log, _) = Log::open(disk, STORE_ID, Lsn(0), options, &mut |_| {}).unwrap();
     let records: Vec<_> = (1..=50).map(|lsn| record(lsn, 20 + usize::try_from(lsn).unwrap())).collect();
@@ -33,7 +33,7 @@ fn sealed(disk: &SimDisk) -> Vec<Record> {
 
 /// Checks that every returned record was written, and that every missing one is reported. Returns whether
 /// damage was reported.
-fn check_named(disk: &SimDisk, replay_from: u64, written: &[Record], what: &str) -> bool {
+fn check_named(disk: &SimDisk, replay_from: u64, written: &[LogRecord], what: &str) -> bool {
     let (_, visited, replayed) = open(disk, replay_from).unwrap_or_else(|error| panic!("{what}: {error}"));
     let found: BTreeSet<_> = visited.iter().map(|record| record.lsn).collect();
     let lost = |lsn: Lsn| {
@@ -44,7 +44,7 @@ fn check_named(disk: &SimDisk, replay_from: u64, written: &[Record], what: &str)
     };
     let expected: Vec<_> = written.iter().filter(|record| found.contains(&record.lsn)).cloned().collect();
     assert!(visited == expected, "{what}: the log returned a record that was not written");
-    for Record { lsn, .. } in written {
+    for LogRecord { lsn, .. } in written {
         assert!(
             found.contains(lsn) != lost(*lsn),
             "{what}: the loss of {lsn:?} is not reported: {:?}",
@@ -197,7 +197,7 @@ fn the_log_of_another_store_is_refused_and_not_changed() {
     log.append(&disk, &[record(1, 10)]).unwrap();
     let before = disk.bytes("log-000001");
     let refused = Log::open(&disk, STORE_ID + 1, Lsn(0), OPTIONS, &mut |_| {});
-    assert!(matches!(refused, Err(Failure::Damaged { .. })));
+    assert!(matches!(refused, Err(StoreFailure::Damaged { .. })));
     assert_eq!(disk.bytes("log-000001"), before);
 }
 

@@ -1,6 +1,6 @@
 //! Errors of single operations, failed syncs with visible writes, and a full disk.
 
-use shoal_node::storage::Failure;
+use shoal_node::storage::StoreFailure;
 use shoal_protocol::id::Lsn;
 use shoal_tests::sim::disk::{SimDisk, Space, Survival};
 
@@ -18,7 +18,7 @@ fn records_returned_after_an_error_survive_a_power_loss() {
             disk.error_at(point);
             let mut history = History::default();
             let failure = history.work(&disk, &mut random(seed), 40).unwrap_err();
-            assert!(matches!(failure, Failure::Io { .. }), "{what}: {failure}");
+            assert!(matches!(failure, StoreFailure::Io { .. }), "{what}: {failure}");
             // The failed write can be visible without being on disk.
             let (_, visited) = open_whole(&disk, history.replay_from, &what);
             history.check(&visited, &what);
@@ -61,10 +61,10 @@ fn on_a_full_disk_the_log_stays_readable_and_removes_its_unfinished_segment() {
         disk.set_space(space);
         log.prepare(&disk).unwrap();
         let refused = (2..20).map(|lsn| log.append(&disk, &[record(lsn, 5_000)])).find_map(Result::err);
-        assert_eq!(refused, Some(Failure::Full), "{space:?}");
+        assert_eq!(refused, Some(StoreFailure::Full), "{space:?}");
         assert_eq!(disk.files().len(), 1, "{space:?}: {:?}", disk.files());
         let (mut log, visited) = open_whole(&disk, 0, "full");
-        assert_eq!(log.append(&disk, &[record(50, 10)]), Err(Failure::Full), "{space:?}");
+        assert_eq!(log.append(&disk, &[record(50, 10)]), Err(StoreFailure::Full), "{space:?}");
         disk.set_space(Space::Enough);
         let (mut log, again) = open_whole(&disk, 0, "after space was freed");
         assert!(!visited.is_empty() && again == visited, "{space:?}");

@@ -6,7 +6,7 @@
 use rand_chacha::ChaCha8Rng;
 use shoal_node::storage::engine::Disk;
 use shoal_node::storage::engine::log::{Log, LogOptions, Replayed};
-use shoal_node::storage::{Failure, Record, RowKey};
+use shoal_node::storage::{LogRecord, RowKey, StoreFailure};
 use shoal_protocol::address::Place;
 use shoal_protocol::id::{KeyspaceId, Lsn};
 use shoal_tests::sim::disk::{SimDisk, SimLogFile};
@@ -27,24 +27,24 @@ pub(super) fn seeds(usual: u64) -> std::ops::Range<u64> {
 pub(super) type SimLog = Log<SimLogFile>;
 
 /// Creates a record with `bytes` of content derived from its lsn.
-pub(super) fn record(lsn: u64, bytes: usize) -> Record {
+pub(super) fn record(lsn: u64, bytes: usize) -> LogRecord {
     let place = Place { keyspace: KeyspaceId(lsn % 3), collection: "rooms".into(), key: format!("key-{lsn}").into() };
     let delta = (0..bytes).map(|index| (lsn as usize * 31 + index * 7) as u8).collect::<Vec<_>>();
     let key = RowKey::new(partition(), &place);
-    Record { lsn: Lsn(lsn), key, delta: delta.into(), heals: lsn.is_multiple_of(5) }
+    LogRecord { lsn: Lsn(lsn), key, delta: delta.into(), heals: lsn.is_multiple_of(5) }
 }
 
 /// An opened log, the records that it returned, and its report.
-pub(super) type Opened<F> = (Log<F>, Vec<Record>, Replayed);
+pub(super) type Opened<F> = (Log<F>, Vec<LogRecord>, Replayed);
 
-pub(super) fn open<D: Disk>(disk: &D, replay_from: u64) -> Result<Opened<D::LogFile>, Failure> {
+pub(super) fn open<D: Disk>(disk: &D, replay_from: u64) -> Result<Opened<D::LogFile>, StoreFailure> {
     let mut visited = Vec::new();
     let (log, replayed) = Log::open(disk, STORE_ID, Lsn(replay_from), OPTIONS, &mut |record| visited.push(record))?;
     Ok((log, visited, replayed))
 }
 
 /// Opens a log that must be undamaged.
-pub(super) fn open_whole<D: Disk>(disk: &D, replay_from: u64, what: &str) -> (Log<D::LogFile>, Vec<Record>) {
+pub(super) fn open_whole<D: Disk>(disk: &D, replay_from: u64, what: &str) -> (Log<D::LogFile>, Vec<LogRecord>) {
     let opened = open(disk, replay_from).unwrap_or_else(|error| panic!("{what}: does not open: {error}"));
     let (log, visited, replayed) = opened;
     assert_eq!(replayed.damage, [], "{what}");
@@ -56,7 +56,7 @@ pub(super) fn open_whole<D: Disk>(disk: &D, replay_from: u64, what: &str) -> (Lo
 #[derive(Clone, Default)]
 pub(super) struct History {
     /// The records above `replay_from`, in order.
-    pub(super) records: Vec<Record>,
+    pub(super) records: Vec<LogRecord>,
     /// How many of `records` are synced or were returned when the log was opened.
     pub(super) synced_count: usize,
     /// The rows contain the records up to this lsn.
@@ -68,7 +68,7 @@ pub(super) struct History {
 
 impl History {
     /// Opens the log and performs random operations until `steps` are done or the disk fails.
-    pub(super) fn work(&mut self, disk: &SimDisk, random: &mut ChaCha8Rng, steps: usize) -> Result<(), Failure> {
+    pub(super) fn work(&mut self, disk: &SimDisk, random: &mut ChaCha8Rng, steps: usize) -> Result<(), StoreFailure> {
         let mut log = self.open(disk)?;
         for _ in 0..steps {
             match below(random, 14) {
@@ -84,7 +84,7 @@ impl History {
     }
 
     /// Opens the log. The returned records count as synced from then on.
-    pub(super) fn open(&mut self, disk: &SimDisk) -> Result<SimLog, Failure> {
+    pub(super) fn open(&mut self, disk: &SimDisk) -> Result<SimLog, StoreFailure> {
         let (log, visited, replayed) = open(disk, self.replay_from)?;
         assert_eq!(replayed.damage, []);
         self.check(&visited, "opening");
@@ -97,13 +97,13 @@ impl History {
     }
 
     /// Checks that `visited` contains all synced records, and otherwise only a prefix of the rest.
-    pub(super) fn check(&self, visited: &[Record], what: &str) {
+    pub(super) fn check(&self, visited: &[LogRecord], what: &str) {
         let (synced, all) = (self.synced_count, self.records.len());
         assert!((synced..=all).contains(&visited.len()), "{what}: {} of {synced}..={all} records", visited.len());
         assert!(visited == &self.records[..visited.len()], "{what}: other records than were appended");
     }
 
-    fn append(&mut self, disk: &SimDisk, log: &mut SimLog, random: &mut ChaCha8Rng) -> Result<(), Failure> {
+    fn append(&mut self, disk: &SimDisk, log: &mut SimLog, random: &mut ChaCha8Rng) -> Result<(), StoreFailure> {
         let records: Vec<_> = (0..=below(random, 4))
             .map(|_| {
                 self.last += 1 + below(random, 3);
@@ -122,7 +122,7 @@ impl History {
     }
 
     /// Moves some of the records into the rows.
-    fn release(&mut self, disk: &SimDisk, log: &mut SimLog, random: &mut ChaCha8Rng) -> Result<(), Failure> {
+    fn release(&mut self, disk: &SimDisk, log: &mut SimLog, random: &mut ChaCha8Rng) -> Result<(), StoreFailure> {
         let count = usize::try_from(below(random, 1 + self.synced_count as u64)).unwrap();
         if let Some(last) = self.records.drain(..count).next_back() {
             self.replay_from = last.lsn.0;

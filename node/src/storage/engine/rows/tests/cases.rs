@@ -117,7 +117,7 @@ fn two_rows_with_one_lsn_are_refused() {
     let rows: Vec<_> = rows.into_iter().map(|key| IngestRow { key, object: object.clone(), lsn: Lsn(5) }).collect();
     let rules = Rules { lww: &BTreeSet::new(), digest_key: &DIGEST_KEY };
     let refused = world.writer.ingest(&rows, rules, &mut |_| ());
-    assert!(matches!(refused, Err(Failure::Damaged { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(StoreFailure::Damaged { .. })), "{refused:?}");
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn a_load_into_a_gap_between_rows_keeps_the_order() {
 fn rows_of_another_store_are_refused() {
     let database = Database::builder().create_with_backend(InMemoryBackend::new()).unwrap();
     begin(&database, 1).unwrap();
-    assert!(matches!(RowsWriter::open(database, 2, 0), Err(Failure::Damaged { .. })));
+    assert!(matches!(RowsWriter::open(database, 2, 0), Err(StoreFailure::Damaged { .. })));
 }
 
 /// Returns the value with one bit flipped.

@@ -13,7 +13,7 @@ use crate::ring::Rings;
 
 /// The state of this node and the cluster at one moment, as far as the coordinator needs it.
 #[derive(Clone, Copy, Debug)]
-pub struct Surroundings<'a> {
+pub struct ClusterView<'a> {
     pub now: Now,
     /// This node's id.
     pub me: NodeId,
