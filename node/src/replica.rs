@@ -42,8 +42,8 @@ use self::slowed::Slowed;
 use self::waiting::{Parked, Unsynced, Work, WorkKind};
 use self::watching::Watches;
 use crate::storage::{
-    DiskSpace, PersistTicket, RowKey, ScanId, ScanPage, ScanRow, Store, StoreDone, StoreEffect, StoreEvent,
-    StoreFailure, Visible, hint_place, is_hint_partition, slowdown,
+    DiskSpace, PersistTicket, RepairEvent, RowKey, ScanId, ScanPage, ScanRow, Store, StoreDone, StoreEffect,
+    StoreEvent, StoreFailure, Visible, hint_place, is_hint_partition, slowdown,
 };
 
 /// Output of a replica. `T` is the caller's name for a request.
@@ -82,7 +82,7 @@ pub enum ReplicaEffect<T> {
     Refilled,
     /// The store's answer to a request of `repair` (digests, keys, feeds, pages of hints and so on), or the
     /// news that rows have changed.
-    Repair(StoreEvent),
+    Repair(RepairEvent),
 }
 
 /// A request to this replica.
@@ -310,18 +310,11 @@ impl<T: Clone> Replica<T> {
             StoreEvent::Scanned { id, page } => {
                 out.push(match self.scans.remove(&id) {
                     Some(from) => ReplicaEffect::Answer { to: from, response: rows(page) },
-                    None => ReplicaEffect::Repair(StoreEvent::Scanned { id, page }),
+                    None => ReplicaEffect::Repair(RepairEvent::Scanned { id, page }),
                 });
             }
             StoreEvent::Changed(found) => self.watch_found(found, out),
-            StoreEvent::Digests { .. }
-            | StoreEvent::Partitions { .. }
-            | StoreEvent::Keys { .. }
-            | StoreEvent::Flushed
-            | StoreEvent::Ingested { .. }
-            | StoreEvent::Verified { .. }
-            | StoreEvent::Feed { .. }
-            | StoreEvent::Dropped { .. } => out.push(ReplicaEffect::Repair(event)),
+            StoreEvent::Repair(event) => out.push(ReplicaEffect::Repair(event)),
             // Writes read the remaining disk space from the store when they need it.
             StoreEvent::Room => {}
             StoreEvent::Persisted { ticket } => {

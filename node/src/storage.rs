@@ -57,6 +57,7 @@ use shoal_protocol::peer::PeerScan;
 
 use cache::{Cache, Cached, Held, VisibleObject};
 use effect::push_load;
+use exchange::pass_on;
 use feed::Feeds;
 use joining::Logged;
 use lease::LeaseBook;
@@ -73,7 +74,8 @@ pub use census::{Census, SizedCollection};
 pub use dropping::{DropId, DropRows};
 pub use effect::{
     DiskSpace, FeedId, FeedPage, FeedRequest, Flush, Ingest, IngestId, LogEffect, LogRecord, PersistTicket, ReadEffect,
-    Recovered, RowsEffect, ScanId, ScanPage, ScanRequest, ScanRow, StoreDone, StoreEffect, StoreEvent, StoreFailure,
+    Recovered, RepairEvent, RowsEffect, ScanId, ScanPage, ScanRequest, ScanRow, StoreDone, StoreEffect, StoreEvent,
+    StoreFailure,
 };
 pub use exchange::{KeysId, KeysRequest};
 pub use hint::{data_partition, hint_partition, hint_place, hinted, hints_for, is_hint_partition};
@@ -303,21 +305,18 @@ impl Store {
             StoreDone::Loaded { rows, at } => self.loaded(rows, at, out, events),
             StoreDone::Scanned(read) => self.scanned(&read, out, events),
             StoreDone::FeedRead { id, read } => self.feed_read(id, read, out, events),
-            StoreDone::DigestsRead { partition, digests } => events.push(StoreEvent::Digests { partition, digests }),
-            StoreDone::PartitionsRead { partitions } => events.push(StoreEvent::Partitions { partitions }),
-            StoreDone::KeysRead { id, keys } => self.keys_read(id, keys, events),
-            StoreDone::Verified { partition, report } => events.push(StoreEvent::Verified { partition, report }),
+            StoreDone::Repair(event) => pass_on(event, events),
             StoreDone::Flushed { replay_from, written } => {
                 self.written.add(&written);
                 self.flushed(replay_from, out);
-                events.push(StoreEvent::Flushed);
+                events.push(StoreEvent::Repair(RepairEvent::Flushed));
             }
             StoreDone::Ingested { id, keys, written } => {
                 self.written.add(&written);
                 self.progress.ingested();
                 self.cache.forget(keys.iter());
                 let partitions = keys.iter().map(RowKey::partition).collect();
-                events.push(StoreEvent::Ingested { id, partitions });
+                events.push(StoreEvent::Repair(RepairEvent::Ingested { id, partitions }));
                 self.reveal(events);
             }
             StoreDone::Dropped { work, written } => self.dropped(work, &written, events),

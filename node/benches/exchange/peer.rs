@@ -12,7 +12,7 @@ use shoal_node::replica::{Question, Replica, ReplicaEffect};
 use shoal_node::storage::engine::log::LogOptions;
 use shoal_node::storage::engine::{Doubt, Engine, OpenOptions};
 use shoal_node::storage::{
-    CellId, CellPlace, IngestId, KeysId, KeysRequest, RowKey, Store, StoreBudget, StoreDone, StoreEffect, StoreEvent,
+    CellId, CellPlace, IngestId, KeysId, KeysRequest, RepairEvent, RowKey, Store, StoreBudget, StoreDone, StoreEffect,
 };
 use shoal_protocol::codec;
 use shoal_protocol::id::{Actor, Class, KeyspaceId, Lsn, NodeId, PARTITIONS_COUNT, Partition, RefillCount, RequestId};
@@ -267,17 +267,17 @@ impl Pair {
         Ok(())
     }
 
-    fn stored(&mut self, index: usize, event: StoreEvent) {
+    fn stored(&mut self, index: usize, event: RepairEvent) {
         let (side, mut effects) = (&mut self.sides[index], Vec::new());
         match event {
-            StoreEvent::Digests { partition, digests } => side.server.digests_read(partition, &digests, &mut effects),
-            StoreEvent::Partitions { partitions } => side.server.listed(CellId::HOME, partitions, &mut effects),
-            StoreEvent::Keys { id, keys } => side.server.keys_read(id.0, keys, &mut effects),
-            StoreEvent::Flushed => {
+            RepairEvent::Digests { partition, digests } => side.server.digests_read(partition, &digests, &mut effects),
+            RepairEvent::Partitions { partitions } => side.server.listed(CellId::HOME, partitions, &mut effects),
+            RepairEvent::Keys { id, keys } => side.server.keys_read(id.0, keys, &mut effects),
+            RepairEvent::Flushed => {
                 side.server.changed(CellId::HOME, None);
                 self.finish_flushes(index);
             }
-            StoreEvent::Ingested { id, .. } => {
+            RepairEvent::Ingested { id, .. } => {
                 side.server.changed(CellId::HOME, None);
                 if let Some(ask) = side.ingests.remove(&id) {
                     self.todo.push_back((index, Todo::Repair(RepairInput::Ingested { ask })));

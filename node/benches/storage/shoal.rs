@@ -13,8 +13,8 @@ use shoal_node::host::storage_threads::{CommitTimes, StorageThreads};
 use shoal_node::storage::engine::log::LogOptions;
 use shoal_node::storage::engine::{Doubt, OpenOptions};
 use shoal_node::storage::{
-    CellId, CellPlace, IngestId, RowKey, RowsEffect, Store, StoreBudget, StoreDone, StoreEffect, StoreEvent, Visible,
-    WriteVolume, slowdown,
+    CellId, CellPlace, IngestId, RepairEvent, RowKey, RowsEffect, Store, StoreBudget, StoreDone, StoreEffect,
+    StoreEvent, Visible, WriteVolume, slowdown,
 };
 use shoal_protocol::id::{Actor, NodeId};
 use shoal_protocol::object::{DigestKey, Object};
@@ -117,7 +117,9 @@ impl ShoalStore {
             self.turn(None)?;
             let events = std::mem::take(&mut self.events);
             under_way.retain(|id| {
-                !events.iter().any(|event| matches!(event, StoreEvent::Ingested { id: done, .. } if done == id))
+                !events.iter().any(
+                    |event| matches!(event, StoreEvent::Repair(RepairEvent::Ingested { id: done, .. }) if done == id),
+                )
             });
             self.submit();
         }

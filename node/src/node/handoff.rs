@@ -25,7 +25,7 @@ use super::{Asker, Effect, Node, Work};
 use crate::coordinator::MissedWrite;
 use crate::repair::{DeliveryId, DeliveryOutcome, HandoffEffect, HandoffRow, HintsPage, JobId, RepairInput};
 use crate::storage::{
-    CellId, CellPlace, DiskSpace, DropId, FeedId, FeedRequest, RowKey, ScanId, ScanPage, StoreEvent, data_partition,
+    CellId, CellPlace, DiskSpace, DropId, FeedId, FeedRequest, RepairEvent, RowKey, ScanId, ScanPage, data_partition,
     hint_partition, hint_place, hinted, hints_for,
 };
 
@@ -187,47 +187,38 @@ impl Node {
     pub(super) fn handoff_stored(
         &mut self,
         now: Now,
-        (cell, event): (CellId, StoreEvent),
+        (cell, event): (CellId, RepairEvent),
         (work, out): (&mut VecDeque<Work>, &mut Vec<Effect>),
     ) {
         let mut effects = Vec::new();
         match event {
-            StoreEvent::Feed { id, page } => {
+            RepairEvent::Feed { id, page } => {
                 if let Some(job) = self.handoff_calls.feeds.remove(&(cell, id)) {
                     self.handoff.feed_read(now.instant, job, page, &mut effects);
                 }
             }
-            StoreEvent::Scanned { id, page } if self.handoff_calls.searches.get(&cell) == Some(&id) => {
+            RepairEvent::Scanned { id, page } if self.handoff_calls.searches.get(&cell) == Some(&id) => {
                 self.found_hints(now, cell, &page, out);
             }
-            StoreEvent::Scanned { id, page } => {
+            RepairEvent::Scanned { id, page } => {
                 if let Some((job, at)) = self.handoff_calls.scans.remove(&(cell, id)) {
                     let page = self.hints_page(page, at);
                     self.handoff.hints_read(now.instant, job, page, &mut effects);
                 }
             }
-            StoreEvent::Dropped { id, partition } => {
+            RepairEvent::Dropped { id, partition } => {
                 if let Some(job) = self.handoff_calls.drops.remove(&(cell, id)) {
                     self.handoff.dropped(now.instant, job);
                     self.depart(now, out);
                 }
-                self.repair_stored(now, cell, StoreEvent::Dropped { id, partition }, work);
+                self.repair_stored(now, cell, RepairEvent::Dropped { id, partition }, work);
             }
-            StoreEvent::Synced
-            | StoreEvent::Ready { .. }
-            | StoreEvent::Damaged { .. }
-            | StoreEvent::Persisted { .. }
-            | StoreEvent::Digests { .. }
-            | StoreEvent::Partitions { .. }
-            | StoreEvent::Keys { .. }
-            | StoreEvent::Changed(_)
-            | StoreEvent::Flushed
-            | StoreEvent::Ingested { .. }
-            | StoreEvent::Verified { .. }
-            | StoreEvent::Room
-            | StoreEvent::Leased
-            | StoreEvent::Failed(_)
-            | StoreEvent::Reopened { .. } => {}
+            RepairEvent::Digests { .. }
+            | RepairEvent::Partitions { .. }
+            | RepairEvent::Keys { .. }
+            | RepairEvent::Flushed
+            | RepairEvent::Ingested { .. }
+            | RepairEvent::Verified { .. } => {}
         }
         self.run_errands(now, effects, (work, out));
     }

@@ -22,7 +22,7 @@ use crate::repair::{
     HeldData, Holding, KEYS_BYTES_MAX, QuestionId, Repair, RepairEffect, RepairInput, RowServer, RowsQuery, ServeEffect,
 };
 use crate::replica::{DotFloor, Question, ReplicaEffect};
-use crate::storage::{CellId, IngestId, KeysId, KeysRequest, RowKey, StoreEffect, StoreEvent};
+use crate::storage::{CellId, IngestId, KeysId, KeysRequest, RepairEvent, RowKey, StoreEffect};
 
 /// The repair room, and its pending work in the cells.
 #[derive(Debug)]
@@ -227,30 +227,30 @@ impl Node {
     }
 
     /// Handles the result of a store's work.
-    pub(super) fn repair_stored(&mut self, now: Now, cell: CellId, event: StoreEvent, work: &mut VecDeque<Work>) {
+    pub(super) fn repair_stored(&mut self, now: Now, cell: CellId, event: RepairEvent, work: &mut VecDeque<Work>) {
         let (server, mut effects) = (&mut self.repairs.server, Vec::new());
         match event {
-            StoreEvent::Digests { partition, digests } => server.digests_read(partition, &digests, &mut effects),
-            StoreEvent::Partitions { partitions } if self.former.listed(cell) => {
+            RepairEvent::Digests { partition, digests } => server.digests_read(partition, &digests, &mut effects),
+            RepairEvent::Partitions { partitions } if self.former.listed(cell) => {
                 self.found_partitions(now, partitions.into_keys().collect(), work);
             }
-            StoreEvent::Partitions { partitions } => server.listed(cell, partitions, &mut effects),
-            StoreEvent::Keys { id, keys } => server.keys_read(id.0, keys, &mut effects),
-            StoreEvent::Dropped { id, partition } => {
+            RepairEvent::Partitions { partitions } => server.listed(cell, partitions, &mut effects),
+            RepairEvent::Keys { id, keys } => server.keys_read(id.0, keys, &mut effects),
+            RepairEvent::Dropped { id, partition } => {
                 server.changed(cell, Some(partition));
                 self.transition.is_due |= self.former.dropped(cell, id);
             }
-            StoreEvent::Flushed => {
+            RepairEvent::Flushed => {
                 server.changed(cell, None);
                 self.finish_flushes(work);
             }
-            StoreEvent::Ingested { id, partitions } => {
+            RepairEvent::Ingested { id, partitions } => {
                 partitions.into_iter().for_each(|partition| server.changed(cell, Some(partition)));
                 if let Some(ask) = self.repairs.ingests.remove(&(cell, id)) {
                     self.tell_repair(now, RepairInput::Ingested { ask }, work);
                 }
             }
-            StoreEvent::Verified { partition, report } => {
+            RepairEvent::Verified { partition, report } => {
                 if !report.digests_wrong.is_empty() || !report.counts_wrong.is_empty() {
                     server.changed(cell, Some(partition));
                 }
@@ -259,17 +259,7 @@ impl Node {
                 }
                 self.tell_repair(now, RepairInput::Verified { partition, report }, work);
             }
-            StoreEvent::Synced
-            | StoreEvent::Ready { .. }
-            | StoreEvent::Damaged { .. }
-            | StoreEvent::Scanned { .. }
-            | StoreEvent::Persisted { .. }
-            | StoreEvent::Feed { .. }
-            | StoreEvent::Changed(_)
-            | StoreEvent::Room
-            | StoreEvent::Leased
-            | StoreEvent::Failed(_)
-            | StoreEvent::Reopened { .. } => {}
+            RepairEvent::Scanned { .. } | RepairEvent::Feed { .. } => {}
         }
         work.extend(effects.into_iter().map(Work::Serve));
     }

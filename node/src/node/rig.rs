@@ -19,8 +19,8 @@ use shoal_protocol::time::{Instant, Now, WallTime};
 
 use super::{Caller, ConnectionId, Effect, Input, LinkId, Node, NodeConfig, NodeLimits, Principal};
 use crate::storage::{
-    CellId, DiskSpace, LoadedRow, LogEffect, Memtable, ReadEffect, Recovered, RowRead, RowsAt, ScannedRows, StoreDone,
-    StoreEffect, StoreLeases, is_hint_partition,
+    CellId, DiskSpace, LoadedRow, LogEffect, Memtable, ReadEffect, Recovered, RepairEvent, RowRead, RowsAt,
+    ScannedRows, StoreDone, StoreEffect, StoreLeases, is_hint_partition,
 };
 
 /// Node 1, the only node of its cluster.
@@ -78,7 +78,7 @@ impl Rig {
                     self.stored(cell.0, StoreDone::Scanned(nothing));
                 }
                 Effect::Store { cell, effect: StoreEffect::Reads(ReadEffect::Partitions) } => {
-                    self.stored(cell.0, StoreDone::PartitionsRead { partitions: BTreeMap::new() });
+                    self.stored(cell.0, StoreDone::Repair(RepairEvent::Partitions { partitions: BTreeMap::new() }));
                 }
                 Effect::AnswerClient { result, .. } => self.answers.push(result),
                 Effect::AnswerPeer { response: PeerResponse::Refused(why), .. } => self.refusals.push(why),

@@ -14,7 +14,7 @@ use super::{Asker, ClientTag, Effect, Node};
 use crate::coordinator::{self, Ask, ClusterView, Coordinator};
 use crate::repair::{RepairEffect, RepairInput, ServeEffect};
 use crate::replica::{Question, Replica, ReplicaEffect};
-use crate::storage::{CellId, StoreEvent, is_hint_partition};
+use crate::storage::{CellId, RepairEvent, is_hint_partition};
 use crate::system::SystemInput;
 
 /// An effect of a room that was not delivered yet.
@@ -192,10 +192,10 @@ impl Node {
                 self.drop_former(work);
             }
             ReplicaEffect::Repair(
-                event @ (StoreEvent::Feed { .. } | StoreEvent::Scanned { .. } | StoreEvent::Dropped { .. }),
+                event @ (RepairEvent::Feed { .. } | RepairEvent::Scanned { .. } | RepairEvent::Dropped { .. }),
             ) => self.handoff_stored(now, (cell, event), (work, out)),
             ReplicaEffect::Repair(event) => {
-                let is_listed = matches!(event, StoreEvent::Partitions { .. });
+                let is_listed = matches!(event, RepairEvent::Partitions { .. });
                 self.repair_stored(now, cell, event, work);
                 if is_listed {
                     self.depart(now, out);

@@ -68,7 +68,7 @@ pub enum RowsEffect {
     Ingest(Ingest),
     /// Remove rows for good, with their digests and feed entries. `Dropped` answers.
     Drop(DropRows),
-    /// Compute the digests of a partition's rows again and compare them. `Verified` answers.
+    /// Compute the digests of a partition's rows again and compare them. `RepairEvent::Verified` answers.
     Verify { partition: Partition, digest_key: DigestKey },
 }
 
@@ -81,15 +81,15 @@ pub enum ReadEffect {
     Scan(ScanRequest),
     /// Read a page of a partition's change feed. `FeedRead` answers.
     Feed(FeedRequest),
-    /// Read the digests of a partition's rows. `DigestsRead` answers.
+    /// Read the digests of a partition's rows. `RepairEvent::Digests` answers.
     Digests {
         partition: Partition,
         /// Changes that are not durable yet have a higher lsn.
         limit: Lsn,
     },
-    /// List the partitions that have rows. `PartitionsRead` answers.
+    /// List the partitions that have rows. `RepairEvent::Partitions` answers.
     Partitions,
-    /// List the rows of some buckets. `KeysRead` answers.
+    /// List the rows of some buckets. `RepairEvent::Keys` answers.
     Keys(KeysRequest),
 }
 
@@ -195,15 +195,6 @@ pub enum StoreDone {
     Scanned(ScannedRows),
     /// A page of a change feed was read.
     FeedRead { id: FeedId, read: FeedRows },
-    /// The digests of a partition's rows were read.
-    DigestsRead { partition: Partition, digests: PartitionDigests },
-    /// The partitions that have rows were listed.
-    PartitionsRead {
-        /// Each partition with the amount of its data.
-        partitions: BTreeMap<Partition, Amount>,
-    },
-    /// The rows of some buckets were listed.
-    KeysRead { id: KeysId, keys: BucketKeys },
     /// The objects are in the rows, durably.
     Ingested {
         id: IngestId,
@@ -217,8 +208,8 @@ pub enum StoreDone {
         /// Amount of data written.
         written: WriteVolume,
     },
-    /// The digests of a partition were computed again and compared.
-    Verified { partition: Partition, report: Box<VerifyReport> },
+    /// Digests, partitions or keys were read, or a partition was verified. The store passes the result on.
+    Repair(RepairEvent),
     /// The room left on the disk changed.
     Space(DiskSpace),
     /// A piece of a memtable is in the rows.
@@ -262,14 +253,37 @@ pub enum StoreEvent {
         /// The ticket that `persist` returned.
         ticket: PersistTicket,
     },
+    /// A watched key or collection changed.
+    Changed(Changed),
+    /// An event that the replica passes on unchanged.
+    Repair(RepairEvent),
+    /// `room()` changed.
+    Room,
+    /// A lease became durable: `leases()` changed, and `mint` may succeed now.
+    Leased,
+    /// The store acknowledges and answers nothing until `Reopened`. Pending loads, scans, persists and leases
+    /// are dropped. For every delta above `synced()` it is unknown whether it was stored. Callers must forget
+    /// the lsns of these deltas: they are never used again, so a later, higher `synced()` says nothing about
+    /// them.
+    Failed(StoreFailure),
+    /// The store works again, with everything that it ever reported as synced.
+    Reopened {
+        /// See `Recovered::damaged_records`.
+        damaged_records: usize,
+    },
+}
+
+/// An event for repair and handoff: the answer to one of their requests, or the news that rows have changed.
+#[derive(Clone, Debug)]
+pub enum RepairEvent {
+    /// A page of a scan that the replica did not begin: a scan of hints.
+    Scanned { id: ScanId, page: ScanPage },
     /// A page of synced changes.
     Feed {
         /// The id that `feed` returned.
         id: FeedId,
         page: FeedPage,
     },
-    /// A watched key or collection changed.
-    Changed(Changed),
     /// The digests of a partition's rows.
     Digests { partition: Partition, digests: PartitionDigests },
     /// The partitions that have rows.
@@ -302,20 +316,6 @@ pub enum StoreEvent {
     },
     /// Result of `verify`.
     Verified { partition: Partition, report: Box<VerifyReport> },
-    /// `room()` changed.
-    Room,
-    /// A lease became durable: `leases()` changed, and `mint` may succeed now.
-    Leased,
-    /// The store acknowledges and answers nothing until `Reopened`. Pending loads, scans, persists and leases
-    /// are dropped. For every delta above `synced()` it is unknown whether it was stored. Callers must forget
-    /// the lsns of these deltas: they are never used again, so a later, higher `synced()` says nothing about
-    /// them.
-    Failed(StoreFailure),
-    /// The store works again, with everything that it ever reported as synced.
-    Reopened {
-        /// See `Recovered::damaged_records`.
-        damaged_records: usize,
-    },
 }
 
 /// A page of a change feed.

@@ -14,12 +14,13 @@ use shoal_protocol::id::{Lsn, Partition};
 use super::Store;
 use super::dropping::{DropId, DropRows};
 use super::effect::{
-    FeedId, FeedRequest, Ingest, IngestId, ReadEffect, RowsEffect, ScanId, ScanRequest, StoreEffect, StoreEvent,
+    FeedId, FeedRequest, Ingest, IngestId, ReadEffect, RepairEvent, RowsEffect, ScanId, ScanRequest, StoreEffect,
+    StoreEvent,
 };
 use super::feed::join_feed;
 use super::hint::all_hints;
 use super::key::{Extent, RowKey};
-use super::rowset::{BucketKeys, FeedRows, IngestRow, WriteVolume};
+use super::rowset::{FeedRows, IngestRow, WriteVolume};
 
 /// Identifies a listing of keys of one store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,7 +40,7 @@ pub struct KeysRequest {
 }
 
 impl Store {
-    /// Reads the changes of a partition after an lsn. `StoreEvent::Feed` follows with this id.
+    /// Reads the changes of a partition after an lsn. `RepairEvent::Feed` follows with this id.
     pub fn feed(&mut self, wanted: FeedRequest, out: &mut Vec<StoreEffect>) -> FeedId {
         let request = self.feeds.begin(|id| FeedRequest { id, rows_max: wanted.rows_max.max(1), ..wanted });
         let id = request.id;
@@ -49,7 +50,7 @@ impl Store {
         id
     }
 
-    /// Reads the digests of a partition's rows. `StoreEvent::Digests` follows. Memtables are not included:
+    /// Reads the digests of a partition's rows. `RepairEvent::Digests` follows. Memtables are not included:
     /// call `flush` first.
     pub fn read_digests(&self, partition: Partition, out: &mut Vec<StoreEffect>) {
         if self.progress.serving {
@@ -57,21 +58,21 @@ impl Store {
         }
     }
 
-    /// Lists the partitions that have rows. `StoreEvent::Partitions` follows.
+    /// Lists the partitions that have rows. `RepairEvent::Partitions` follows.
     pub fn list_partitions(&self, out: &mut Vec<StoreEffect>) {
         if self.progress.serving {
             out.push(StoreEffect::Reads(ReadEffect::Partitions));
         }
     }
 
-    /// Lists the rows of some buckets, without memtables. `StoreEvent::Keys` follows.
+    /// Lists the rows of some buckets, without memtables. `RepairEvent::Keys` follows.
     pub fn list_keys(&self, request: KeysRequest, out: &mut Vec<StoreEffect>) {
         if self.progress.serving {
             out.push(StoreEffect::Reads(ReadEffect::Keys(request)));
         }
     }
 
-    /// Computes the digests of a partition's rows again and compares them. `StoreEvent::Verified` follows.
+    /// Computes the digests of a partition's rows again and compares them. `RepairEvent::Verified` follows.
     /// Does nothing before the digest key is set.
     pub fn verify(&self, partition: Partition, out: &mut Vec<StoreEffect>) {
         if let Some(digest_key) = self.rules.digest_key.clone().filter(|_| self.progress.serving) {
@@ -80,7 +81,7 @@ impl Store {
     }
 
     /// Joins canonical objects, in row order, into the rows without writing them to the log. They are durable
-    /// and visible when `StoreEvent::Ingested` follows with this id. After a failure before that, any part of
+    /// and visible when `RepairEvent::Ingested` follows with this id. After a failure before that, any part of
     /// them may be stored. Returns `None` while the store does not serve or the digest key is not set.
     pub fn ingest(&mut self, rows: Vec<(RowKey, Bytes)>, out: &mut Vec<StoreEffect>) -> Option<IngestId> {
         let digest_key = self.rules.digest_key.clone().filter(|_| self.progress.serving)?;
@@ -99,7 +100,7 @@ impl Store {
     }
 
     /// Removes every row of `extent` for good, memtables included, if its newest delta is synced and at or
-    /// below `through`, or if it cannot be read. `StoreEvent::Dropped` follows with this id; after it, no
+    /// below `through`, or if it cannot be read. `RepairEvent::Dropped` follows with this id; after it, no
     /// crash brings the rows back. Until then, reads may or may not show them. If the engine fails before,
     /// any part of them may be gone, and the caller must repeat the call. The partition's change feed is cut
     /// off at `through`, so that its readers notice the gap. Returns `None` while the store does not serve.
@@ -150,14 +151,7 @@ impl Store {
         self.progress.dropped();
         // Rows read in between may have been read before the removal.
         self.cache.forget_extent(&work.extent);
-        events.push(StoreEvent::Dropped { id: work.id, partition: work.extent.partition });
-    }
-
-    pub(super) fn keys_read(&self, id: KeysId, keys: BucketKeys, events: &mut Vec<StoreEvent>) {
-        if !keys.damaged.is_empty() {
-            events.push(StoreEvent::Damaged { keys: keys.damaged.clone() });
-        }
-        events.push(StoreEvent::Keys { id, keys });
+        events.push(StoreEvent::Repair(RepairEvent::Dropped { id: work.id, partition: work.extent.partition }));
     }
 
     pub(super) fn feed_read(
@@ -179,9 +173,19 @@ impl Store {
             events.push(StoreEvent::Damaged { keys: page.damaged.clone() });
         }
         if !self.read_for_watch(id, &page, events) {
-            events.push(StoreEvent::Feed { id, page });
+            events.push(StoreEvent::Repair(RepairEvent::Feed { id, page }));
         }
     }
+}
+
+/// Passes on a result of the engine, after the damaged rows that a listing of keys has met.
+pub(super) fn pass_on(event: RepairEvent, events: &mut Vec<StoreEvent>) {
+    if let RepairEvent::Keys { keys, .. } = &event
+        && !keys.damaged.is_empty()
+    {
+        events.push(StoreEvent::Damaged { keys: keys.damaged.clone() });
+    }
+    events.push(StoreEvent::Repair(event));
 }
 
 /// Most rows in a page of hints.

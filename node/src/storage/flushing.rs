@@ -25,7 +25,7 @@ impl Store {
     }
 
     /// Flushes everything held now, even if a flush is already running. It is in the rows once
-    /// `flushed_through()` has reached the returned lsn (`StoreEvent::Flushed`).
+    /// `flushed_through()` has reached the returned lsn (`RepairEvent::Flushed`).
     pub fn flush_all(&mut self, out: &mut Vec<StoreEffect>) -> Lsn {
         let last = self.memtables.last().unwrap_or(self.progress.rows.replay_from);
         self.flush_to = self.flush_to.max(last);

@@ -10,7 +10,7 @@ use super::room::RoomWatch;
 use super::rows::{RowsReader, RowsWriter, Rules};
 use super::{Disk, guarded};
 use crate::storage::effect::{
-    FeedRequest, Ingest, LogEffect, LogRecord, ReadEffect, RowsEffect, StoreDone, StoreFailure,
+    FeedRequest, Ingest, LogEffect, LogRecord, ReadEffect, RepairEvent, RowsEffect, StoreDone, StoreFailure,
 };
 use crate::storage::rowset::{CommittedChunk, IngestRow, VerifyReport};
 
@@ -208,7 +208,7 @@ impl Lane for RowsLane {
                             // Digests and counts can be computed again from the rows.
                             rows.rebuild(partition)?;
                         }
-                        StoreDone::Verified { partition, report }
+                        StoreDone::Repair(RepairEvent::Verified { partition, report })
                     }
                 });
             }
@@ -266,11 +266,11 @@ impl Lane for ReadLane {
                         StoreDone::FeedRead { id, read: rows.feed(partition, after, rows_max, bytes_max)? }
                     }
                     ReadEffect::Digests { partition, limit } => {
-                        StoreDone::DigestsRead { partition, digests: rows.digests(partition, limit)? }
+                        StoreDone::Repair(RepairEvent::Digests { partition, digests: rows.digests(partition, limit)? })
                     }
-                    ReadEffect::Partitions => StoreDone::PartitionsRead { partitions: rows.sizes()? },
+                    ReadEffect::Partitions => StoreDone::Repair(RepairEvent::Partitions { partitions: rows.sizes()? }),
                     ReadEffect::Keys(request) => {
-                        StoreDone::KeysRead { id: request.id, keys: rows.bucket_keys(&request)? }
+                        StoreDone::Repair(RepairEvent::Keys { id: request.id, keys: rows.bucket_keys(&request)? })
                     }
                 });
             }

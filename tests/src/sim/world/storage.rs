@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use shoal_node::storage::engine::Engine;
-use shoal_node::storage::{LogEffect, ReadEffect, RowsEffect, StoreDone, StoreEffect};
+use shoal_node::storage::{LogEffect, ReadEffect, RepairEvent, RowsEffect, StoreDone, StoreEffect};
 use shoal_protocol::time::Instant;
 
 use crate::sim::disk::SimDisk;
@@ -97,12 +97,12 @@ fn kind(done: &StoreDone) -> u8 {
         StoreDone::Failed(_) => FAILED,
         StoreDone::Reopened(_) => 7,
         StoreDone::FeedRead { .. } => 8,
-        StoreDone::DigestsRead { .. } => 9,
+        StoreDone::Repair(RepairEvent::Digests { .. }) => 9,
         StoreDone::Ingested { .. } => 10,
-        StoreDone::Verified { .. } => 11,
+        StoreDone::Repair(RepairEvent::Verified { .. }) => 11,
         StoreDone::Space(_) => 12,
-        StoreDone::PartitionsRead { .. } => 13,
-        StoreDone::KeysRead { .. } => 14,
+        StoreDone::Repair(RepairEvent::Partitions { .. }) => 13,
+        StoreDone::Repair(_) => 14,
         StoreDone::Dropped { .. } => 15,
     }
 }
@@ -121,13 +121,16 @@ pub(super) fn describe(done: &StoreDone) -> String {
             format!("reopened {:?} {}", recovered.rows, recovered.memtable.last().0)
         }
         StoreDone::FeedRead { id, read } => format!("feed {} {}", id.0, read.rows.len()),
-        StoreDone::DigestsRead { partition, digests } => format!("digests {partition:?} {}", digests.rows_count),
+        StoreDone::Repair(RepairEvent::Digests { partition, digests }) => {
+            format!("digests {partition:?} {}", digests.rows_count)
+        }
         StoreDone::Ingested { id, .. } => format!("ingested {}", id.0),
-        StoreDone::Verified { partition, report } => format!("verified {partition:?} {report:?}"),
+        StoreDone::Repair(RepairEvent::Verified { partition, report }) => format!("verified {partition:?} {report:?}"),
         StoreDone::Dropped { work, .. } => format!("dropped {}", work.id.0),
         StoreDone::Space(room) => format!("space {room:?}"),
-        StoreDone::PartitionsRead { partitions } => format!("partitions {}", partitions.len()),
-        StoreDone::KeysRead { id, keys } => format!("keys {} {}", id.0, keys.keys.len()),
+        StoreDone::Repair(RepairEvent::Partitions { partitions }) => format!("partitions {}", partitions.len()),
+        StoreDone::Repair(RepairEvent::Keys { id, keys }) => format!("keys {} {}", id.0, keys.keys.len()),
+        StoreDone::Repair(event) => format!("{event:?}"),
     }
 }
 

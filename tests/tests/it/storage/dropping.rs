@@ -1,6 +1,6 @@
 //! Dropped rows stay deleted after any crash, and later writes as well as other rows are kept.
 
-use shoal_node::storage::{DropId, Extent, StoreEvent};
+use shoal_node::storage::{DropId, Extent, RepairEvent, StoreEvent};
 use shoal_protocol::id::Lsn;
 use shoal_protocol::object::{Element, Object, Operation};
 use shoal_tests::sim::disk::{SimDisk, Survival};
@@ -47,7 +47,7 @@ fn workload(disk: &SimDisk, seed: u64) -> Done {
 }
 
 fn is_dropped(rig: &Rig, drop: DropId) -> bool {
-    rig.events.iter().any(|event| matches!(event, StoreEvent::Dropped { id, .. } if *id == drop))
+    rig.events.iter().any(|event| matches!(event, StoreEvent::Repair(RepairEvent::Dropped { id, .. }) if *id == drop))
 }
 
 fn check(image: &SimDisk, done: &Done, what: &str) {
@@ -141,7 +141,7 @@ fn a_drop_includes_memtables_and_raises_the_floor_of_the_feed() {
     rig.store.feed(request, &mut rig.out);
     rig.settle();
     let floor = rig.events.iter().find_map(|event| match event {
-        StoreEvent::Feed { page, .. } => Some(page.floor),
+        StoreEvent::Repair(RepairEvent::Feed { page, .. }) => Some(page.floor),
         _ => None,
     });
     assert_eq!(floor, Some(through));

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use shoal_node::storage::{FeedId, FeedPage, FeedRequest, IngestId, KeysId, KeysRequest, RowKey, StoreEvent};
+use shoal_node::storage::{
+    FeedId, FeedPage, FeedRequest, IngestId, KeysId, KeysRequest, RepairEvent, RowKey, StoreEvent,
+};
 use shoal_protocol::id::Lsn;
 use shoal_protocol::object::{Digest, Object};
 use shoal_protocol::repair::BUCKETS_COUNT;
@@ -39,9 +41,12 @@ impl Follower {
 }
 
 fn page(rig: &mut Rig, wanted: FeedId) -> FeedPage {
-    let at = rig.events.iter().position(|event| matches!(event, StoreEvent::Feed { id, .. } if *id == wanted));
+    let at = rig
+        .events
+        .iter()
+        .position(|event| matches!(event, StoreEvent::Repair(RepairEvent::Feed { id, .. }) if *id == wanted));
     match rig.events.swap_remove(at.expect("the store answers each feed request")) {
-        StoreEvent::Feed { page, .. } => page,
+        StoreEvent::Repair(RepairEvent::Feed { page, .. }) => page,
         other => unreachable!("expected a page, found {other:?}"),
     }
 }
@@ -50,7 +55,11 @@ fn ingest(rig: &mut Rig, rows: BTreeMap<RowKey, Object>) -> IngestId {
     let rows = rows.into_iter().map(|(key, object)| (key, object.encode())).collect();
     let wanted = rig.store.ingest(rows, &mut rig.out).expect("the store serves");
     rig.settle();
-    assert!(rig.events.iter().any(|event| matches!(event, StoreEvent::Ingested { id, .. } if *id == wanted)));
+    assert!(
+        rig.events
+            .iter()
+            .any(|event| matches!(event, StoreEvent::Repair(RepairEvent::Ingested { id, .. }) if *id == wanted))
+    );
     wanted
 }
 
@@ -110,9 +119,9 @@ fn list(rig: &mut Rig, after: Option<Lsn>) -> BTreeMap<RowKey, Digest> {
     rig.store
         .list_keys(KeysRequest { id, partition: partition(), buckets, after, bytes_max: usize::MAX }, &mut rig.out);
     rig.settle();
-    let at = rig.events.iter().position(|event| matches!(event, StoreEvent::Keys { .. }));
+    let at = rig.events.iter().position(|event| matches!(event, StoreEvent::Repair(RepairEvent::Keys { .. })));
     match rig.events.swap_remove(at.expect("the store answers each list request")) {
-        StoreEvent::Keys { keys, .. } => keys.keys.into_iter().collect(),
+        StoreEvent::Repair(RepairEvent::Keys { keys, .. }) => keys.keys.into_iter().collect(),
         other => unreachable!("expected a list, found {other:?}"),
     }
 }
@@ -136,7 +145,7 @@ fn a_list_of_changes_contains_every_row_that_changed_since_earlier_digests() {
                     rig.store.read_digests(partition(), &mut rig.out);
                     rig.turn();
                     let through = rig.events.iter().rev().find_map(|event| match event {
-                        StoreEvent::Digests { digests, .. } => Some(digests.through),
+                        StoreEvent::Repair(RepairEvent::Digests { digests, .. }) => Some(digests.through),
                         _ => None,
                     });
                     rig.events.clear();
@@ -184,7 +193,7 @@ fn loaded_rows_are_readable_survive_a_crash_and_are_in_digests_and_feed() {
     rig.store.read_digests(partition(), &mut rig.out);
     rig.settle();
     let digests = rig.events.iter().find_map(|event| match event {
-        StoreEvent::Digests { digests, .. } => Some(digests.clone()),
+        StoreEvent::Repair(RepairEvent::Digests { digests, .. }) => Some(digests.clone()),
         _ => None,
     });
     let digests = digests.expect("the store answers each digest request");
@@ -270,7 +279,7 @@ fn a_verification_finds_wrong_digests_and_rebuilds_them() {
         rig.store.verify(partition(), &mut rig.out);
         rig.settle();
         let report = rig.events.iter().find_map(|event| match event {
-            StoreEvent::Verified { report, .. } => Some(report),
+            StoreEvent::Repair(RepairEvent::Verified { report, .. }) => Some(report),
             _ => None,
         });
         assert_eq!(!report.expect("the store answers each verification").digests_wrong.is_empty(), is_wrong);

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use rand_chacha::ChaCha8Rng;
 use shoal_node::storage::engine::Engine;
-use shoal_node::storage::{RowKey, ScanId, ScanPage, StoreDone, StoreEffect, StoreEvent, StoreFailure, Visible};
+use shoal_node::storage::{
+    RepairEvent, RowKey, ScanId, ScanPage, StoreDone, StoreEffect, StoreEvent, StoreFailure, Visible,
+};
 use shoal_protocol::id::Lsn;
 use shoal_protocol::object::Object;
 use shoal_protocol::peer::PeerScan;
@@ -226,13 +228,13 @@ impl World {
                 StoreDone::Leased(_) => 4,
                 StoreDone::Persisted { .. } => 5,
                 StoreDone::FeedRead { .. } => 6,
-                StoreDone::DigestsRead { .. } => 7,
+                StoreDone::Repair(RepairEvent::Digests { .. }) => 7,
                 StoreDone::Ingested { .. } => 8,
-                StoreDone::Verified { .. } => 9,
+                StoreDone::Repair(RepairEvent::Verified { .. }) => 9,
                 StoreDone::Dropped { .. } => 11,
                 StoreDone::Space(_) => 10,
-                StoreDone::PartitionsRead { .. } => 11,
-                StoreDone::KeysRead { .. } => 12,
+                StoreDone::Repair(RepairEvent::Partitions { .. }) => 11,
+                StoreDone::Repair(_) => 12,
                 StoreDone::Failed(_) | StoreDone::Reopened(_) => unreachable!("this disk has no errors"),
             };
             self.done.entry(kind).or_default().push_back(done);
