@@ -58,7 +58,7 @@ pub use self::handoff::Handoff;
 pub use self::heal::Holding;
 pub use self::input::{HeldData, PullProgress, RepairConfig, RepairEffect, RepairFigures, RepairInput};
 pub use self::schedule::Clean;
-pub use self::serve::{KEYS_BYTES_MAX, QuestionId, RowServer, RowsQuery, ServeEffect};
+pub use self::serve::{KEYS_BYTES_MAX, QuestionId, RowServer, ServeEffect};
 
 /// Plans and performs comparisons, the scrub, and the restoring of damaged rows.
 #[derive(Debug)]

@@ -47,6 +47,18 @@ pub enum RepairAsk {
     Sizes,
 }
 
+impl RepairAsk {
+    /// Returns the partitions that the request names.
+    #[must_use]
+    pub fn partitions(&self) -> &[Partition] {
+        match self {
+            Self::Roots { partitions } => partitions,
+            Self::Nodes { partition, .. } | Self::Keys { partition, .. } => std::slice::from_ref(partition),
+            Self::Sizes => &[],
+        }
+    }
+}
+
 /// The answer to a `RepairAsk`, unless it is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RepairAnswer {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use shoal_node::host::disk::DirectoryDisk;
 use shoal_node::repair::{
     HeldData, Holding, KEYS_BYTES_MAX, QuestionId, Repair, RepairConfig, RepairEffect, RepairInput, RowServer,
-    RowsQuery, ServeEffect,
+    ServeEffect,
 };
 use shoal_node::replica::{Question, Replica, ReplicaEffect};
 use shoal_node::storage::engine::log::LogOptions;
@@ -197,26 +197,19 @@ impl Pair {
 
     fn ask(&mut self, at: usize, from: Asker, (deadline, request): (Instant, PeerRequest)) {
         let side = &mut self.sides[at];
-        let asked = match request {
-            PeerRequest::Repair(RepairAsk::Roots { partitions, .. }) => {
-                RowsQuery::Roots(partitions.into_iter().map(|partition| (partition, true)).collect())
-            }
-            PeerRequest::Repair(RepairAsk::Nodes { partition, level, nodes, .. }) => {
-                RowsQuery::Nodes { partition, level, nodes }
-            }
-            PeerRequest::Repair(RepairAsk::Keys { partition, buckets, since, .. }) => {
-                RowsQuery::Keys { partition, buckets, since }
-            }
+        let ask = match request {
+            PeerRequest::Repair(ask) => ask,
             PeerRequest::Replica(request) => {
                 let partition = request.partition(CLASS);
                 let (now, mut effects) = (Now { instant: self.now, wall: WallTime(1_800_000_000_000) }, Vec::new());
                 side.replica.ask(now, Question { from, deadline, partition, request }, &mut effects);
                 return self.todo.extend(effects.into_iter().map(|effect| (at, Todo::Replica(effect))));
             }
-            PeerRequest::Repair(RepairAsk::Sizes) | PeerRequest::Node(_) => panic!("repair does not ask {request:?}"),
+            PeerRequest::Node(_) => panic!("repair does not ask {request:?}"),
         };
         let mut effects = Vec::new();
-        side.server.ask(from, asked, &mut effects);
+        let shown = ask.partitions().iter().copied().collect();
+        side.server.ask(from, ask, &shown, &mut effects);
         self.todo.extend(effects.into_iter().map(|effect| (at, Todo::Serve(effect))));
     }
 

@@ -92,7 +92,7 @@ impl Node {
         work: &mut VecDeque<Work>,
     ) {
         if let Some(after) = after {
-            self.handoff.note_missed_write(now.instant, (target, partition), after);
+            self.handoff.note_missed_write(now.instant, target, partition, after);
         } else {
             let partitions = BTreeSet::from([partition]);
             self.tell_repair(now, RepairInput::Lost { peer: target, partitions }, work);
@@ -161,7 +161,7 @@ impl Node {
             return Err(Refusal::Full);
         }
         let bytes = HINT_BYTES + place.collection.len() + place.key.len() + delta.len();
-        if self.handoff.admit(now.instant, (target, partition), bytes) { Ok(partition) } else { Err(Refusal::Full) }
+        if self.handoff.admit(now.instant, target, partition, bytes) { Ok(partition) } else { Err(Refusal::Full) }
     }
 
     /// Searches a store for the hints that it contains, page by page.
@@ -409,7 +409,7 @@ impl Node {
         for row in &page.rows {
             let target = NodeId(row.key.keyspace().0);
             let bytes = HINT_BYTES + row.key.as_bytes().len() + row.object.len();
-            self.handoff.found(now.instant, (target, row.key.partition()), bytes);
+            self.handoff.found(now.instant, target, row.key.partition(), bytes);
         }
         if let Some(last) = page.rows.last().filter(|_| !page.finished) {
             self.search_hints(cell, Some(&last.key), out);

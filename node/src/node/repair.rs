@@ -12,14 +12,14 @@ use bytes::Bytes;
 use shoal_protocol::id::{
     Class, KeyspaceId, LayoutId, Lsn, NodeId, PARTITIONS_COUNT, Partition, RefillCount, RequestId,
 };
-use shoal_protocol::peer::{Custody, PeerCall, PeerRequest, PeerResponse, Refusal};
+use shoal_protocol::peer::{Custody, PeerCall, PeerRequest, PeerResponse};
 use shoal_protocol::repair::RepairAsk;
 use shoal_protocol::time::{Instant, Now};
 
 use super::calls::{CallId, Owner};
 use super::{Asker, Effect, Node, NodeConfig, Work};
 use crate::repair::{
-    HeldData, Holding, KEYS_BYTES_MAX, QuestionId, Repair, RepairEffect, RepairInput, RowServer, RowsQuery, ServeEffect,
+    HeldData, Holding, KEYS_BYTES_MAX, QuestionId, Repair, RepairEffect, RepairInput, RowServer, ServeEffect,
 };
 use crate::replica::{DotFloor, Question, ReplicaEffect};
 use crate::storage::{CellId, IngestId, KeysId, KeysRequest, RepairEvent, RowKey, StoreEffect};
@@ -124,28 +124,13 @@ impl Node {
     pub(super) fn compare_asked(&mut self, from: Asker, ask: RepairAsk, work: &mut VecDeque<Work>) {
         let is_own = matches!(from, Asker::Repair(_));
         let is_shown = |partition: &Partition| is_own || self.may_compare(*partition);
-        let asked = match ask {
-            RepairAsk::Roots { partitions, .. } => {
-                let shown = |partition| (partition, is_shown(&partition));
-                Ok(RowsQuery::Roots(partitions.into_iter().map(shown).collect()))
-            }
-            RepairAsk::Nodes { partition, level, nodes, .. } if is_shown(&partition) => {
-                Ok(RowsQuery::Nodes { partition, level, nodes })
-            }
-            RepairAsk::Keys { partition, buckets, since, .. } if is_shown(&partition) => {
-                Ok(RowsQuery::Keys { partition, buckets, since })
-            }
-            RepairAsk::Nodes { .. } | RepairAsk::Keys { .. } => Err(Refusal::NotSynced),
-            RepairAsk::Sizes => Ok(RowsQuery::Sizes(self.repairs.room.partitions().collect())),
+        let shown = if ask == RepairAsk::Sizes {
+            self.repairs.room.partitions().collect()
+        } else {
+            ask.partitions().iter().copied().filter(is_shown).collect()
         };
         let mut effects = Vec::new();
-        match asked {
-            Ok(asked) => self.repairs.server.ask(from, asked, &mut effects),
-            Err(why) => {
-                let response = PeerResponse::Refused(why);
-                effects.push(ServeEffect::Answer { to: from, response });
-            }
-        }
+        self.repairs.server.ask(from, ask, &shown, &mut effects);
         work.extend(effects.into_iter().map(Work::Serve));
     }
 

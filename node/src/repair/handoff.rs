@@ -105,7 +105,7 @@ impl Handoff {
 
     /// Notes that `target` may have missed changes of `partition` after `after`, an lsn of this node's change
     /// feed.
-    pub fn note_missed_write(&mut self, now: Instant, (target, partition): (NodeId, Partition), after: Lsn) {
+    pub fn note_missed_write(&mut self, now: Instant, target: NodeId, partition: Partition, after: Lsn) {
         self.debts.note_missed_write(target, partition, after);
         self.wake_for(now, target);
     }
@@ -117,10 +117,10 @@ impl Handoff {
     }
 
     /// Counts one more hint of `bytes` if the limits allow it. Returns whether they do.
-    pub fn admit(&mut self, now: Instant, to: (NodeId, Partition), bytes: usize) -> bool {
-        let fits = self.hints.admit(now, to, bytes);
+    pub fn admit(&mut self, now: Instant, target: NodeId, partition: Partition, bytes: usize) -> bool {
+        let fits = self.hints.admit(now, (target, partition), bytes);
         if fits {
-            self.wake_for(now, to.0);
+            self.wake_for(now, target);
         } else {
             self.figures.hints_refused += 1;
         }
@@ -128,9 +128,9 @@ impl Handoff {
     }
 
     /// Counts a hint that was stored before this process started.
-    pub fn found(&mut self, now: Instant, to: (NodeId, Partition), bytes: usize) {
-        self.hints.found(now, to, bytes);
-        self.wake_for(now, to.0);
+    pub fn found(&mut self, now: Instant, target: NodeId, partition: Partition, bytes: usize) {
+        self.hints.found(now, (target, partition), bytes);
+        self.wake_for(now, target);
     }
 
     /// Ends the jobs of a store that was opened again, and drops the counts of its hints, which the node then
@@ -464,7 +464,7 @@ mod tests {
         let (target, heir) = (NodeId(5), NodeId(8));
         let partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 7 };
         handoff.reach(now, BTreeSet::from([heir]));
-        assert!(handoff.admit(now, (target, partition), 100));
+        assert!(handoff.admit(now, target, partition, 100));
         assert!(later(&mut handoff, &mut now).is_empty());
         handoff.hand_on(now, true);
         let effects = later(&mut handoff, &mut now);
@@ -489,7 +489,7 @@ mod tests {
         let (mut handoff, mut now, target) = (Handoff::new(HandoffLimits::default()), Instant(1_000_000), NodeId(5));
         let partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 7 };
         handoff.reach(now, BTreeSet::from([target]));
-        handoff.note_missed_write(now, (target, partition), Lsn(0));
+        handoff.note_missed_write(now, target, partition, Lsn(0));
         let effects = later(&mut handoff, &mut now);
         let [HandoffEffect::ReadFeed { job, .. }] = effects[..] else { panic!("{effects:?}") };
         let key = RowKey::new(partition, &Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() });

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use shoal_protocol::healing::Amount;
 use shoal_protocol::id::{Lsn, Partition};
 use shoal_protocol::peer::{PeerResponse, Refusal};
-use shoal_protocol::repair::{BUCKETS_COUNT, BUCKETS_MAX, NODES_MAX, ROOTS_MAX, RepairAnswer, Root};
+use shoal_protocol::repair::{BUCKETS_COUNT, BUCKETS_MAX, NODES_MAX, ROOTS_MAX, RepairAnswer, RepairAsk, Root};
 
 use super::tree::{Tree, empty};
 use crate::storage::{BucketKeys, CellId, CellPlace, PartitionDigests};
@@ -22,24 +22,6 @@ type Filled = BTreeMap<Partition, Amount>;
 
 /// Names a question that waits.
 pub type QuestionId = u64;
-
-/// A question about this node's rows. The node has already checked which partitions the asker may see.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RowsQuery {
-    /// Return the roots of these partitions, in order. `false`: the asker may not see this one.
-    Roots(Vec<(Partition, bool)>),
-    /// Return the children of some tree nodes.
-    Nodes { partition: Partition, level: u8, nodes: Vec<u16> },
-    /// Return the keys of some buckets.
-    Keys {
-        partition: Partition,
-        buckets: Vec<u16>,
-        /// Return only rows that have changed since the partition's tree had this root.
-        since: Option<u64>,
-    },
-    /// Return the sizes of these partitions, without those that have no data.
-    Sizes(Vec<Partition>),
-}
 
 /// Work that `RowServer` requests. Each variant names the function that takes the result.
 #[derive(Debug)]
@@ -156,36 +138,42 @@ impl<T: Clone> RowServer<T> {
         Self { cells, cells_count, questions, questions_count: 0, unread: VecDeque::new(), trees, had }
     }
 
-    /// Handles a question.
-    pub fn ask(&mut self, from: T, asked: RowsQuery, out: &mut Vec<ServeEffect<T>>) {
+    /// Handles a question. `shown` are the partitions that the asker may see, of those that it asks about.
+    pub fn ask(&mut self, from: T, ask: RepairAsk, shown: &BTreeSet<Partition>, out: &mut Vec<ServeEffect<T>>) {
+        if let RepairAsk::Nodes { partition, .. } | RepairAsk::Keys { partition, .. } = &ask
+            && !shown.contains(partition)
+        {
+            return refuse(from, Refusal::NotSynced, out);
+        }
         if self.questions.len() >= QUESTIONS_MAX {
             return refuse(from, Refusal::Overloaded, out);
         }
-        if !asked.is_bounded() {
+        if !is_bounded(&ask) {
             return refuse(from, Refusal::Malformed, out);
         }
         self.questions_count += 1;
         let id = self.questions_count;
-        let about = match asked {
-            RowsQuery::Roots(partitions) => {
+        let about = match ask {
+            RepairAsk::Roots { partitions } => {
+                let partitions: Vec<_> = partitions.into_iter().map(|p| (p, shown.contains(&p))).collect();
                 let shown: Vec<Partition> = partitions.iter().filter(|(_, shown)| *shown).map(|(p, _)| *p).collect();
                 let unlisted = shown.iter().map(|partition| self.cell_of(*partition)).collect();
                 out.push(ServeEffect::Flush { question: id, partitions: shown });
                 About::Roots { roots: vec![None; partitions.len()], partitions, unlisted, unread: BTreeMap::new() }
             }
-            RowsQuery::Sizes(partitions) => {
-                let unlisted = partitions.iter().map(|partition| self.cell_of(*partition)).collect();
-                out.push(ServeEffect::Flush { question: id, partitions: partitions.clone() });
-                About::Sizes { partitions: partitions.into_iter().collect(), sizes: Vec::new(), unlisted }
+            RepairAsk::Sizes => {
+                let unlisted = shown.iter().map(|partition| self.cell_of(*partition)).collect();
+                out.push(ServeEffect::Flush { question: id, partitions: shown.iter().copied().collect() });
+                About::Sizes { partitions: shown.clone(), sizes: Vec::new(), unlisted }
             }
-            RowsQuery::Nodes { partition, level, nodes } => {
+            RepairAsk::Nodes { partition, level, nodes } => {
                 if let Some(tree) = self.trees.get(&partition) {
                     return answer_nodes(from, tree, (level, &nodes), out);
                 }
                 self.unread.push_back((id, partition));
                 About::Nodes { partition, level, nodes }
             }
-            RowsQuery::Keys { partition, buckets, since } => {
+            RepairAsk::Keys { partition, buckets, since } => {
                 let had = self.had.get(&partition).into_iter().flatten();
                 let after = had.rev().find(|(root, _)| Some(*root) == since).map(|(_, through)| *through);
                 out.push(ServeEffect::Keys { question: id, partition, buckets: buckets.into_iter().collect(), after });
@@ -383,20 +371,17 @@ impl<T: Clone> RowServer<T> {
     }
 }
 
-impl RowsQuery {
-    /// Whether the lists are in ascending order and not too long.
-    fn is_bounded(&self) -> bool {
-        match self {
-            Self::Roots(partitions) => partitions.len() <= ROOTS_MAX,
-            Self::Nodes { nodes, .. } => nodes.len() <= NODES_MAX && nodes.is_sorted_by(|a, b| a < b),
-            Self::Keys { buckets, .. } => {
-                buckets.len() <= BUCKETS_MAX
-                    && buckets.is_sorted_by(|a, b| a < b)
-                    && buckets.last().is_some_and(|last| *last < BUCKETS_COUNT)
-            }
-            // This node itself has made the list.
-            Self::Sizes(_) => true,
+/// Returns whether the lists of a question are in ascending order and not too long.
+fn is_bounded(ask: &RepairAsk) -> bool {
+    match ask {
+        RepairAsk::Roots { partitions } => partitions.len() <= ROOTS_MAX,
+        RepairAsk::Nodes { nodes, .. } => nodes.len() <= NODES_MAX && nodes.is_sorted_by(|a, b| a < b),
+        RepairAsk::Keys { buckets, .. } => {
+            buckets.len() <= BUCKETS_MAX
+                && buckets.is_sorted_by(|a, b| a < b)
+                && buckets.last().is_some_and(|last| *last < BUCKETS_COUNT)
         }
+        RepairAsk::Sizes => true,
     }
 }
 
@@ -438,6 +423,14 @@ mod tests {
         Partition { class: Class { n: 3, r: 0, w: 0 }, index }
     }
 
+    fn shown(indexes: impl IntoIterator<Item = u16>) -> BTreeSet<Partition> {
+        indexes.into_iter().map(partition).collect()
+    }
+
+    fn roots_of(indexes: impl IntoIterator<Item = u16>) -> RepairAsk {
+        RepairAsk::Roots { partitions: indexes.into_iter().map(partition).collect() }
+    }
+
     fn digests(sum: u128) -> PartitionDigests {
         let buckets = vec![(3, BucketDigest { sum, count: 1 })];
         PartitionDigests { buckets, rows_count: 1, recomputed: false, through: Lsn(0), at: Default::default() }
@@ -458,11 +451,7 @@ mod tests {
         let mut server: RowServer<u8> = RowServer::new(1);
         let ask = |server: &mut RowServer<u8>, from| {
             let mut out = Vec::new();
-            server.ask(
-                from,
-                RowsQuery::Roots(vec![(partition(1), true), (partition(2), true), (partition(3), false)]),
-                &mut out,
-            );
+            server.ask(from, roots_of(1..=3), &shown(1..=2), &mut out);
             assert!(matches!(&out[..], [ServeEffect::Flush { question, .. }] if *question == u64::from(from)));
             out.clear();
             server.flushed(u64::from(from), &mut out);
@@ -488,7 +477,7 @@ mod tests {
         let amount = Amount { keys: 1, bytes: 90 };
         let ask = |server: &mut RowServer<u8>, question| {
             let mut out = Vec::new();
-            server.ask(1, RowsQuery::Roots(vec![(partition(1), true), (partition(2), true)]), &mut out);
+            server.ask(1, roots_of(1..=2), &shown(1..=2), &mut out);
             server.flushed(question, &mut out);
             server.listed(CellId::HOME, [(partition(1), amount), (partition(2), amount)].into(), &mut out);
             let read = |effect| if let ServeEffect::Digests(read) = effect { Some(read.index) } else { None };
@@ -510,7 +499,7 @@ mod tests {
     fn a_few_partitions_are_read_at_a_time_until_all_are_known() {
         let mut server: RowServer<u8> = RowServer::new(1);
         let (mut out, all) = (Vec::new(), (0..50).map(partition));
-        server.ask(1, RowsQuery::Roots(all.clone().map(|partition| (partition, true)).collect()), &mut out);
+        server.ask(1, roots_of(0..50), &shown(0..50), &mut out);
         server.flushed(1, &mut out);
         server.listed(
             CellId::HOME,
@@ -535,7 +524,7 @@ mod tests {
     fn sizes_are_of_the_partitions_asked_about_once_every_cell_has_listed_its_own() {
         let mut server: RowServer<u8> = RowServer::new(2);
         let (mut out, size) = (Vec::new(), Amount { keys: 3, bytes: 500 });
-        server.ask(1, RowsQuery::Sizes(vec![partition(1), partition(2), partition(4)]), &mut out);
+        server.ask(1, RepairAsk::Sizes, &shown([1, 2, 4]), &mut out);
         server.flushed(1, &mut out);
         assert!(matches!(&out[..], [ServeEffect::Flush { .. }, ServeEffect::List(_), ServeEffect::List(_)]));
         server.listed(CellId(0), [(partition(2), size), (partition(6), size)].into(), &mut out);
@@ -550,12 +539,12 @@ mod tests {
     fn digests_read_before_a_change_are_answered_but_not_cached() {
         let mut server: RowServer<u8> = RowServer::new(1);
         let mut out = Vec::new();
-        server.ask(1, RowsQuery::Nodes { partition: partition(1), level: 0, nodes: vec![0] }, &mut out);
+        server.ask(1, RepairAsk::Nodes { partition: partition(1), level: 0, nodes: vec![0] }, &shown([1]), &mut out);
         server.changed(CellId::HOME, None);
         server.digests_read(partition(1), &digests(1), &mut out);
         assert!(matches!(&out[1], ServeEffect::Answer { to: 1, .. }));
         assert!(server.trees.is_empty());
-        server.ask(2, RowsQuery::Nodes { partition: partition(1), level: 0, nodes: vec![0] }, &mut out);
+        server.ask(2, RepairAsk::Nodes { partition: partition(1), level: 0, nodes: vec![0] }, &shown([1]), &mut out);
         server.failed(CellId::HOME, &mut out);
         let refused = PeerResponse::Refused(Refusal::Storage);
         assert!(matches!(out.last(), Some(ServeEffect::Answer { to: 2, response }) if *response == refused));
@@ -566,12 +555,12 @@ mod tests {
         let mut server: RowServer<u8> = RowServer::new(1);
         let malformed = |server: &mut RowServer<u8>, asked| {
             let mut out = Vec::new();
-            server.ask(1, asked, &mut out);
+            server.ask(1, asked, &shown([1]), &mut out);
             matches!(&out[..], [ServeEffect::Answer { response: PeerResponse::Refused(Refusal::Malformed), .. }])
         };
-        let nodes = |nodes| RowsQuery::Nodes { partition: partition(1), level: 0, nodes };
-        let keys = |buckets| RowsQuery::Keys { partition: partition(1), buckets, since: None };
-        assert!(malformed(&mut server, RowsQuery::Roots(vec![(partition(1), true); ROOTS_MAX + 1])));
+        let nodes = |nodes| RepairAsk::Nodes { partition: partition(1), level: 0, nodes };
+        let keys = |buckets| RepairAsk::Keys { partition: partition(1), buckets, since: None };
+        assert!(malformed(&mut server, roots_of(vec![1; ROOTS_MAX + 1])));
         assert!(malformed(&mut server, nodes(vec![1, 1])) && malformed(&mut server, nodes((0..300).collect())));
         assert!(malformed(&mut server, keys(vec![])) && malformed(&mut server, keys(vec![BUCKETS_COUNT])));
         assert!(!malformed(&mut server, keys(vec![0, 5])));

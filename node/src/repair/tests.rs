@@ -222,16 +222,9 @@ impl Rig {
     fn serve(&mut self, at: usize, from: (usize, RequestId), ask: RepairAsk) {
         let side = &mut self.sides[at];
         let is_shown = from.0 == at || side.is_synced;
-        let asked = match ask {
-            RepairAsk::Roots { partitions, .. } => {
-                RowsQuery::Roots(partitions.into_iter().map(|partition| (partition, is_shown)).collect())
-            }
-            RepairAsk::Nodes { partition, level, nodes, .. } => RowsQuery::Nodes { partition, level, nodes },
-            RepairAsk::Keys { partition, buckets, since, .. } => RowsQuery::Keys { partition, buckets, since },
-            RepairAsk::Sizes => panic!("these are not for comparing"),
-        };
+        let shown = ask.partitions().iter().copied().filter(|_| is_shown).collect();
         let mut effects = Vec::new();
-        side.server.ask(from, asked, &mut effects);
+        side.server.ask(from, ask, &shown, &mut effects);
         while let Some(effect) = effects.pop() {
             match effect {
                 ServeEffect::Answer { to, response } => self.tell(at, to, response),

@@ -47,9 +47,9 @@ mod tests {
         let mut handoff = Handoff::new(HandoffLimits::default());
         let (now, a, b) = (Instant(0), NodeId(1), NodeId(2));
         let partition = |n| Partition { class: Class { n, r: 0, w: 0 }, index: 7 };
-        handoff.admit(now, (a, partition(0x83)), 100);
-        handoff.admit(now, (a, partition(0x84)), 50);
-        handoff.note_missed_write(now, (b, partition(3)), Lsn(4));
+        handoff.admit(now, a, partition(0x83), 100);
+        handoff.admit(now, a, partition(0x84), 50);
+        handoff.note_missed_write(now, b, partition(3), Lsn(4));
         let later = now + Duration::from_secs(9);
         let hints = Amount { keys: 2, bytes: 150 };
         let to_a = Owed { target: a, hints, hints_oldest_s: 9, partitions: Vec::new() };
