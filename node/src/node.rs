@@ -10,11 +10,11 @@
 mod access;
 mod admin;
 mod calls;
+mod catching_up;
 mod cells;
 mod clients;
 mod clocks;
 mod config;
-mod custody;
 mod departure;
 mod doubles;
 mod effect;
@@ -51,7 +51,7 @@ use shoal_gossip::{Gossip, GossipConfig, Input as GossipInput};
 use shoal_protocol::id::{Actor, NodeId, RequestId};
 use shoal_protocol::layout::NodeRole;
 use shoal_protocol::object::DigestKey;
-use shoal_protocol::peer::{Custody, PeerCall, PeerRequest, ReplicaRequest};
+use shoal_protocol::peer::{PeerCall, PeerRequest, ReplicaRequest, StoreGeneration};
 use shoal_protocol::time::{Instant, Now};
 
 pub use self::access::{Caller, Principal};
@@ -160,8 +160,8 @@ pub struct Node {
     handoff_calls: HandoffCalls,
     repairs: Repairs,
     returning: Returning,
-    /// The newest custody of each holder that is catching up, from the durable system state.
-    replaced: BTreeMap<NodeId, Custody>,
+    /// The newest store generation of each holder that is catching up, from the durable system state.
+    replaced: BTreeMap<NodeId, StoreGeneration>,
     /// New incarnations of stores that are not durable yet.
     renewing: BTreeMap<CellId, Actor>,
     queues: Queues,

@@ -54,7 +54,7 @@ pub enum ReplicaEffect<T> {
         to: T,
         response: PeerResponse,
     },
-    /// Acknowledge a write, which is synced now. The node adds its custody of the partition to the ack.
+    /// Acknowledge a write, which is synced now. The node adds its store generation of the partition to the ack.
     Ack {
         to: T,
         partition: Partition,

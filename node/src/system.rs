@@ -39,7 +39,7 @@ use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::id::{Actor, KeyspaceId, NodeId, RequestId, ViewId};
 use shoal_protocol::layout::{Layout, NodeRole};
-use shoal_protocol::peer::Custody;
+use shoal_protocol::peer::StoreGeneration;
 use shoal_protocol::time::{Instant, Now};
 
 pub use changes::{KEYSPACES_COUNT_MAX, KeyspaceCall, KeyspaceCommand, KeyspaceResult};
@@ -200,14 +200,14 @@ impl System {
 
     /// Returns the newest known store of this node, or `None` if that is not the store of this process.
     #[must_use]
-    pub fn custody(&self) -> Option<Custody> {
-        self.custody_of(self.node).filter(|custody| custody.incarnation == self.incarnation)
+    pub fn store_generation(&self) -> Option<StoreGeneration> {
+        self.store_generation_of(self.node).filter(|store| store.incarnation == self.incarnation)
     }
 
     /// Returns the newest known store of a node.
     #[must_use]
-    pub fn custody_of(&self, node: NodeId) -> Option<Custody> {
-        self.copies.custodies.get(&node).copied()
+    pub fn store_generation_of(&self, node: NodeId) -> Option<StoreGeneration> {
+        self.copies.store_generations.get(&node).copied()
     }
 
     /// Returns whether this store was its node's newest and another store has replaced it.

@@ -363,21 +363,21 @@ pub struct LeaseSeen {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Applied {
     /// Store of the answering replica that has the data.
-    pub custody: Custody,
+    pub store: StoreGeneration,
     /// Number of that store on its node.
     pub cell: u8,
     /// Position in the store's change feed: the delta is there at this lsn or later.
     pub lsn: Lsn,
-    /// The newest custody that this replica knows of each other holder of the partition, at the time of the
+    /// The newest store generation that this replica knows of each other holder of the partition, at the time of the
     /// answer. A missing holder still has its first store.
-    pub known: Vec<(NodeId, Custody)>,
+    pub known: Vec<(NodeId, StoreGeneration)>,
 }
 
 /// The store with which a node holds a partition, and how often that store had to be refilled. The greater of two
-/// custodies of a node is the later one. Data that was acknowledged under an earlier custody may be gone
+/// store generations of a node is the later one. Data that was acknowledged under an earlier one may be gone
 /// (docs/design/data-model.md#actors).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Custody {
+pub struct StoreGeneration {
     /// Number of stores that the node announced after the one in its first layout, as the system state counts
     /// them.
     pub generation: u64,
@@ -388,10 +388,10 @@ pub struct Custody {
     pub refill: RefillCount,
 }
 
-impl Custody {
+impl StoreGeneration {
     /// Returns the store without the refill count.
     #[must_use]
-    pub const fn store(&self) -> StoreMark {
+    pub const fn mark(&self) -> StoreMark {
         StoreMark { generation: self.generation, incarnation: self.incarnation }
     }
 }

@@ -17,7 +17,7 @@ use shoal_node::storage::{
 use shoal_protocol::codec;
 use shoal_protocol::id::{Actor, Class, KeyspaceId, Lsn, NodeId, PARTITIONS_COUNT, Partition, RefillCount, RequestId};
 use shoal_protocol::object::{DigestKey, Limits, Object};
-use shoal_protocol::peer::{Applied, Custody, PeerRequest, PeerResponse};
+use shoal_protocol::peer::{Applied, PeerRequest, PeerResponse, StoreGeneration};
 use shoal_protocol::repair::{RepairAnswer, RepairAsk};
 use shoal_protocol::time::{Instant, Now, WallTime};
 
@@ -244,8 +244,8 @@ impl Pair {
         match effect {
             ReplicaEffect::Answer { to, response } => self.answer(index, to, response),
             ReplicaEffect::Ack { to, lsn, .. } => {
-                let custody = Custody { generation: 0, incarnation: Actor(1), refill: RefillCount(0) };
-                let applied = Applied { custody, cell: 0, lsn, known: Vec::new() };
+                let store = StoreGeneration { generation: 0, incarnation: Actor(1), refill: RefillCount(0) };
+                let applied = Applied { store, cell: 0, lsn, known: Vec::new() };
                 self.answer(index, to, PeerResponse::Applied(applied));
             }
             ReplicaEffect::Store(effect) => self.sides[index].effects.push(effect),

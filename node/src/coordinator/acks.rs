@@ -1,7 +1,7 @@
 //! The acks of one write, and which of them count.
 //!
 //! If a store was wiped after its ack, it no longer holds the write, and the ack must not count. The new
-//! store exchanges views with other replicas, which then know its custody (docs/design/data-model.md#actors)
+//! store exchanges views with other replicas, which then know its store generation (docs/design/data-model.md#actors)
 //! and name it in their own acks. Every quorum of acks contains one from such a replica. Source:
 //! docs/decisions/0014.
 //! Invariant: an ack that does not count at some moment never counts later.
@@ -9,30 +9,33 @@
 use std::collections::BTreeMap;
 
 use shoal_protocol::id::{Lsn, NodeId};
-use shoal_protocol::peer::{Applied, Custody};
+use shoal_protocol::peer::{Applied, StoreGeneration};
 
-/// The acks of one write, with the custodies that they name.
+/// The acks of one write, with the store generations that they name.
 #[derive(Debug, Default)]
 pub(crate) struct Acks {
-    /// For each node with an ack: the custody under which it stored the write, and the lsn of the write in
+    /// For each node with an ack: the store generation under which it stored the write, and the lsn of the write in
     /// its change feed.
-    given: BTreeMap<NodeId, (Custody, Lsn)>,
-    /// Later custodies of other nodes, as named in the acks.
-    told: Vec<(NodeId, Custody)>,
+    given: BTreeMap<NodeId, (StoreGeneration, Lsn)>,
+    /// Later store generations of other nodes, as named in the acks.
+    told: Vec<(NodeId, StoreGeneration)>,
 }
 
 impl Acks {
     /// Adds an ack of `from`.
     pub(crate) fn take(&mut self, from: NodeId, applied: Applied) {
-        let given = (applied.custody, applied.lsn);
+        let given = (applied.store, applied.lsn);
         let known = self.given.entry(from).or_insert(given);
         *known = given.max(*known);
         self.told.extend(applied.known);
     }
 
-    /// Returns the nodes whose acks do not count, because another ack or `replaced` names a later custody.
-    /// `replaced` has the custodies that this node's view knows.
-    pub(crate) fn void<'a>(&'a self, replaced: &'a BTreeMap<NodeId, Custody>) -> impl Iterator<Item = NodeId> + 'a {
+    /// Returns the nodes whose acks do not count, because another ack or `replaced` names a later store generation.
+    /// `replaced` has the store generations that this node's view knows.
+    pub(crate) fn void<'a>(
+        &'a self,
+        replaced: &'a BTreeMap<NodeId, StoreGeneration>,
+    ) -> impl Iterator<Item = NodeId> + 'a {
         self.given.keys().copied().filter(|node| !self.counts(*node, replaced))
     }
 
@@ -41,11 +44,11 @@ impl Acks {
         self.given.contains_key(&node)
     }
 
-    /// Returns whether `node` has sent an ack, and no later custody of it is known.
-    pub(crate) fn counts(&self, node: NodeId, replaced: &BTreeMap<NodeId, Custody>) -> bool {
-        let Some((custody, _)) = self.given.get(&node) else { return false };
-        let told = self.told.iter().any(|(of, later)| *of == node && later > custody);
-        !told && replaced.get(&node).is_none_or(|later| later <= custody)
+    /// Returns whether `node` has sent an ack, and no later store generation of it is known.
+    pub(crate) fn counts(&self, node: NodeId, replaced: &BTreeMap<NodeId, StoreGeneration>) -> bool {
+        let Some((store, _)) = self.given.get(&node) else { return false };
+        let told = self.told.iter().any(|(of, later)| *of == node && later > store);
+        !told && replaced.get(&node).is_none_or(|later| later <= store)
     }
 
     /// Returns the lsn of the write in the change feed of `node`, if it has sent an ack.
@@ -61,11 +64,11 @@ mod tests {
 
     use super::*;
 
-    fn custody(generation: u64, store: u64, refill: u32) -> Custody {
-        Custody { generation, incarnation: Actor(store), refill: RefillCount(refill) }
+    fn store_generation(generation: u64, store: u64, refill: u32) -> StoreGeneration {
+        StoreGeneration { generation, incarnation: Actor(store), refill: RefillCount(refill) }
     }
 
-    fn void(acks: &Acks, replaced: &[(NodeId, Custody)]) -> Vec<NodeId> {
+    fn void(acks: &Acks, replaced: &[(NodeId, StoreGeneration)]) -> Vec<NodeId> {
         acks.void(&replaced.iter().copied().collect()).collect()
     }
 
@@ -73,31 +76,46 @@ mod tests {
     fn an_ack_is_void_once_another_acker_knows_its_store_replaced_or_refilled() {
         let (first, second, third) = (NodeId(1), NodeId(2), NodeId(3));
         let mut acks = Acks::default();
-        acks.take(first, Applied { custody: custody(0, 9, 0), cell: 0, lsn: Lsn(1), known: Vec::new() });
+        acks.take(first, Applied { store: store_generation(0, 9, 0), cell: 0, lsn: Lsn(1), known: Vec::new() });
         assert_eq!(void(&acks, &[]), []);
         acks.take(
             second,
-            Applied { custody: custody(0, 2, 1), cell: 0, lsn: Lsn(1), known: vec![(first, custody(1, 4, 0))] },
+            Applied {
+                store: store_generation(0, 2, 1),
+                cell: 0,
+                lsn: Lsn(1),
+                known: vec![(first, store_generation(1, 4, 0))],
+            },
         );
         assert_eq!(void(&acks, &[]), [first]);
         acks.take(
             third,
-            Applied { custody: custody(0, 3, 0), cell: 0, lsn: Lsn(1), known: vec![(second, custody(0, 2, 2))] },
+            Applied {
+                store: store_generation(0, 3, 0),
+                cell: 0,
+                lsn: Lsn(1),
+                known: vec![(second, store_generation(0, 2, 2))],
+            },
         );
         assert_eq!(void(&acks, &[]), [first, second]);
     }
 
     #[test]
-    fn an_older_custody_named_by_another_ack_voids_nothing() {
+    fn an_older_store_generation_named_by_another_ack_voids_nothing() {
         let (first, second) = (NodeId(1), NodeId(2));
         let mut acks = Acks::default();
-        acks.take(first, Applied { custody: custody(2, 4, 1), cell: 0, lsn: Lsn(1), known: Vec::new() });
+        acks.take(first, Applied { store: store_generation(2, 4, 1), cell: 0, lsn: Lsn(1), known: Vec::new() });
         acks.take(
             second,
-            Applied { custody: custody(0, 2, 0), cell: 0, lsn: Lsn(1), known: vec![(first, custody(1, 8, 3))] },
+            Applied {
+                store: store_generation(0, 2, 0),
+                cell: 0,
+                lsn: Lsn(1),
+                known: vec![(first, store_generation(1, 8, 3))],
+            },
         );
-        assert_eq!(void(&acks, &[(first, custody(2, 4, 0))]), []);
-        assert_eq!(void(&acks, &[(first, custody(2, 5, 0))]), [first]);
+        assert_eq!(void(&acks, &[(first, store_generation(2, 4, 0))]), []);
+        assert_eq!(void(&acks, &[(first, store_generation(2, 5, 0))]), [first]);
     }
 
     proptest! {
@@ -107,8 +125,8 @@ mod tests {
         ) {
             let take = |acks: &mut Acks, answer: &(u64, u64, u32, u64, u64, u32)| {
                 let (from, generation, refill, of, later, again) = *answer;
-                let known = vec![(NodeId(of), custody(later, later, again))];
-                acks.take(NodeId(from), Applied { custody: custody(generation, generation, refill), cell: 0, lsn: Lsn(1), known });
+                let known = vec![(NodeId(of), store_generation(later, later, again))];
+                acks.take(NodeId(from), Applied { store: store_generation(generation, generation, refill), cell: 0, lsn: Lsn(1), known });
             };
             // Each replica answers once.
             let mut answers = answers;

@@ -6,7 +6,7 @@ use shoal_protocol::causality::ContextKeys;
 use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::id::{KeyspaceId, NodeId, ViewId};
 use shoal_protocol::object::DigestKey;
-use shoal_protocol::peer::Custody;
+use shoal_protocol::peer::StoreGeneration;
 use shoal_protocol::time::Now;
 
 use crate::ring::Rings;
@@ -25,9 +25,9 @@ pub struct ClusterView<'a> {
     pub alive: &'a BTreeSet<NodeId>,
     /// Reachable nodes that gossip suspects to be down. They are asked last.
     pub suspects: &'a BTreeSet<NodeId>,
-    /// The newest custody of each holder that has another store than an active layout names. These nodes are
+    /// The newest store generation of each holder that has another store than an active layout names. These nodes are
     /// catching up: they are not read from and do not mint, and acks of their earlier stores do not count.
-    pub replaced: &'a BTreeMap<NodeId, Custody>,
+    pub replaced: &'a BTreeMap<NodeId, StoreGeneration>,
     /// All keyspaces of the cluster.
     pub keyspaces: &'a BTreeMap<KeyspaceId, KeyspaceInfo>,
     /// Keys that seal and verify contexts.

@@ -11,7 +11,7 @@ use shoal_protocol::client::{
 use shoal_protocol::id::{Actor, Class, KeyspaceId, Lsn, RefillCount, ViewId};
 use shoal_protocol::layout::{Intent, Layout, NodeRole, StoreMark};
 use shoal_protocol::object::{Conflict, DigestKey, Mint, Object, Operation, Value, bind};
-use shoal_protocol::peer::{Applied, Custody, Refusal};
+use shoal_protocol::peer::{Applied, Refusal, StoreGeneration};
 use shoal_protocol::time::{Hlc, Now, WallTime};
 use shoal_protocol::watch::{WatchAnswer, WatchAsk};
 
@@ -30,7 +30,7 @@ struct Scene {
     rings: Rings,
     alive: BTreeSet<NodeId>,
     suspects: BTreeSet<NodeId>,
-    replaced: BTreeMap<NodeId, Custody>,
+    replaced: BTreeMap<NodeId, StoreGeneration>,
     keyspaces: BTreeMap<KeyspaceId, KeyspaceInfo>,
     keys: ContextKeys,
     digest_key: DigestKey,
@@ -231,12 +231,12 @@ fn applied() -> PeerResponse {
 /// Returns an ack of a store of this generation. `known` has the generations of other nodes' stores that it
 /// names.
 fn applied_under(generation: u64, known: &[(u64, u64)]) -> PeerResponse {
-    let known = known.iter().map(|&(node, generation)| (NodeId(node), custody(generation))).collect();
-    PeerResponse::Applied(Applied { custody: custody(generation), cell: 0, lsn: Lsn(1), known })
+    let known = known.iter().map(|&(node, generation)| (NodeId(node), store_generation(generation))).collect();
+    PeerResponse::Applied(Applied { store: store_generation(generation), cell: 0, lsn: Lsn(1), known })
 }
 
-fn custody(generation: u64) -> Custody {
-    Custody { generation, incarnation: Actor::incarnation(1), refill: RefillCount::default() }
+fn store_generation(generation: u64) -> StoreGeneration {
+    StoreGeneration { generation, incarnation: Actor::incarnation(1), refill: RefillCount::default() }
 }
 
 const CLASS: Class = Class { n: 3, r: 0, w: 0 };
@@ -368,7 +368,7 @@ fn an_ack_of_a_store_that_another_acker_knows_to_be_replaced_does_not_count() {
 #[test]
 fn acks_of_a_store_that_this_node_knows_to_be_replaced_do_not_count() {
     let mut scene = Scene::new();
-    scene.replaced.insert(NodeId(2), custody(1));
+    scene.replaced.insert(NodeId(2), store_generation(1));
     scene.start(write(None));
     scene.answer(1, PeerResponse::Admitted);
     scene.answer(2, applied());
@@ -384,7 +384,7 @@ fn acks_of_a_store_that_this_node_knows_to_be_replaced_do_not_count() {
 #[test]
 fn a_replica_that_is_catching_up_is_not_read_from_and_admits_writes_last() {
     let mut scene = Scene::new();
-    scene.replaced.insert(NodeId(1), custody(1));
+    scene.replaced.insert(NodeId(1), store_generation(1));
     scene.start(get(None));
     let fresh = scene.state(&put(1));
     scene.answer(2, fresh.clone());

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use shoal_protocol::id::{
     Class, KeyspaceId, LayoutId, Lsn, NodeId, PARTITIONS_COUNT, Partition, RefillCount, RequestId,
 };
-use shoal_protocol::peer::{Custody, PeerCall, PeerRequest, PeerResponse};
+use shoal_protocol::peer::{PeerCall, PeerRequest, PeerResponse, StoreGeneration};
 use shoal_protocol::repair::RepairAsk;
 use shoal_protocol::time::{Instant, Now};
 
@@ -350,7 +350,7 @@ impl Node {
     pub(super) fn refill(&mut self, partitions: &BTreeSet<Partition>, work: &mut VecDeque<Work>) {
         let me = self.config.node;
         let incarnation = self.cells.home().store().leases().incarnation;
-        let generation = self.system.custody().map_or(0, |custody| custody.generation);
+        let generation = self.system.store_generation().map_or(0, |store| store.generation);
         let mut effects = Vec::new();
         for partition in partitions {
             let (cell, replica) = self.cells.of(*partition);
@@ -362,8 +362,8 @@ impl Node {
                 home.note_floor(*partition, floor);
             }
             let RefillCount(count) = home.refill_count(me, *partition, incarnation);
-            let custody = Custody { generation, incarnation, refill: RefillCount(count + 1) };
-            home.note_custody(me, *partition, custody, &mut effects);
+            let store = StoreGeneration { generation, incarnation, refill: RefillCount(count + 1) };
+            home.note_store_generation(me, *partition, store, &mut effects);
         }
         work.extend(effects.into_iter().map(|effect| Work::Replica(CellId::HOME, effect)));
     }

@@ -66,7 +66,7 @@ impl Node {
     /// Takes every step that the durable system state and the completed pulls allow.
     pub(super) fn advance_transition(&mut self, now: Now, out: &mut Vec<Effect>) {
         let Some(rings) = self.rings.clone() else { return };
-        let Some(store) = self.system.custody().map(|custody| custody.store()) else { return };
+        let Some(store) = self.system.store_generation().map(|store| store.mark()) else { return };
         if !self.renewing.is_empty() {
             return;
         }
@@ -244,7 +244,7 @@ impl Node {
 
     /// Returns whether this node has all data that a layout assigns to it.
     fn has_all_of(&self, layout: &Layout) -> bool {
-        let named = self.system.custody().is_some_and(|custody| layout.names(self.config.node, custody.store()));
+        let named = self.system.store_generation().is_some_and(|store| layout.names(self.config.node, store.mark()));
         named || self.transition.has_caught_up(layout.id())
     }
 

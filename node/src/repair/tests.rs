@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use shoal_protocol::address::Place;
 use shoal_protocol::id::{Actor, Lsn, RefillCount};
 use shoal_protocol::object::{Digest, DigestKey, Element, Mint, Operation, bind, merge};
-use shoal_protocol::peer::{Applied, Custody, Refusal};
+use shoal_protocol::peer::{Applied, Refusal, StoreGeneration};
 use shoal_protocol::repair::{RepairAsk, bucket_of};
 use shoal_protocol::time::Hlc;
 
@@ -106,8 +106,8 @@ impl Side {
                 let key = RowKey::new(place.partition(CLASS), place);
                 self.objects.entry(key).or_default().merge_into(&Object::decode(delta).unwrap());
                 self.server.changed(crate::storage::CellId::HOME, None);
-                let custody = Custody { generation: 0, incarnation: Actor(1), refill: RefillCount(0) };
-                PeerResponse::Applied(Applied { custody, cell: 0, lsn: Default::default(), known: Vec::new() })
+                let store = StoreGeneration { generation: 0, incarnation: Actor(1), refill: RefillCount(0) };
+                PeerResponse::Applied(Applied { store, cell: 0, lsn: Default::default(), known: Vec::new() })
             }
             PeerRequest::Replica(ReplicaRequest::Scan(scan)) => {
                 let after = scan.after.as_ref().map(|(collection, key)| {

@@ -5,7 +5,7 @@
 
 use shoal_protocol::id::{Actor, NodeId, Partition, RefillCount};
 use shoal_protocol::object::Object;
-use shoal_protocol::peer::{Custody, Refusal};
+use shoal_protocol::peer::{Refusal, StoreGeneration};
 
 use super::refills::{DotFloor, REFILLS_BLOB};
 use super::{Repaired, Replica, ReplicaEffect, refuse};
@@ -18,16 +18,16 @@ impl<T: Clone> Replica<T> {
         self.refills.count(node, partition, incarnation)
     }
 
-    /// Notes the custody under which a node holds a partition, if it is later than the known one. Must be
+    /// Notes the store generation under which a node holds a partition, if it is later than the known one. Must be
     /// called when this node loses rows of a partition, and when another node reports that it did.
-    pub fn note_custody(
+    pub fn note_store_generation(
         &mut self,
         node: NodeId,
         partition: Partition,
-        custody: Custody,
+        store: StoreGeneration,
         out: &mut Vec<ReplicaEffect<T>>,
     ) {
-        if self.refills.note(node, partition, custody) {
+        if self.refills.note(node, partition, store) {
             self.write_refills(out);
         }
     }

@@ -1,6 +1,6 @@
 //! Refill counts: how often each node's store lost a partition, or part of it, and got it back.
 //!
-//! Shape: (node, partition) -> the latest custody noted. A pair without an entry was never refilled. A count
+//! Shape: (node, partition) -> the latest store generation noted. A pair without an entry was never refilled. A count
 //! belongs to one incarnation of a store and begins at 0 with the next one. For this node's own partitions
 //! there is also a *floor*: the store minted the dots below it before it lost rows. Everything is stored as
 //! one blob: a version byte, then the entries in order.
@@ -15,11 +15,11 @@ use serde::{Deserialize, Serialize};
 use shoal_protocol::causality::Dot;
 use shoal_protocol::codec;
 use shoal_protocol::id::{Actor, NodeId, Partition, RefillCount};
-use shoal_protocol::peer::Custody;
+use shoal_protocol::peer::StoreGeneration;
 
 use crate::storage::PersistTicket;
 
-type Counts = BTreeMap<(NodeId, Partition), Custody>;
+type Counts = BTreeMap<(NodeId, Partition), StoreGeneration>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Refills {
@@ -47,11 +47,11 @@ pub struct DotFloor {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Stored(Vec<(NodeId, Partition, Custody)>, Vec<(Partition, DotFloor)>);
+struct Stored(Vec<(NodeId, Partition, StoreGeneration)>, Vec<(Partition, DotFloor)>);
 
 /// The format of version 1.
 #[derive(Serialize, Deserialize)]
-struct StoredCounts(Vec<(NodeId, Partition, Custody)>);
+struct StoredCounts(Vec<(NodeId, Partition, StoreGeneration)>);
 
 impl Refills {
     /// Reads the counts that a store has kept; `None` if it has none.
@@ -68,8 +68,7 @@ impl Refills {
             }
             newer => return Err(damaged(format!("version {newer}; this build knows {VERSION}"))),
         };
-        let noted: Counts =
-            entries.into_iter().map(|(node, partition, custody)| ((node, partition), custody)).collect();
+        let noted: Counts = entries.into_iter().map(|(node, partition, store)| ((node, partition), store)).collect();
         let opened = Self { durable: noted.clone(), noted, floors: floors.into_iter().collect(), writing: None };
         if version == VERSION && opened.bytes() != stored {
             return Err(damaged("not canonical".into()));
@@ -92,21 +91,21 @@ impl Refills {
     /// Returns how often this incarnation of a node has refilled a partition, counting only durable entries.
     pub(crate) fn count(&self, node: NodeId, partition: Partition, incarnation: Actor) -> RefillCount {
         let noted = self.durable.get(&(node, partition));
-        noted.filter(|custody| custody.incarnation == incarnation).map_or_else(RefillCount::default, |c| c.refill)
+        noted.filter(|store| store.incarnation == incarnation).map_or_else(RefillCount::default, |c| c.refill)
     }
 
-    /// Notes a custody if it is later than the known one. Returns whether the counts must be written.
-    pub(crate) fn note(&mut self, node: NodeId, partition: Partition, custody: Custody) -> bool {
-        let is_later = self.noted.get(&(node, partition)).is_none_or(|known| *known < custody);
+    /// Notes a store generation if it is later than the known one. Returns whether the counts must be written.
+    pub(crate) fn note(&mut self, node: NodeId, partition: Partition, store: StoreGeneration) -> bool {
+        let is_later = self.noted.get(&(node, partition)).is_none_or(|known| *known < store);
         if is_later {
-            self.noted.insert((node, partition), custody);
+            self.noted.insert((node, partition), store);
         }
         is_later
     }
 
     /// Encodes the counts and floors for storage.
     pub(crate) fn bytes(&self) -> Bytes {
-        let counts = self.noted.iter().map(|(&(node, partition), &custody)| (node, partition, custody)).collect();
+        let counts = self.noted.iter().map(|(&(node, partition), &store)| (node, partition, store)).collect();
         let floors = self.floors.iter().map(|(partition, floor)| (*partition, *floor)).collect();
         let mut bytes = vec![VERSION];
         bytes.extend_from_slice(&codec::encode(&Stored(counts, floors)));
@@ -147,14 +146,14 @@ mod tests {
     const NODE: NodeId = NodeId(1);
     const PARTITION: Partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 7 };
 
-    fn custody(generation: u64, store: u64, refill: u32) -> Custody {
-        Custody { generation, incarnation: Actor(store), refill: RefillCount(refill) }
+    fn store_generation(generation: u64, store: u64, refill: u32) -> StoreGeneration {
+        StoreGeneration { generation, incarnation: Actor(store), refill: RefillCount(refill) }
     }
 
     #[test]
     fn a_count_is_used_once_it_is_durable_and_survives_a_restart() {
         let mut refills = Refills::default();
-        assert!(refills.note(NODE, PARTITION, custody(0, 5, 1)));
+        assert!(refills.note(NODE, PARTITION, store_generation(0, 5, 1)));
         refills.writing(PersistTicket(3));
         assert_eq!(refills.count(NODE, PARTITION, Actor(5)), RefillCount(0));
         assert!(!refills.persisted(PersistTicket(2)));
@@ -169,19 +168,19 @@ mod tests {
     #[test]
     fn counts_only_grow_and_begin_anew_with_an_incarnation() {
         let mut refills = Refills::default();
-        assert!(refills.note(NODE, PARTITION, custody(0, 5, 2)));
-        assert!(!refills.note(NODE, PARTITION, custody(0, 5, 1)));
-        assert!(refills.note(NODE, PARTITION, custody(1, 3, 0)));
-        assert!(!refills.note(NODE, PARTITION, custody(0, 5, 9)));
+        assert!(refills.note(NODE, PARTITION, store_generation(0, 5, 2)));
+        assert!(!refills.note(NODE, PARTITION, store_generation(0, 5, 1)));
+        assert!(refills.note(NODE, PARTITION, store_generation(1, 3, 0)));
+        assert!(!refills.note(NODE, PARTITION, store_generation(0, 5, 9)));
         let again = Refills::open(Some(&refills.bytes())).unwrap();
         assert_eq!(again.count(NODE, PARTITION, Actor(5)), RefillCount(0));
-        assert_eq!(again.durable.values().copied().collect::<Vec<_>>(), [custody(1, 3, 0)]);
+        assert_eq!(again.durable.values().copied().collect::<Vec<_>>(), [store_generation(1, 3, 0)]);
     }
 
     #[test]
     fn floors_survive_a_restart_and_the_format_of_version_1_is_read() {
         let mut refills = Refills::default();
-        refills.note(NODE, PARTITION, custody(0, 5, 2));
+        refills.note(NODE, PARTITION, store_generation(0, 5, 2));
         refills.note_floor(PARTITION, DotFloor { incarnation: Actor(5), n: 10 });
         let again = Refills::open(Some(&refills.bytes())).unwrap();
         let dot = |actor, n| Dot { actor: Actor(actor), n };
@@ -189,7 +188,7 @@ mod tests {
         assert!(!again.is_below_floor(PARTITION, dot(6, 9)));
         assert!(!again.is_below_floor(Partition { index: 8, ..PARTITION }, dot(5, 9)));
         let mut old = vec![VERSION_WITHOUT_FLOORS];
-        old.extend_from_slice(&codec::encode(&StoredCounts(vec![(NODE, PARTITION, custody(0, 5, 2))])));
+        old.extend_from_slice(&codec::encode(&StoredCounts(vec![(NODE, PARTITION, store_generation(0, 5, 2))])));
         assert_eq!(Refills::open(Some(&old)).unwrap().count(NODE, PARTITION, Actor(5)), RefillCount(2));
     }
 
@@ -197,7 +196,7 @@ mod tests {
     fn damaged_refill_counts_are_refused() {
         assert_eq!(Refills::open(None).unwrap().noted, Counts::new());
         let mut refills = Refills::default();
-        refills.note(NODE, PARTITION, custody(0, 5, 2));
+        refills.note(NODE, PARTITION, store_generation(0, 5, 2));
         let mut bytes = refills.bytes().to_vec();
         bytes.push(0);
         for wrong in [&[][..], &[9], &bytes, &bytes[..4]] {

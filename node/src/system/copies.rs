@@ -9,7 +9,7 @@ use bytes::Bytes;
 use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::id::{KeyspaceId, NodeId, SystemId, ViewId};
 use shoal_protocol::layout::Layout;
-use shoal_protocol::peer::Custody;
+use shoal_protocol::peer::StoreGeneration;
 
 use super::founding::Proposal;
 use super::state::SystemState;
@@ -31,7 +31,7 @@ pub(super) struct Copies {
     pub(super) founded: Option<Proposal>,
     pub(super) active: Vec<Layout>,
     /// The newest known store of each node.
-    pub(super) custodies: BTreeMap<NodeId, Custody>,
+    pub(super) store_generations: BTreeMap<NodeId, StoreGeneration>,
 }
 
 impl Copies {
@@ -48,7 +48,7 @@ impl Copies {
             keyspaces: BTreeMap::new(),
             founded: None,
             active: Vec::new(),
-            custodies: BTreeMap::new(),
+            store_generations: BTreeMap::new(),
         };
         copies.show(0, durable);
         copies
@@ -62,7 +62,7 @@ impl Copies {
         self.keyspaces = durable.keyspaces();
         self.founded = durable.founding.formed().cloned();
         self.active = durable.active();
-        self.custodies = durable.custodies();
+        self.store_generations = durable.store_generations();
         (self.durable, self.durable_version) = (durable, version);
     }
 

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_protocol::id::{Actor, Class, LayoutId, NodeId};
 use shoal_protocol::layout::{Intent, Layout, NodeRole};
-use shoal_protocol::peer::Custody;
+use shoal_protocol::peer::StoreGeneration;
 
 use super::state::{SystemState, fingerprint};
 
@@ -85,7 +85,7 @@ impl SystemState {
     pub(super) fn publish(&mut self, changes: BTreeMap<NodeId, NodeRole>, named: impl Fn(NodeId) -> bool) -> bool {
         let Some(target) = self.target() else { return false };
         let intent = target.intent().join(&Intent { nodes: changes });
-        let newest = |node: NodeId| self.custody(node).map(|custody| custody.store());
+        let newest = |node: NodeId| self.store_generation(node).map(|store| store.mark());
         let is_named = |node: &NodeId| !target.stores().contains_key(node) || named(*node);
         let stores = intent.nodes.keys().copied().filter(is_named).filter_map(|node| Some((node, newest(node)?)));
         let layout = Layout::new(intent.clone(), stores.collect());
@@ -137,7 +137,7 @@ impl SystemState {
     /// Identifies the newest stores of a layout's members.
     #[must_use]
     pub fn stores_of(&self, layout: &Layout) -> StoresId {
-        let newest = layout.members().iter().filter_map(|node| Some((*node, self.custody(*node)?.store())));
+        let newest = layout.members().iter().filter_map(|node| Some((*node, self.store_generation(*node)?.mark())));
         let parts = newest.flat_map(|(node, store)| [node.0, store.generation, store.incarnation.0]);
         StoresId(fingerprint(&parts.flat_map(u64::to_be_bytes).collect::<Vec<u8>>()))
     }
@@ -185,12 +185,12 @@ impl SystemState {
     /// store for them. A store that returns from a restored directory after its replacement counts as a
     /// replacement, too.
     #[must_use]
-    pub fn replaced(&self) -> BTreeMap<NodeId, Custody> {
+    pub fn replaced(&self) -> BTreeMap<NodeId, StoreGeneration> {
         let mut replaced = BTreeMap::new();
         for layout in self.active() {
             for &node in layout.members() {
-                if let Some(custody) = self.custody(node).filter(|newest| !layout.names(node, newest.store())) {
-                    replaced.insert(node, custody);
+                if let Some(store) = self.store_generation(node).filter(|newest| !layout.names(node, newest.mark())) {
+                    replaced.insert(node, store);
                 }
             }
         }
@@ -212,8 +212,8 @@ impl SystemState {
     /// Returns whether this store counts towards a majority for its node. It must be the node's newest. If
     /// the layout names another store, it must also have rejoined.
     fn counts(&self, layout: &Layout, node: NodeId, store: Actor) -> bool {
-        let newest = self.custody(node).filter(|newest| newest.incarnation == store && layout.lists(node));
-        newest.is_some_and(|newest| layout.names(node, newest.store()) || self.rejoined.contains(&store))
+        let newest = self.store_generation(node).filter(|newest| newest.incarnation == store && layout.lists(node));
+        newest.is_some_and(|newest| layout.names(node, newest.mark()) || self.rejoined.contains(&store))
     }
 
     /// Returns whether a store was ever the newest of `node`, as far as active layouts can depend on it.
@@ -244,10 +244,10 @@ impl SystemState {
     /// change together with its predecessor shares a member with them, and that member has told the store of
     /// the change. Returns whether it rejoined.
     pub(super) fn rejoin(&mut self, node: NodeId, store: Actor, met: impl Iterator<Item = NodeId> + Clone) -> bool {
-        let newest = self.custody(node).filter(|newest| newest.incarnation == store);
+        let newest = self.store_generation(node).filter(|newest| newest.incarnation == store);
         let Some(newest) = newest.filter(|_| !self.rejoined.contains(&store)) else { return false };
         let mut others = self.active();
-        others.retain(|layout| layout.lists(node) && !layout.names(node, newest.store()));
+        others.retain(|layout| layout.lists(node) && !layout.names(node, newest.mark()));
         let has_met = |layout: &Layout| {
             let members = layout.members().len();
             let others = layout.members().iter().filter(|member| **member != node && !self.is_given_up(**member));

@@ -17,7 +17,7 @@ use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::KeyspaceInfo;
 use shoal_protocol::id::{Actor, CredentialId, KeyspaceId, LayoutId, NodeId, RefillCount, SystemId, ViewId};
 use shoal_protocol::layout::{Intent, Layout, StoreMark};
-use shoal_protocol::peer::Custody;
+use shoal_protocol::peer::StoreGeneration;
 
 use super::credentials::Credentials;
 use super::encoding;
@@ -126,27 +126,27 @@ impl SystemState {
     /// Returns the newest known store of a node.
     #[must_use]
     pub fn incarnation(&self, node: NodeId) -> Option<Actor> {
-        self.custody(node).map(|custody| custody.incarnation)
+        self.store_generation(node).map(|store| store.incarnation)
     }
 
     /// Returns the newest known store of a node with its generation: the number of stores that the node
     /// announced before it, 0 for the store named by the first layout.
     #[must_use]
-    pub fn custody(&self, node: NodeId) -> Option<Custody> {
+    pub fn store_generation(&self, node: NodeId) -> Option<StoreGeneration> {
         let refill = RefillCount::default();
         if let Some(&Incarnation { val: incarnation, marker: (generation, _) }) = self.incarnations.get(&node) {
-            return Some(Custody { generation, incarnation, refill });
+            return Some(StoreGeneration { generation, incarnation, refill });
         }
         let named = self.formed().and_then(|layout| layout.stores().get(&node).copied());
-        named.map(|StoreMark { generation, incarnation }| Custody { generation, incarnation, refill })
+        named.map(|StoreMark { generation, incarnation }| StoreGeneration { generation, incarnation, refill })
     }
 
     /// Returns the newest known store of every node.
     #[must_use]
-    pub fn custodies(&self) -> BTreeMap<NodeId, Custody> {
+    pub fn store_generations(&self) -> BTreeMap<NodeId, StoreGeneration> {
         let named = self.formed().into_iter().flat_map(|layout| layout.stores().keys());
         let nodes: BTreeSet<NodeId> = self.incarnations.keys().chain(named).copied().collect();
-        nodes.into_iter().filter_map(|node| Some((node, self.custody(node)?))).collect()
+        nodes.into_iter().filter_map(|node| Some((node, self.store_generation(node)?))).collect()
     }
 
     /// Returns the established keyspaces, by id.
@@ -373,23 +373,24 @@ mod tests {
         assert!(formed.replaced().is_empty());
         assert!(!formed.announce(NodeId(1), Actor(1)));
 
-        let custody = |generation, store| Custody { generation, incarnation: Actor(store), refill: RefillCount(0) };
-        assert_eq!(formed.custody(NodeId(1)), Some(custody(0, 1)));
+        let store_generation =
+            |generation, store| StoreGeneration { generation, incarnation: Actor(store), refill: RefillCount(0) };
+        assert_eq!(formed.store_generation(NodeId(1)), Some(store_generation(0, 1)));
         let (mut second, mut third) = (formed.clone(), formed.clone());
         second.announce(NodeId(1), Actor(9));
         third.announce(NodeId(1), Actor(5));
         let both = joined(&second, &third);
         assert_eq!(both, joined(&third, &second));
-        assert_eq!(both.replaced(), BTreeMap::from([(NodeId(1), custody(1, 9))]));
+        assert_eq!(both.replaced(), BTreeMap::from([(NodeId(1), store_generation(1, 9))]));
         // The store that lost announces itself again.
         let mut again = both.clone();
         assert!(again.announce(NodeId(1), Actor(5)));
-        assert_eq!(again.replaced(), BTreeMap::from([(NodeId(1), custody(2, 5))]));
+        assert_eq!(again.replaced(), BTreeMap::from([(NodeId(1), store_generation(2, 5))]));
         // The first store returns from a copy of its directory. It counts as a replacement like any other.
         again.announce(NodeId(1), Actor(1));
         let stores: BTreeSet<_> = [&formed, &second, &third, &both, &again].map(|s| s.stores_of(&named)).into();
         assert_eq!(stores.len(), 4, "each replacement makes earlier pulls invalid");
-        assert_eq!(joined(&again, &both).replaced(), BTreeMap::from([(NodeId(1), custody(3, 1))]));
+        assert_eq!(joined(&again, &both).replaced(), BTreeMap::from([(NodeId(1), store_generation(3, 1))]));
     }
 
     #[test]

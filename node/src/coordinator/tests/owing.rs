@@ -168,7 +168,7 @@ fn a_stand_in_whose_store_is_replaced_does_not_count() {
     let (primaries, fallbacks) = scene.preference();
     scene.down(primaries[1]);
     scene.down(primaries[2]);
-    scene.replaced.insert(NodeId(fallbacks[0]), custody(2));
+    scene.replaced.insert(NodeId(fallbacks[0]), store_generation(2));
     scene.start(write(None));
     scene.answer(primaries[0], PeerResponse::Admitted);
     scene.answer(primaries[0], applied());

@@ -9,7 +9,7 @@ use super::*;
 /// replicas must admit the write, and they can be slow.
 fn scene() -> Scene {
     let mut scene = Scene::new();
-    scene.replaced.insert(NodeId(1), custody(1));
+    scene.replaced.insert(NodeId(1), store_generation(1));
     scene
 }
 

@@ -24,7 +24,7 @@ pub(super) struct Acked {
 impl Acked {
     /// Notes an ack of a process.
     pub(super) fn note(&mut self, process: u64, applied: &Applied) {
-        let store = (applied.custody.incarnation, applied.cell);
+        let store = (applied.store.incarnation, applied.cell);
         if self.last.len() >= STORES_COUNT_MAX && !self.last.contains_key(&store) {
             self.last.clear();
         }
@@ -49,7 +49,7 @@ const STORES_COUNT_MAX: usize = 65_536;
 mod tests {
     use shoal_protocol::id::{NodeId, RefillCount, RequestId};
     use shoal_protocol::member::StoreLease;
-    use shoal_protocol::peer::Custody;
+    use shoal_protocol::peer::StoreGeneration;
 
     use super::*;
     use crate::node::LinkId;
@@ -57,8 +57,8 @@ mod tests {
     const HOME: Actor = Actor(7);
 
     fn ack(cell: u8, lsn: u64) -> Applied {
-        let custody = Custody { generation: 0, incarnation: HOME, refill: RefillCount(0) };
-        Applied { custody, cell, lsn: Lsn(lsn), known: Vec::new() }
+        let store = StoreGeneration { generation: 0, incarnation: HOME, refill: RefillCount(0) };
+        Applied { store, cell, lsn: Lsn(lsn), known: Vec::new() }
     }
 
     fn claim(process: u64, held: [u64; 2]) -> Claim {

@@ -12,7 +12,8 @@ use shoal_protocol::feature::Features;
 use shoal_protocol::id::{Actor, Lsn, NodeId, RefillCount, RequestId};
 use shoal_protocol::object::{Object, admit};
 use shoal_protocol::peer::{
-    Applied, ApplyCause, Custody, NodeRequest, PeerCall, PeerHello, PeerRequest, PeerResponse, Refusal, ReplicaRequest,
+    Applied, ApplyCause, NodeRequest, PeerCall, PeerHello, PeerRequest, PeerResponse, Refusal, ReplicaRequest,
+    StoreGeneration,
 };
 
 use super::host::seed_address;
@@ -430,8 +431,8 @@ const fn is_repair(request: &PeerRequest) -> bool {
 }
 
 fn applied() -> PeerResponse {
-    let custody = Custody { generation: 0, incarnation: Actor(1), refill: RefillCount(0) };
-    PeerResponse::Applied(Applied { custody, cell: 0, lsn: Lsn(0), known: Vec::new() })
+    let store = StoreGeneration { generation: 0, incarnation: Actor(1), refill: RefillCount(0) };
+    PeerResponse::Applied(Applied { store, cell: 0, lsn: Lsn(0), known: Vec::new() })
 }
 
 /// The link of all probes. No connection has this number.

@@ -1,4 +1,4 @@
-//! Custody: which store holds this node's data, and which requests the node may serve while it is catching
+//! Catching up: which store holds this node's data, and which requests the node may serve while it is catching
 //! up.
 //!
 //! Shape: a node is *synced* if every active layout that lists it names its store. With any other store,
@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use rand_core::Rng;
 use shoal_protocol::id::{Actor, Lsn, NodeId, Partition};
-use shoal_protocol::peer::{Applied, Custody, PeerResponse, Refusal, ReplicaRequest};
+use shoal_protocol::peer::{Applied, PeerResponse, Refusal, ReplicaRequest, StoreGeneration};
 use shoal_protocol::time::Now;
 
 use super::{Effect, Node};
@@ -29,8 +29,8 @@ impl Node {
     /// Returns whether this node has all its data: each active layout that lists the node names its home
     /// store, or the node has caught up with it; and none of its other stores has lost anything.
     pub(super) fn is_synced(&self) -> bool {
-        let (Some(rings), Some(custody)) = (&self.rings, self.system.custody()) else { return false };
-        let (me, store) = (self.config.node, custody.store());
+        let (Some(rings), Some(store)) = (&self.rings, self.system.store_generation()) else { return false };
+        let (me, store) = (self.config.node, store.mark());
         let has_all = |ring: &Ring| {
             let layout = ring.layout();
             let is_named = layout.names(me, store) || Rule::NamedStore.is_broken();
@@ -41,7 +41,7 @@ impl Node {
 
     /// Checks whether a request for a partition of this node may be served. Writes for repair are accepted
     /// even before this store has met other holders.
-    pub(super) fn check_custody(
+    pub(super) fn check_may_serve(
         &self,
         partition: Partition,
         (request, is_repair): (&ReplicaRequest, bool),
@@ -76,7 +76,7 @@ impl Node {
         let Some(rings) = &self.rings else { return false };
         let mut lists_me = rings.iter().filter(|ring| ring.preference(partition).is_primary(self.config.node));
         self.renewing.is_empty()
-            && self.system.custody().is_some()
+            && self.system.store_generation().is_some()
             && lists_me.all(|ring| self.has_met_enough(ring, partition))
     }
 
@@ -106,24 +106,25 @@ impl Node {
         let partition = data_partition(partition);
         let incarnation = self.cells.home().store().leases().incarnation;
         let me = self.config.node;
-        let generation = self.system.custody().map_or(0, |custody| custody.generation);
+        let generation = self.system.store_generation().map_or(0, |store| store.generation);
         let refill = self.cells.home().refill_count(me, partition, incarnation);
-        let known = self.co_owners(partition).filter_map(|node| Some((node, self.later_custody(node, partition)?)));
+        let known =
+            self.co_owners(partition).filter_map(|node| Some((node, self.later_store_generation(node, partition)?)));
         let CellId(cell) = CellPlace::of(partition, self.cells.count());
-        let custody = Custody { generation, incarnation, refill };
-        let applied = Applied { custody, cell, lsn, known: known.collect() };
+        let store = StoreGeneration { generation, incarnation, refill };
+        let applied = Applied { store, cell, lsn, known: known.collect() };
         match minted {
             Some(delta) => PeerResponse::Minted { delta, applied },
             None => PeerResponse::Applied(applied),
         }
     }
 
-    /// Returns the newest custody of another holder, or `None` if it still has its first one.
-    fn later_custody(&self, node: NodeId, partition: Partition) -> Option<Custody> {
-        let newest = self.system.custody_of(node)?;
+    /// Returns the newest store generation of another holder, or `None` if it still has its first one.
+    fn later_store_generation(&self, node: NodeId, partition: Partition) -> Option<StoreGeneration> {
+        let newest = self.system.store_generation_of(node)?;
         let refill = self.cells.home().refill_count(node, partition, newest.incarnation);
-        let custody = Custody { refill, ..newest };
-        (custody.generation > 0 || custody.refill.0 > 0).then_some(custody)
+        let store = StoreGeneration { refill, ..newest };
+        (store.generation > 0 || store.refill.0 > 0).then_some(store)
     }
 
     fn co_owners(&self, partition: Partition) -> impl Iterator<Item = NodeId> {
