@@ -74,6 +74,7 @@ impl QuicDial {
         let unreachable = |reason: String| DialError::Unreachable { address: address.into(), reason };
         let resolved = tokio::net::lookup_host(address).await.map_err(|error| unreachable(error.to_string()))?;
         let mut addresses = resolved.collect::<Vec<_>>().into_iter();
+
         let mut last = unreachable("the name does not resolve to an address".into());
         let mut attempts: FuturesUnordered<_> = addresses.next().map(|to| self.connect(to)).into_iter().collect();
         loop {
@@ -88,6 +89,7 @@ impl QuicDial {
                 () = sleep(NEXT_ADDRESS_AFTER), if !attempts.is_empty() && addresses.len() > 0 => {}
                 else => {}
             }
+
             match addresses.next() {
                 Some(to) => attempts.push(self.connect(to)),
                 None if attempts.is_empty() => return Err(last),

@@ -240,7 +240,8 @@ impl Session {
         }
         self.open.insert(dot.n, Open { place: place.clone(), prev, counting, added });
         let contexts = observed.contexts.clone();
-        let (place, delta) = (place.clone(), delta.encode());
+        let place = place.clone();
+        let delta = delta.encode();
         Ok(BoundOperation { grant: self.grant, place, dot, delta, contexts, w, quorum })
     }
 

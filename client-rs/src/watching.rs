@@ -124,6 +124,7 @@ impl Watching {
             }
             _ => return None,
         };
+
         if matches!((&self.stage, &stage), (Stage::Listing { .. }, Stage::Following { .. })) {
             events.push(WatchEvent::CaughtUp);
         }

@@ -67,6 +67,7 @@ pub fn operation(operation: &Operation) -> String {
         Element::Int(number) => number.to_string(),
         Element::Bytes(bytes) => hex(bytes),
     };
+
     match operation {
         Operation::Put { value } | Operation::Replace { value } | Operation::AddSibling { value } => {
             format!("put {}", of(value))

@@ -254,6 +254,7 @@ impl Replica {
             Input::WatchEnded(collection) => self.held.ended(&collection, now.instant),
             Input::Tick => self.delivery.tick(now.instant),
         }
+
         self.bind_waiting(now, out);
         self.commit(now.instant, out);
         self.send(out);

@@ -83,6 +83,7 @@ impl Sandbox {
     pub fn received(&mut self, connection: u32, bytes: &[u8], wall: WallTime) -> bool {
         let Some(open) = self.connections.get_mut(&connection) else { return false };
         open.frames.buffer().extend_from_slice(bytes);
+
         loop {
             let Some(open) = self.connections.get_mut(&connection) else { return false };
             let frame = match open.frames.next_frame() {
@@ -90,11 +91,13 @@ impl Sandbox {
                 Ok(None) => return true,
                 Err(_) => return false,
             };
+
             match frame.kind {
                 FrameKind::Hello => {
                     let Ok(hello) = codec::decode::<ClientHello>(&frame.body) else { return false };
                     let session = hello.session.unwrap_or_else(|| self.grant(connection, wall));
-                    let (cluster, node) = (ClusterId(1), NodeId(1));
+                    let cluster = ClusterId(1);
+                    let node = NodeId(1);
                     let welcome = Welcome { version: 1, cluster, node, session, wall, features: Features::OWN };
                     let Some(open) = self.connections.get_mut(&connection) else { return false };
                     open.session = Some(session);
@@ -172,6 +175,7 @@ impl Sandbox {
             | ClientRequest::Cluster(_)
             | ClientRequest::Access(_) => Err(RequestError::BadRequest { reason: "the sandbox lacks this".into() }),
         };
+
         self.answer(to, answer);
     }
 
@@ -332,12 +336,14 @@ mod tests {
             rig.act(index, |tab, out| tab.look_up(1, KeyspaceName::new("app").unwrap(), out));
             rig.act(index, |tab, out| tab.handle(NOW, Input::Hold(collection.clone()), out));
         }
+
         let place = Place { keyspace: KeyspaceId(1), collection: "list".into(), key: "milk".into() };
         for (tab, by) in [(0, 2), (1, 3)] {
             let operation = Operation::CounterAdd { by };
             let write = LocalWrite { id: WriteId(1), place: place.clone(), operation, basis: Basis::Now };
             rig.act(tab, |tab, out| tab.write(NOW, write, out));
         }
+
         for (tab, _) in &rig.tabs {
             let reading = tab.replica().read(&place).unwrap();
             assert_eq!(reading.object.view(Conflict::Siblings, NOW.wall), View::Counter(5));

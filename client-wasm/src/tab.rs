@@ -185,6 +185,7 @@ impl Tab {
     pub fn received(&mut self, now: Now, bytes: &[u8], out: &mut Vec<Action>) {
         let Some(conversation) = &mut self.conversation else { return };
         let Ok(heard) = conversation.received(bytes) else { return self.hang_up(now, None, out) };
+
         for heard in heard {
             match heard {
                 Heard::Welcome(welcome) => {
@@ -342,6 +343,7 @@ impl Tab {
             // Any answer will do for a ping. A failed look-up is repeated after the next `KeyspaceGone`.
             (Asked::Subscription(_) | Asked::Successor(_) | Asked::Ping, _) => return,
         };
+
         out.push(Action::Answered { question, answer });
     }
 
@@ -386,6 +388,7 @@ impl Tab {
     ) {
         let open = self.subscription(collection).filter(|open| open.request == Some(request));
         let Some(subscription) = open else { return };
+
         if let Err(error @ RequestError::Forbidden { .. }) = answer {
             self.unsubscribe(collection);
             return out.push(Action::Refused(collection.clone(), error));
@@ -394,6 +397,7 @@ impl Tab {
             self.unsubscribe(collection);
             return self.handle(now, Input::WatchEnded(collection.clone()), out);
         };
+
         // While the whole collection is sent again, no cursor is stored, because the list `unnamed` is not
         // stored either.
         let cursor = subscription.unnamed.is_none().then(|| codec::encode(&subscription.watching).freeze());
@@ -412,6 +416,7 @@ impl Tab {
                 }
             }
         }
+
         self.ask_on(collection.clone(), out);
     }
 

@@ -23,6 +23,7 @@ fn history(seed: u64) -> Digest {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let mut below = move |end: u64| rng.next_u64() % end;
     let mut writers: [(Object, u64); 3] = Default::default();
+
     for _ in 0..STEPS {
         let (writer, other) = (below(3) as usize, below(3) as usize);
         if below(3) == 0 {
@@ -30,6 +31,7 @@ fn history(seed: u64) -> Digest {
             writers[writer].0.merge_into(&theirs);
             continue;
         }
+
         let operation = operation(&mut below, 0);
         let (object, last) = &mut writers[writer];
         let actor = Actor::session(20_000, writer as u64 + 1);
@@ -42,6 +44,7 @@ fn history(seed: u64) -> Digest {
             *last += 1;
         }
     }
+
     let joined = writers.iter().fold(Object::default(), |joined, (object, _)| merge(&joined, object));
     let place = Place { keyspace: KeyspaceId(seed), collection: "".into(), key: "".into() };
     Digest::of_encoded(&DigestKey([1; 32]), &place, &joined.encode())
@@ -54,6 +57,7 @@ fn operation(below: &mut impl FnMut(u64) -> u64, depth: u8) -> Operation {
         1 => Element::Text(format!("é{}", below(5))),
         _ => Element::Bytes(vec![below(3) as u8].into()),
     };
+
     match below(if depth < 3 { 15 } else { 11 }) {
         0 => Operation::Put { value },
         1 => Operation::Replace { value },

@@ -276,7 +276,8 @@ impl Engine {
                 array(&[text("collection"), text(self.name(collection.keyspace)?), text(&name)])
             }
             Action::Refused(collection, why) => {
-                let (keyspace, name) = (self.name(collection.keyspace)?, utf8(&collection.name)?);
+                let keyspace = self.name(collection.keyspace)?;
+                let name = utf8(&collection.name)?;
                 array(&[text("refused"), text(keyspace), text(&name), text(why.code()), text(&why.to_string())])
             }
             Action::Resolved { write, outcome } => {
@@ -328,6 +329,7 @@ fn operation(what: &str, (form, given): (&str, JsValue), is_lww: bool) -> Option
         "int" => text().parse().ok().map(Element::Int),
         _ => bytes().map(Element::Bytes),
     };
+
     Some(match what {
         "put" if is_lww => Operation::Put { value: value()? },
         "put" => Operation::Replace { value: value()? },

@@ -92,6 +92,7 @@ impl Cluster {
         for index in 0..usize::from(count) {
             sockets.push(any_sockets(index)?);
         }
+
         // All nodes have the same two seeds. Through these they find each other, and then they remember the
         // addresses.
         let seeds = sockets.iter().take(2).map(|seed| Ok(seed.address()?.to_string()));
@@ -118,6 +119,7 @@ impl Cluster {
             limits,
             traces: TraceConfig::default(),
         };
+
         let mut cluster = Self { nodes: Vec::new(), cuts: BTreeSet::new(), ca_pin: String::new(), template, data };
         for both in sockets {
             cluster.start_next(both, limits).await?;

@@ -119,12 +119,14 @@ impl FrameReader {
         if bytes < HEADER_BYTES {
             return Err(FrameError::TooShort { bytes });
         }
+
         let whole = 4 + bytes as usize;
         if self.buffered.len() < whole {
             // Reserve no more than has arrived so far, because the announced data may never arrive.
             self.buffered.reserve((whole - self.buffered.len()).min(self.buffered.len()));
             return Ok(None);
         }
+
         let mut frame = self.buffered.split_to(whole).freeze();
         frame.advance(4);
         let kind = frame.get_u8();

@@ -209,6 +209,7 @@ impl From<Layout> for LayoutParts {
 
 fn canonical_bytes(intent: &Intent, stores: &BTreeMap<NodeId, StoreMark>) -> Vec<u8> {
     let mut out = vec![CANONICAL_VERSION];
+
     out.extend((intent.nodes.len() as u64).to_be_bytes());
     for (node, role) in &intent.nodes {
         out.extend(node.0.to_be_bytes());
@@ -221,6 +222,7 @@ fn canonical_bytes(intent: &Intent, stores: &BTreeMap<NodeId, StoreMark>) -> Vec
         });
         out.extend(role.revision.to_be_bytes());
     }
+
     out.extend((stores.len() as u64).to_be_bytes());
     for (node, store) in stores {
         out.extend(node.0.to_be_bytes());

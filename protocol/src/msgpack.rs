@@ -406,6 +406,7 @@ mod tests {
             write_uint(&mut out, value);
             assert_eq!(Reader::new(&out).uint(), Ok(value));
         }
+
         for value in
             [0, 1, i64::MAX, -1, -32, -33, -0x80, -0x81, -0x8000, -0x8001, -0x8000_0000, -0x8000_0001, i64::MIN]
         {
@@ -415,6 +416,7 @@ mod tests {
             assert_eq!(reader.int(), Ok(value));
             assert_eq!(reader.finish(), Ok(()));
         }
+
         for long in [&[0xcc, 0x7f][..], &[0xcd, 0, 0xff], &[0xce, 0, 0, 0xff, 0xff], &[0xcf, 0, 0, 0, 0, 1, 1, 1, 1]] {
             assert_eq!(Reader::new(long).uint(), Err(SHORTEST));
         }
@@ -426,7 +428,8 @@ mod tests {
     #[test]
     fn lengths_have_one_form_and_counts_are_checked() {
         for length in [0, 1, 31, 32, 255, 256, 65_535, 65_536] {
-            let (mut text, mut binary) = (Vec::new(), Vec::new());
+            let mut text = Vec::new();
+            let mut binary = Vec::new();
             write_str(&mut text, &"x".repeat(length));
             write_bin(&mut binary, &vec![7; length]);
             assert_eq!(Reader::new(&text).str().map(str::len), Ok(length));

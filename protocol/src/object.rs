@@ -147,7 +147,8 @@ impl Object {
     /// win there.
     #[must_use]
     pub fn hlc_before(&self, operation: &Operation) -> Hlc {
-        let (mut here, mut operation) = (Some(&self.body), operation);
+        let mut here = Some(&self.body);
+        let mut operation = operation;
         while let Operation::MapUpdate { field, operation: inner } = operation {
             here = here.and_then(|body| body.map.get(field));
             operation = inner;

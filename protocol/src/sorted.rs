@@ -516,7 +516,8 @@ mod tests {
     proptest! {
         #[test]
         fn a_sorted_map_behaves_like_a_btree_map(steps in prop::collection::vec(step(), 0..200), probes: [u16; 8]) {
-            let (mut map, mut expected) = (SortedMap::new(), BTreeMap::new());
+            let mut map = SortedMap::new();
+            let mut expected = BTreeMap::new();
             for (at, step) in steps.into_iter().enumerate() {
                 match step {
                     Step::Insert(key) => prop_assert_eq!(map.insert(key, at), expected.insert(key, at)),
@@ -533,10 +534,12 @@ mod tests {
                         expected.retain(|key, _| key % part != 0);
                     }
                 }
+
                 prop_assert!(map.more().iter().all(|run| !run.is_empty() && run.len() <= RUN_MAX));
                 prop_assert_eq!((map.len(), map.is_empty()), (expected.len(), expected.is_empty()));
                 prop_assert_eq!(map.last(), expected.last_key_value());
             }
+
             for key in probes {
                 prop_assert_eq!(map.get(&key), expected.get(&key));
                 prop_assert!(map.starting_at(&key).eq(expected.range(key..)));

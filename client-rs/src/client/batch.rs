@@ -120,12 +120,15 @@ impl Batch {
         });
         let gets = gets.collect();
         let answers = self.ask(&session, gets, Repeat::Reads, deadline).await;
-        let (mut left, has_read) = (Vec::new(), answers.iter().any(Result::is_ok));
+
+        let mut left = Vec::new();
+        let has_read = answers.iter().any(Result::is_ok);
         for (at, answer) in some.iter().zip(answers) {
             if has_read && answer.as_ref().is_err_and(is_for_another_answer) {
                 left.push(*at);
                 continue;
             }
+
             let item = &mut self.items[*at];
             let clock = &self.client.engine.clock;
             let snapshot = answer.and_then(|response| {
@@ -150,7 +153,11 @@ impl Batch {
         if engine.settings.sessionless {
             return self.let_nodes_mint(left, &session, deadline, verdicts).await;
         }
-        let (mut sent, mut open, mut later) = (Vec::new(), Vec::<Open>::new(), Vec::new());
+
+        // Bind as many operations as fit into one request.
+        let mut sent = Vec::new();
+        let mut open = Vec::<Open>::new();
+        let mut later = Vec::new();
         let mut bytes = 0;
         for at in left {
             let its_bytes = self.items[*at].bytes_count();
@@ -175,11 +182,13 @@ impl Batch {
                 }
             }
         }
+
         if let (true, Some(at)) = (open.is_empty(), later.first()) {
             // Another call's operation on the key is still open, so nothing could be bound. Wait for it with
             // the first operation.
             return self.write_one(*at, verdicts).await.map(|()| later.split_off(1));
         }
+
         open.iter_mut().for_each(Open::sending);
         let requests = open.iter().map(|open| BatchItem::Write(open.operation.request())).collect();
         let answers = self.ask(&session, requests, Repeat::CountsOnce, deadline).await;

@@ -209,12 +209,15 @@ impl Engine {
         targets: &[Arc<Target>],
         start: impl Fn(Arc<Target>, Left) -> F,
     ) -> Result<T, Failure> {
-        let (mut tried, mut open) = (Vec::new(), Vec::<(Arc<Target>, Left)>::new());
+        let mut tried = Vec::new();
+        let mut open = Vec::<(Arc<Target>, Left)>::new();
         let mut running = FuturesUnordered::new();
+
         loop {
             let now = self.clock.instant();
             attempts.note_left(open.iter().map(|(_, left)| u32::from(left.load(Ordering::Relaxed))).sum());
             let step = attempts.step(now, &mut locked(&self.budget));
+
             match step {
                 Step::Start => {
                     self.note_silence(&open, now);

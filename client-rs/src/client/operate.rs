@@ -43,7 +43,8 @@ impl Engine {
         let deadline = self.deadline(options.deadline);
         self.refresh_routes(key.info.spec.class);
         self.revive_lost();
-        let (place, min_ctx) = (key.place.clone(), options.min_ctx.clone());
+        let place = key.place.clone();
+        let min_ctx = options.min_ctx.clone();
         let request = ClientRequest::Data(DataRequest::Get(Get { place, r: options.r, min_ctx }));
         let session = self.session(deadline).await?;
         let ask = Ask { request, repeat: Repeat::Reads, partition: key.partition(), deadline, again: false };
@@ -62,6 +63,7 @@ impl Engine {
         let deadline = self.deadline(key.options.deadline);
         self.refresh_routes(key.info.spec.class);
         self.revive_lost();
+
         let intent = Intent {
             place: &key.place,
             spec: &key.info.spec,
@@ -73,6 +75,7 @@ impl Engine {
         if self.settings.sessionless {
             return self.let_a_node_mint(key, &intent, deadline).await;
         }
+
         // Try a second time only if the session itself was refused, because then nothing was stored.
         for _ in 1..ROUNDS_MAX {
             match self.apply_once(key, &intent, deadline).await {
@@ -105,9 +108,11 @@ impl Engine {
             }
             Err(BindFailure::Error(error)) => return Err(error),
         };
+
         open.sending();
         let request = ClientRequest::Data(DataRequest::Write(open.operation.request()));
         let ask = Ask { request, repeat: Repeat::CountsOnce, partition: key.partition(), deadline, again: false };
+
         match self.ask(open.operation.grant, ask).await {
             Ok(answer) => {
                 // If the acknowledgement cannot be read, the outcome stays unknown.

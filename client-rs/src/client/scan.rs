@@ -227,6 +227,7 @@ impl Scan {
         let engine = &self.client.engine;
         let class = self.info.spec.class;
         engine.refresh_routes(class);
+
         let partition = match &scope {
             ScanScope::Collection(collection) => {
                 let place = shoal_protocol::address::Place {
@@ -248,12 +249,14 @@ impl Scan {
             values: self.values,
             r: self.r,
         }));
+
         let deadline = engine.deadline(self.deadline);
         let session = engine.session(deadline).await?;
         let ask = Ask { request, repeat: Repeat::Reads, partition: Some(partition), deadline, again: false };
         let answer = engine.ask(session.grant(), ask).await;
         let answer = answer.map_err(|failure| engine.noticed(&self.info, &session, failure.into_error(None)))?;
         let ClientResponse::Page(page) = answer else { return Err(not_a("page")) };
+
         // Check the limit, because `limit - rows` below would underflow.
         if page.rows.len() > limit as usize {
             return Err(Error::Protocol { reason: "the page has more rows than requested".into() });
@@ -315,12 +318,14 @@ impl Stream for Rows {
             if this.ended {
                 return Poll::Ready(None);
             }
+
             let asking = this.asking.get_or_insert_with(|| {
                 let scan = this.scan.clone();
                 Box::pin(async move { scan.page().await })
             });
             let page = ready!(asking.as_mut().poll(cx));
             this.asking = None;
+
             match page {
                 Ok(page) => {
                     this.complete &= page.complete;

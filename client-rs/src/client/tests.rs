@@ -183,6 +183,7 @@ async fn requests_do_not_wait_for_a_reconnection_to_a_lost_node() {
     cluster.script("a", &[Act::DropBefore]);
     cluster.fall_silent("a");
     counter.add(1).await.unwrap();
+
     let dials = || cluster.dials().iter().filter(|name| *name == "a").count();
     let before = dials();
     for _ in 0..100 {
@@ -192,6 +193,7 @@ async fn requests_do_not_wait_for_a_reconnection_to_a_lost_node() {
         tokio::time::advance(Duration::from_millis(100)).await;
     }
     assert!((3..20).contains(&(dials() - before)), "{}", dials() - before);
+
     cluster.set_up("a", true);
     tokio::time::advance(Duration::from_secs(5)).await;
     counter.add(1).await.unwrap();
@@ -319,6 +321,7 @@ async fn typed_handles_also_work_inside_maps() {
     let cluster = FakeCluster::start(1);
     let chat = connect(&cluster).await.keyspace("app").await.unwrap().collection("c").unwrap();
     let profile = chat.map("ada").unwrap();
+
     profile.register("name").update(|_: Vec<String>| "Ada".into()).await.unwrap();
     profile.counter("visits").add(3).await.unwrap();
     profile.counter("visits").reset().await.unwrap();
@@ -328,14 +331,17 @@ async fn typed_handles_also_work_inside_maps() {
     profile.map("deep").set("tags").remove("x").await.unwrap();
     profile.flag("on").enable().await.unwrap();
     profile.flag("on").disable().await.unwrap();
+
     assert_eq!(profile.counter("visits").read().await.unwrap(), 4);
     assert!(!profile.flag("on").read().await.unwrap());
     assert!(profile.map("deep").set("tags").contains(7).await.unwrap());
     assert_eq!(profile.map("deep").set("tags").read().await.unwrap(), [Element::Int(7)].into());
+
     profile.remove("deep").await.unwrap();
     let fields = profile.read().await.unwrap();
     assert_eq!(fields.keys().collect::<Vec<_>>(), ["name", "visits"]);
     assert_eq!(chat.set("ada").unwrap().read().await.unwrap_err().code(), "wrong_type");
+
     profile.delete().await.unwrap();
     assert_eq!(profile.read().await.unwrap(), BTreeMap::new());
 }

@@ -127,12 +127,14 @@ impl Stream for Watch {
             if this.has_ended {
                 return Poll::Ready(None);
             }
+
             let asking = this.asking.get_or_insert_with(|| {
                 Box::pin(next_events(this.client.clone(), Arc::clone(&this.info), this.watching.clone()))
             });
             let (watching, result) = ready!(asking.as_mut().poll(cx));
             this.asking = None;
             this.before = std::mem::replace(&mut this.watching, watching);
+
             match result {
                 Ok(events) => this.ready.extend(events),
                 Err(error) => {
@@ -202,7 +204,8 @@ fn with_view(client: &Client, info: &KeyspaceInfo, event: WatchEvent) -> Result<
         WatchEvent::CaughtUp => WatchEvent::CaughtUp,
         WatchEvent::Restarted => WatchEvent::Restarted,
         WatchEvent::Changed(client::Row { collection, key, object, context }) => {
-            let (object, clock) = (decode(&object)?, &client.engine.clock);
+            let object = decode(&object)?;
+            let clock = &client.engine.clock;
             if let Some(session) = &*locked(&client.engine.session) {
                 let place = Place { keyspace: info.id, collection: collection.clone(), key: key.clone() };
                 session.observe(clock, &place, &object);

@@ -33,6 +33,7 @@ impl Ca {
         let leaf = params.signed_by(&key, &self.issuer).unwrap().der().clone();
         let chain = std::iter::once(leaf).chain(shown.iter().map(|ca| ca.der.clone())).collect();
         let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.serialize_der()));
+
         let mut tls = rustls::ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .unwrap()
@@ -40,10 +41,12 @@ impl Ca {
             .with_single_cert(chain, key)
             .unwrap();
         tls.alpn_protocols = vec![ALPN.to_vec()];
+
         let quic = quinn::crypto::rustls::QuicServerConfig::try_from(tls).unwrap();
         let config = quinn::ServerConfig::with_crypto(Arc::new(quic));
         let endpoint = Endpoint::server(config, (Ipv4Addr::LOCALHOST, 0).into()).unwrap();
         let address = endpoint.local_addr().unwrap();
+
         tokio::spawn(async move {
             while let Some(incoming) = endpoint.accept().await {
                 let Ok(connection) = incoming.await else { continue };

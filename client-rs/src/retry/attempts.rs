@@ -150,6 +150,7 @@ impl Attempts {
         self.running -= 1;
         self.running_left = self.running_left.min(self.running);
         self.failures += 1;
+
         let mut pause_min = Duration::ZERO;
         self.costs_budget = false;
         let mut is_slowed = false;
@@ -172,6 +173,8 @@ impl Attempts {
                 self.note(error);
             }
         }
+
+        // Each node is tried once without a pause; then the pauses grow.
         self.not_before = if self.failures < self.nodes_count && !is_slowed {
             now
         } else {
@@ -383,7 +386,10 @@ mod tests {
         ) {
             let repeat = if counts_again { Repeat::CountsAgain } else { Repeat::CountsOnce };
             let (mut attempts, mut budget, mut rng) = attempts(repeat);
-            let (mut running, mut loose, mut now) = (0u32, false, 0);
+            let mut running = 0u32;
+            let mut loose = false;
+            let mut now = 0;
+
             for (end, ms) in ends {
                 now += ms;
                 attempts.note_left(running);
@@ -399,6 +405,7 @@ mod tests {
                         return Ok(());
                     }
                 }
+
                 if let Some(end) = end.filter(|_| running > 0) {
                     running -= 1;
                     loose |= end == End::Lost || end == End::Answered(UNKNOWN);

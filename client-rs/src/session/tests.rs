@@ -133,7 +133,8 @@ fn after_refusals_in_any_order_the_chain_ends_at_the_last_stored_operation() {
 fn written_ahead(place: &Place, ms: u64) -> Object {
     let mut other = Session::new(SessionGrant { actor: Actor::session(10, 8), mac: [0; 16] });
     let ahead = Now { wall: WallTime(now().wall.0 + ms), ..now() };
-    let (operation, observed) = (put("1"), Observed::default());
+    let operation = put("1");
+    let observed = Observed::default();
     let intent = Intent { place, spec: &SPEC, operation: &operation, observed: &observed, w: None, quorum: None };
     delta(&other.bind(ahead, &intent).unwrap())
 }
@@ -155,7 +156,8 @@ fn a_write_is_dated_later_than_everything_that_the_client_has_read_or_written_at
 
 #[test]
 fn a_value_of_another_key_that_is_dated_ahead_does_not_change_the_date_of_this_one() {
-    let (mut session, read) = (session(), written_ahead(&place(1), 59_000));
+    let mut session = session();
+    let read = written_ahead(&place(1), 59_000);
     session.observe(now(), &place(1), &read);
     let observed = Observed { object: read, contexts: vec![] };
     let there = bind_on(&mut session, &place(1), &put("2"), &observed).unwrap();
@@ -166,7 +168,8 @@ fn a_value_of_another_key_that_is_dated_ahead_does_not_change_the_date_of_this_o
 
 #[test]
 fn a_wrong_clock_of_another_client_does_not_change_the_dates_of_writes() {
-    let (mut session, place) = (session(), place(1));
+    let mut session = session();
+    let place = place(1);
     let old = written_ahead(&place, 2 * 3_600_000);
     session.observe(now(), &place, &old);
 
@@ -186,7 +189,8 @@ fn the_expiry_is_fixed_when_bound_and_a_value_can_have_its_own() {
     for (value, expected) in [(Value::json("1"), WallTime(5 * DAY_MS + 60_000)), (own, WallTime(7))] {
         let operation = Box::new(Operation::AddSibling { value: value.clone() });
         let nested = Operation::MapUpdate { field: "f".into(), operation };
-        let (place, observed) = (place(1), Observed::default());
+        let place = place(1);
+        let observed = Observed::default();
         let intent =
             Intent { place: &place, spec: &spec, operation: &nested, observed: &observed, w: None, quorum: None };
         let bound = session.bind(now(), &intent).unwrap();
@@ -201,7 +205,9 @@ fn a_session_expires_after_its_last_day() {
     let mut session = session();
     let late = Now { wall: WallTime(11 * DAY_MS), ..now() };
     assert!(!session.is_over(WallTime(11 * DAY_MS - 1)));
-    let (place, observed, operation) = (place(1), Observed::default(), add(1));
+    let place = place(1);
+    let observed = Observed::default();
+    let operation = add(1);
     let intent =
         Intent { place: &place, spec: &SPEC, operation: &operation, observed: &observed, w: None, quorum: None };
     assert_eq!(session.bind(late, &intent), Err(BindError::SessionOver));
@@ -363,7 +369,9 @@ proptest! {
     /// once.
     #[test]
     fn counters_are_exact_for_any_results_of_attempts(history in moves()) {
-        let (mut session, mut world) = (session(), World::default());
+        let mut session = session();
+        let mut world = World::default();
+
         for step in history {
             match step {
                 Move::Add(key, by) => world.bind(&mut session, key, add(by)),
@@ -388,6 +396,7 @@ proptest! {
             }
             world.check();
         }
+
         for index in 0..world.operations.len() {
             if world.operations[index].verdict != Some(Verdict::Refused) {
                 world.apply(index);

@@ -72,6 +72,8 @@ impl Connection {
         let mut out = BytesMut::new();
         write_frame(&mut out, FrameKind::Hello, RequestId(0), |body| codec::encode_to(hello, body));
         stream.writer.write_all(&out).await.map_err(broken)?;
+
+        // The first frame of the node accepts or refuses the connection.
         let mut frames = FrameReader::new(PEER_FRAME_BYTES_MAX);
         let first = match next_frame(&mut stream.reader, &mut frames).await {
             Ok(Some(frame)) => frame,
@@ -86,6 +88,7 @@ impl Connection {
                 return Err(OpenError::Broken(format!("expected a welcome, got a {:?} frame", first.kind)));
             }
         };
+
         let room = Semaphore::new(IN_FLIGHT_KIB_MAX);
         let shared = Arc::new(Shared { state: Mutex::default(), wake_writer: Notify::new(), room });
         let writer = tokio::spawn(write_all(Arc::clone(&shared), stream.writer)).abort_handle();
@@ -132,7 +135,8 @@ impl Connection {
         let body = codec::encode(call);
         let bytes_max = CLIENT_FRAME_BYTES_MAX as usize - FRAME_HEADER_BYTES;
         if body.len() > bytes_max {
-            let (actual, max) = (body.len() as u64, bytes_max as u64);
+            let actual = body.len() as u64;
+            let max = bytes_max as u64;
             return Err(End::Answered(RequestError::Limit { limit: "frame".into(), actual, max }));
         }
         // The length is at most 16 MiB, so the conversion works.
@@ -247,6 +251,7 @@ async fn read_all(shared: Arc<Shared>, mut reader: Box<dyn AsyncRead + Send + Un
             }
         }
     };
+
     tracing::debug!(%reason, "connection ended");
     shared.close();
 }

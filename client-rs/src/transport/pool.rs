@@ -237,6 +237,7 @@ impl Pool {
             software: self.greeting.software.clone(),
             features: Features::OWN,
         };
+
         for address in &target.addresses {
             let opened = tokio::time::timeout(CONNECT_TIMEOUT, self.open_at(address, &hello)).await;
             let error = match opened {

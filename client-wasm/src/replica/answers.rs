@@ -63,6 +63,7 @@ impl Replica {
         out: &mut Vec<Effect>,
     ) {
         let Some(id) = self.delivery.landed(request) else { return };
+
         match answer {
             Ok(ClientResponse::Written(written)) => self.acked(id, &written, out),
             Ok(_) => {

@@ -259,6 +259,7 @@ impl Outbox {
     /// Adds an entry. If the last entry of its place still waits and has the same kind of operation, the two
     /// are combined.
     pub(super) fn push(&mut self, entry: Entry) -> Result<EntryId, WriteError> {
+        // Combine the entry with the last one of its key, if that one is not bound yet.
         let last = self.queues.get(&entry.place).and_then(|queue| queue.open.last().copied());
         let waits = last.filter(|id| self.waiting.contains(id));
         let combined = waits.and_then(|id| {
@@ -272,6 +273,8 @@ impl Outbox {
         });
         let next = EntryId(self.last.0 + 1);
         let (id, entry) = combined.unwrap_or((next, entry));
+
+        // Check the limits before anything changes.
         let before = self.entries.get(&id).map_or(0, Entry::bytes_count);
         let bytes_count = self.bytes_count - before + entry.bytes_count();
         if self.entries.len() >= OUTBOX_COUNT_MAX && id == next {
@@ -280,12 +283,15 @@ impl Outbox {
         if bytes_count > OUTBOX_BYTES_MAX {
             return Err(WriteError::OutboxFull { limit: "bytes", max: OUTBOX_BYTES_MAX });
         }
+
         self.bytes_count = bytes_count;
         self.last = self.last.max(id);
         self.waiting.insert(id);
         if waits.is_none() {
             self.due.insert(id);
         }
+
+        // Make the entry visible to reads of its key.
         let place = entry.place.clone();
         let queue = self.queues.or_default(&place);
         let is_new = queue.open.insert(id);

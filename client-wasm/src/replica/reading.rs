@@ -102,7 +102,8 @@ impl Replica {
     #[must_use]
     pub fn given_up(&self) -> Vec<GivenUp> {
         let given_up = self.outbox.failed().filter_map(|(id, entry)| {
-            let (place, operation) = (entry.place.clone(), entry.operation.clone());
+            let place = entry.place.clone();
+            let operation = entry.operation.clone();
             Some(GivenUp { entry: id, place, operation, failure: entry.failure()?.clone() })
         });
         given_up.collect()

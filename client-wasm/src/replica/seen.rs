@@ -25,7 +25,8 @@ impl Seen {
         let dot = Dot { actor: PREVIEW, n: 1 };
         let mint = Mint { dot, prev: 0, hlc, total: Some(Totals::default()) };
         let delta = bind(operation, &mint, base)?;
-        let (removed, known) = (base.removed_by(&delta), delta.reach().minus(&Context::from_iter([dot])));
+        let removed = base.removed_by(&delta);
+        let known = delta.reach().minus(&Context::from_iter([dot]));
         let resets = operation.binds_counters() && operation.counter_by().is_none();
         if removed.is_empty() && !resets {
             return Ok(Self::default());

@@ -50,8 +50,13 @@ impl Replica {
         seed: u64,
         out: &mut Vec<Effect>,
     ) -> Result<Self, StoreError> {
-        let (mut keyspaces, mut held, mut entries) = (Vec::new(), Held::default(), SortedMap::new());
-        let (mut identity, mut format) = (StoredIdentity::default(), 0);
+        let mut keyspaces = Vec::new();
+        let mut held = Held::default();
+        let mut entries = SortedMap::new();
+        let mut identity = StoredIdentity::default();
+        let mut format = 0;
+
+        // Find the format first, because records of a newer one cannot be read.
         let mut decoded = Vec::with_capacity(records.len());
         for StoredRecord { table, key, value } in records {
             let record = Record::of(table, &key)?;
@@ -64,6 +69,7 @@ impl Replica {
         if format > FORMAT {
             return Err(StoreError::Format { found: format });
         }
+
         for (table, record, value) in decoded {
             match record {
                 Record::Format => {}
@@ -74,16 +80,20 @@ impl Replica {
                 Record::Entry(id) => drop(entries.insert(id, entry(table, &value)?)),
             }
         }
+
         let (minter, doubtful) = Minter::load(identity, witness);
         let outbox = Outbox::load(entries, witness.map_or(EntryId(0), |witness| witness.entry));
         let sent = outbox.iter().filter(|(_, entry)| entry.is_bound()).map(|(id, _)| id).collect();
         let loaded = outbox.last();
-        let (delivery, mut journal) = (Delivery::new(seed, sent), Journal::default());
+        let delivery = Delivery::new(seed, sent);
+        let mut journal = Journal::default();
+
         // The tab that led before may have closed before it reported these failures.
         let given_up = outbox.failed().filter_map(|(_, entry)| Some((&entry.writes, entry.failure()?)));
         let told =
             given_up.flat_map(|(writes, why)| writes.iter().map(|write| (*write, Outcome::GivenUp(why.clone()))));
         journal.next.outcomes.extend(told);
+
         let clock = Hlc::default();
         let mut replica = Self { keyspaces, held, outbox, minter, delivery, journal, clock, loaded };
         if format < FORMAT {

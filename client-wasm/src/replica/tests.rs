@@ -216,18 +216,22 @@ fn a_refused_write_leaves_the_view_and_stays_in_the_outbox_with_its_value() {
     let mut other = Browser::holding(start(), &keyspace(), &collection("notes"));
     browser.settle(&mut server);
     browser.disconnect();
+
     let write = browser.write(&note(), element(1));
     other.write(&note(), add(1));
     other.settle(&mut server);
     browser.settle(&mut server);
+
     assert_eq!(browser.view(&note()), Ok(View::Counter(1)));
     let given_up = browser.replica.given_up();
     assert_eq!(given_up.len(), 1);
     assert_eq!(given_up[0].operation, element(1));
     assert!(matches!(given_up[0].failure, Failure::Refused(_)));
     assert_eq!(browser.outcomes[&write].last(), Some(&Outcome::GivenUp(given_up[0].failure.clone())));
+
     browser.restart(true, 0);
     assert_eq!(browser.replica.given_up(), given_up);
+
     browser.give(Input::Discard(given_up[0].entry));
     browser.settle_store();
     browser.restart(true, 0);
@@ -416,6 +420,7 @@ fn an_older_store_is_loaded_and_a_newer_one_is_refused_unchanged() {
     browser.write(&note(), add(5));
     browser.settle_store();
     let database = browser.history.last().unwrap().clone();
+
     let load = |format: &'static [u8]| {
         let records = database.iter().map(|((table, key), stored)| {
             let is_format = *table == Table::Meta && *key == Record::Format.key().1;
@@ -429,11 +434,13 @@ fn an_older_store_is_loaded_and_a_newer_one_is_refused_unchanged() {
         });
         Replica::load(records.collect(), browser.witness, 1, &mut Vec::new())
     };
+
     assert_eq!(load(&[3]).unwrap_err(), StoreError::Format { found: 3 });
     assert!(matches!(load(&[0xc1]), Err(StoreError::Damaged { .. })));
     for format in [&[1], &[2]] {
         assert_eq!(load(format).unwrap().pending_count(), 1);
     }
+
     let mut effects = Vec::new();
     load(&[1]).unwrap().handle(start(), Input::Tick, &mut effects);
     let told = |record: &StoredRecord| record.key == Record::Format.key().1 && record.value.as_deref() == Some(&[2]);
@@ -442,7 +449,8 @@ fn an_older_store_is_loaded_and_a_newer_one_is_refused_unchanged() {
 
 fn without_writes(entry: &Bytes) -> Bytes {
     let writes = codec::encode(&[WriteId(1)]);
-    let (fields, rest) = (entry[0], entry[1..].strip_suffix(&writes[..]).expect("the names of writes come last"));
+    let fields = entry[0];
+    let rest = entry[1..].strip_suffix(&writes[..]).expect("the names of writes come last");
     [&[fields - 1], rest].concat().into()
 }
 

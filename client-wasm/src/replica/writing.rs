@@ -19,7 +19,8 @@ use super::{Basis, Effect, EntryId, Failure, LocalWrite, Outcome, Replica, Write
 
 impl Replica {
     pub(super) fn write(&mut self, now: Now, write: LocalWrite, out: &mut Vec<Effect>) {
-        let (id, place) = (write.id, write.place.clone());
+        let id = write.id;
+        let place = write.place.clone();
         match self.take(now, write) {
             Ok(entry) => {
                 self.journal.note(Record::Entry(entry));
@@ -70,11 +71,13 @@ impl Replica {
         if !self.delivery.is_connected() || !self.outbox.is_waiting() {
             return;
         }
+
         let mut turns: SortedMap<Place, Turn> = SortedMap::new();
         while self.minter.may_bind(now.wall) {
             let Some(id) = self.outbox.next_due() else { break };
             let Some(entry) = self.outbox.entry(id) else { continue };
             let Some(spec) = self.keyspace(entry.place.keyspace).map(|info| info.spec) else { continue };
+
             let counts = entry.operation.binds_counters();
             let is_first = !turns.contains_key(&entry.place);
             let turn = turns.or_default(&entry.place);
@@ -83,6 +86,7 @@ impl Replica {
             if turn.is_blocked {
                 continue;
             }
+
             let seen = turn.seen.get_or_insert_with(|| self.outbox.before(id));
             seen.merge(&entry.acked);
             match self.minter.bind(&spec, entry, seen) {
@@ -101,6 +105,7 @@ impl Replica {
                 }
             }
         }
+
         for (place, _) in turns.into_iter().filter(|(_, turn)| turn.seen.is_some()) {
             self.journal.note(Record::Identity);
             self.outbox.refresh(&place);

@@ -94,6 +94,7 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     for _ in 0..args.connections {
         clients.push(connect.open().await?);
     }
+
     let bar = progress::said();
     let mut subjects = Vec::new();
     for mix in &args.mixes {
@@ -107,6 +108,7 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         }
         subjects.push(Subject { mix: *mix, keys, measured: Measured::new() });
     }
+
     let registers_count = Cell::new(u64::from(args.keys));
     for round in 0..args.rounds {
         for Subject { mix, keys, measured } in &mut subjects {
@@ -116,6 +118,7 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
             measured.end_round(time, &Usage::now(&nodes.pids, &nodes.clients).await?.since(&before));
         }
     }
+
     bar.finish_and_clear();
     report::print(&args, &nodes.pids, &subjects, out)
 }

@@ -102,6 +102,7 @@ pub(super) async fn run(command: Command, connect: &Connect, out: &mut Output) -
         }
         Command::Commit(args) => (LayoutChange::Commit, args.wait),
     };
+
     let mut layouts = client.change_layout(change).await?;
     if waits {
         layouts = settled(&client).await?;
@@ -116,7 +117,8 @@ async fn set(client: &Client, args: &Change, leaving: Option<bool>) -> Result<La
 
 /// Finds a node by name or id among the members and the nodes of the layout.
 pub(super) async fn find(client: &Client, wanted: &str) -> Result<NodeId, Failure> {
-    let (status, layouts) = (client.status().await?, client.layouts().await?);
+    let status = client.status().await?;
+    let layouts = client.layouts().await?;
     let members = status.members.into_iter().map(|member| (member.endpoint.node, member.endpoint.name));
     let listed = layouts.nodes.into_iter().map(|node| (node.node, node.name));
     let mut known = members.chain(listed);
@@ -148,6 +150,7 @@ async fn print(client: &Client, layouts: &Layouts, out: &mut Output) -> Result<(
         document["transfer"] = transfer.document();
         return out.document(&document);
     }
+
     match layouts.active.split_first() {
         None => out.line("layout    none; the cluster has not formed yet")?,
         Some((target, older)) => {
@@ -158,6 +161,7 @@ async fn print(client: &Client, layouts: &Layouts, out: &mut Output) -> Result<(
     if transfer.left > 0 {
         out.line(format_args!("pulled    {}", line(&transfer, out.is_terminal())))?;
     }
+
     let names = |nodes: &[NodeId]| nodes.iter().map(|node| name(layouts, *node)).collect::<Vec<_>>().join(", ");
     if !layouts.parting.is_empty() {
         out.line(format_args!("waiting   {} to deliver the writes it holds for other nodes", names(&layouts.parting)))?;
@@ -170,6 +174,7 @@ async fn print(client: &Client, layouts: &Layouts, out: &mut Output) -> Result<(
             out.line(format_args!("waiting   {} to receive all of their data", names(&wait.unsynced)))?;
         }
     }
+
     out.line("")?;
     out.table(&table(layouts))?;
     unusable(layouts, out)?;
@@ -191,7 +196,8 @@ fn plan(layouts: &Layouts, out: &mut Output) -> Result<(), Failure> {
     unusable(layouts, out)?;
     out.line("")?;
     for moves in &layouts.moves {
-        let (class, partitions) = (moves.class, moves.partitions);
+        let class = moves.class;
+        let partitions = moves.partitions;
         let bytes = moves.bytes.map_or_else(String::new, |bytes| format!(", {}", HumanBytes(bytes)));
         out.line(format_args!("{class}: {partitions} partition copies move{bytes}"))?;
     }
@@ -205,7 +211,8 @@ fn unusable(layouts: &Layouts, out: &mut Output) -> Result<(), Failure> {
         if std::mem::take(&mut first) {
             out.line("")?;
         }
-        let (name, unusable) = (name(layouts, node.node), node.unusable);
+        let name = name(layouts, node.node);
+        let unusable = node.unusable;
         out.line(format_args!(
             "unusable  {name} could hold {unusable} more partitions, but other nodes or zones have no room for their other copies"
         ))?;
@@ -219,6 +226,7 @@ fn table(layouts: &Layouts) -> Vec<Vec<String>> {
     if is_weighed {
         head.insert(BYTES_COLUMN, "DATA");
     }
+
     let row = |node: &LayoutNode| {
         let role = |what: fn(&NodeRole) -> String| node.role.as_ref().map_or_else(|| "-".to_owned(), what);
         let mut cells = vec![
@@ -235,6 +243,7 @@ fn table(layouts: &Layouts) -> Vec<Vec<String>> {
         }
         cells
     };
+
     std::iter::once(head.into_iter().map(str::to_owned).collect()).chain(layouts.nodes.iter().map(row)).collect()
 }
 

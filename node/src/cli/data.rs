@@ -170,6 +170,7 @@ pub(super) async fn scan(args: ScanArgs, connect: &Connect, out: &mut Output) ->
     scan = if args.keys { scan.keys_only() } else { scan };
     scan = args.limit.map_or(scan.clone(), |limit| scan.limit(limit));
     scan = args.cursor.map_or(scan.clone(), |cursor| scan.from_cursor(cursor));
+
     let whole_keyspace = args.rows.scope.collection.is_none();
     let mut rows = scan.rows();
     while let Some(row) = rows.next().await {
@@ -179,6 +180,7 @@ pub(super) async fn scan(args: ScanArgs, connect: &Connect, out: &mut Output) ->
             record::lines(&row.collection, &row.key, &view)?.iter().try_for_each(|line| out.line(line))?;
             continue;
         }
+
         let mut name = encode_part(&row.key);
         if whole_keyspace && !row.collection.is_empty() {
             name = format!("{}/{name}", encode_part(&row.collection));
@@ -188,6 +190,7 @@ pub(super) async fn scan(args: ScanArgs, connect: &Connect, out: &mut Output) ->
             None => out.line(name)?,
         }
     }
+
     if let (Some(cursor), Some(_)) = (rows.cursor(), args.limit) {
         note(format_args!("note: there may be more rows; continue with --cursor {cursor}"));
     }

@@ -128,7 +128,8 @@ impl Dev {
             child.spawn()?;
         }
         let url = self.directory.url(self.children.iter().map(|child| child.address))?;
-        let (ca, token) = (url.ca.to_string(), self.directory.token());
+        let ca = url.ca.to_string();
+        let token = self.directory.token();
         tokio::select! {
             name = any_ended(&mut self.children) => {
                 let name = name?;
@@ -226,6 +227,8 @@ async fn ready(addresses: &[String], ca: &str, token: &str) -> Result<(), Failur
             sleep(POLL_EVERY).await;
         }
     }
+
+    // Create the keyspaces that the examples use.
     let url = format!("shoal://{}/?ca={ca}", addresses.join(","));
     let client = Client::builder().access_token(token).connect(&url).await?;
     let class = Class { n: 3, r: 0, w: 0 };

@@ -34,7 +34,8 @@ pub(super) struct Args {
 
 pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let client = connect.open().await?;
-    let (explanation, repair) = (client.explain(&args.address).await?, client.repair().await?);
+    let explanation = client.explain(&args.address).await?;
+    let repair = client.repair().await?;
     let damaged = |error: DecodeError| Error::Protocol { reason: format!("a replica's object: {error}") };
     let known = Known::of(&explanation, &repair).map_err(damaged)?;
     if out.is_json() { out.document(&known.document(&args.address)) } else { known.print(&args.address, out) }
@@ -47,6 +48,7 @@ impl Known<'_> {
         out.line("")?;
         out.table(&self.replicas_table())?;
         out.line("")?;
+
         let (live, live_count) = self.first_pieces();
         if live.is_empty() {
             out.line(if self.whole.context().is_empty() {
@@ -60,6 +62,7 @@ impl Known<'_> {
         if live.len() < live_count {
             out.line(format_args!("... and {} more pieces", live_count - live.len()))?;
         }
+
         if !self.gone.is_empty() || !self.hints.is_empty() || !self.owed.is_empty() {
             out.line("")?;
         }
@@ -139,7 +142,8 @@ impl Known<'_> {
     /// Formats the first ranges of writes; an object can have hundreds of thousands.
     fn ranges(&self, mut ranges: impl Iterator<Item = Range>) -> String {
         let range = |(actor, lo, hi): Range| {
-            let (writer, first) = (self.writer(actor), lo + 1);
+            let writer = self.writer(actor);
+            let first = lo + 1;
             if first == hi { format!("{writer}:{hi}") } else { format!("{writer}:{first}-{hi}") }
         };
         let mut shown: Vec<String> = ranges.by_ref().take(RANGES_COUNT_MAX).map(range).collect();
@@ -211,6 +215,7 @@ mod tests {
         behind.merge_into(&one);
         let mut whole = behind.clone();
         whole.merge_into(&other);
+
         let hint = HintView { holder: NodeId(4), target: NodeId(2), delta: other.encode() };
         let explanation = Explanation {
             partition: Partition { class: Class { n: 3, r: 0, w: 0 }, index: 3 },
@@ -219,12 +224,14 @@ mod tests {
             stores: vec![(NODE, "n1".into())],
         };
         let known = Known::of(&explanation, &[]).unwrap();
+
         let column = |table: &[Vec<String>], at: usize| -> Vec<String> {
             table[1..].iter().map(|row| row.get(at).cloned().unwrap_or_default()).collect()
         };
         let replicas = known.replicas_table();
         assert_eq!(column(&replicas, 2), ["complete", "behind", "no answer"]);
         assert_eq!(column(&replicas, 5), ["-", "s-abcd:2", ""]);
+
         let content = known.content_table(&known.whole.live());
         assert_eq!(column(&content, 0), ["2", "3"]);
         assert_eq!(column(&content, 1), ["s-abcd:1", "s-abcd:2"]);

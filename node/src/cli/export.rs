@@ -60,6 +60,7 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         }
         None => copy(&args, &keyspace, State::of(&keyspace), out).await?,
     };
+
     let is_weak = is_weak(args.r, keyspace.info().spec.class);
     if args.output.is_some() && out.is_json() {
         let is_complete = state.complete && !is_weak;
@@ -67,12 +68,14 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     }
     out.flush()?;
     note(format_args!("exported {} records of {}", state.records, args.keyspace));
+
     if is_weak {
         note("note: --r is lower than the keyspace requires; the newest records may be missing");
     }
     if state.conflicts > 0 {
         note(format_args!("note: {} keys hold values of several types; each type has its own line", state.conflicts));
     }
+
     if state.complete {
         Ok(())
     } else {
@@ -95,6 +98,7 @@ async fn copy(args: &Args, keyspace: &Keyspace, mut state: State, target: &mut i
     if !state.cursor.is_empty() {
         scan = scan.from_cursor(state.cursor.parse::<Cursor>()?);
     }
+
     let bar = progress::bytes(None);
     loop {
         let page = scan.page().await?;
@@ -107,6 +111,7 @@ async fn copy(args: &Args, keyspace: &Keyspace, mut state: State, target: &mut i
                 state.bytes += line.len() as u64 + 1;
             }
         }
+
         state.complete &= page.complete;
         bar.set_position(state.bytes);
         bar.set_message(format!("{} records", state.records));
@@ -115,6 +120,7 @@ async fn copy(args: &Args, keyspace: &Keyspace, mut state: State, target: &mut i
         target.page(&state)?;
         scan = scan.from_cursor(cursor);
     }
+
     bar.finish_and_clear();
     Ok(state)
 }

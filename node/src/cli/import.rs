@@ -180,6 +180,7 @@ impl<'a> Import<'a> {
         loop {
             let chunk = self.chunk(&mut lines)?;
             let is_last = chunk.lines.is_empty() && chunk.bad.is_empty();
+
             let waits = |keys_in_flight: &VecDeque<BTreeSet<_>>| {
                 let must_be_empty = is_last || keys_in_flight.iter().any(|keys| !keys.is_disjoint(&chunk.keys));
                 keys_in_flight.len() >= if must_be_empty { 1 } else { IN_FLIGHT }
@@ -190,6 +191,7 @@ impl<'a> Import<'a> {
                 keys_in_flight.pop_front();
                 self.settle(outcomes, tally)?;
             }
+
             if is_last {
                 return Ok(());
             }
@@ -202,6 +204,7 @@ impl<'a> Import<'a> {
     fn chunk<R: Read>(&self, lines: &mut Lines<R>) -> Result<Chunk, Failure> {
         let mut chunk = Chunk::default();
         let mut bytes = 0;
+
         while chunk.lines.len() + chunk.bad.len() < CHUNK_LINES && bytes < CHUNK_BYTES {
             let Some(line) = lines.next()? else { break };
             bytes += line.text.as_ref().map_or(0, String::len);
@@ -299,10 +302,12 @@ impl Input {
             }
             Box::new(opened)
         };
+
         if let Some(ledger) = args.resume.clone() {
             let length = file.and_then(|file| Some(file.metadata().ok()?.len()));
             return Ok(Self { bytes: stream, length, ledger });
         }
+
         let imports = state_dir()?.join("imports");
         private_files::make_directory(&imports).map_err(|error| Failure::file(&imports, &error))?;
         let mut file = match file {

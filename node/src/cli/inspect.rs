@@ -29,6 +29,7 @@ pub(super) async fn status(connect: &Connect, out: &mut Output) -> Result<(), Fa
     if out.is_json() {
         return out.document(&documents::status(&status));
     }
+
     out.line(format_args!("node      {} {}, version {}", status.name, status.node, status.version))?;
     out.line(format_args!("cluster   {}", status.cluster))?;
     match &status.serving {
@@ -36,12 +37,14 @@ pub(super) async fn status(connect: &Connect, out: &mut Output) -> Result<(), Fa
         Err(reason) => out.line(format_args!("serving   no: {reason}"))?,
     }
     out.line(format_args!("layout    {}", or_dash(status.layout)))?;
+
     out.line("")?;
     out.table(&members::table(status.node, &status.members))?;
     if !status.warnings.is_empty() {
         out.line("")?;
         status.warnings.iter().try_for_each(|warning| out.line(format_args!("warning   {warning}")))?;
     }
+
     out.line("")?;
     let figures = status.figures.iter().map(|(name, value)| vec![name.clone(), value.to_string()]);
     out.table(&figures.collect::<Vec<_>>())
@@ -104,6 +107,7 @@ fn https_ca(source: Source, connect: &Connect, out: &mut Output) -> Result<(), F
             ClusterSecrets::public()
         })
     };
+
     let authorities = secrets.iter().map(|secret| Ok(HttpsAuthority::derive(secret)?.pem().to_owned()));
     let pem = authorities.collect::<Result<String, Failure>>()?;
     if out.is_json() { out.document(&json!({ "https_ca": pem })) } else { out.bytes(pem.as_bytes()) }

@@ -38,6 +38,7 @@ pub(super) async fn ring(args: RingArgs, connect: &Connect, out: &mut Output) ->
     let alive = liveness(&client).await?;
     let shares = shares(&routes, class.n.into());
     let rows = routes.nodes.iter().zip(&shares);
+
     if out.is_json() {
         let nodes: Vec<_> = rows
             .map(|(node, share)| {
@@ -53,6 +54,7 @@ pub(super) async fn ring(args: RingArgs, connect: &Connect, out: &mut Output) ->
         });
         return out.document(&document);
     }
+
     let head = ["NODE", "ZONE", "WEIGHT", "ADDRESS", "STATE", "PARTITIONS", "FIRST OF"].map(str::to_owned).to_vec();
     let rows = rows.map(|(node, share)| {
         vec![
@@ -74,6 +76,7 @@ pub(super) async fn locate(args: LocateArgs, connect: &Connect, out: &mut Output
     let info = keyspace.info();
     // Fails if the address does not fit the keyspace's layout.
     client.key(&args.address).await?;
+
     let class = info.spec.class;
     let routes = client.routes(class).await?;
     let alive = liveness(&client).await?;
@@ -81,6 +84,7 @@ pub(super) async fn locate(args: LocateArgs, connect: &Connect, out: &mut Output
     let preference = routes.preference.get(usize::from(partition)).map_or(&[][..], Vec::as_slice);
     let nodes: Vec<_> = preference.iter().filter_map(|index| routes.nodes.get(usize::from(*index))).collect();
     let role = |at: usize| if at < usize::from(class.n) { "primary" } else { "fallback" };
+
     if out.is_json() {
         let list = nodes.iter().enumerate().map(|(at, node)| {
             json!({
@@ -93,6 +97,7 @@ pub(super) async fn locate(args: LocateArgs, connect: &Connect, out: &mut Output
         });
         return out.document(&document);
     }
+
     out.line(format_args!("{} is in partition {partition}", args.address))?;
     let head = ["NODE", "ROLE", "ZONE", "ADDRESS", "STATE"].map(str::to_owned).to_vec();
     let rows = nodes.iter().enumerate().map(|(at, node)| {

@@ -60,6 +60,7 @@ pub(super) fn table(viewer: NodeId, members: &[MemberStatus]) -> Vec<Vec<String>
             or_dash(*incarnation),
         ]
     };
+
     std::iter::once(head.map(str::to_owned).to_vec()).chain(members.iter().map(row)).collect()
 }
 

@@ -35,12 +35,14 @@ pub(super) async fn run(command: Command, connect: &Connect, out: &mut Output) -
     let mut views = connect.open().await?.repair().await?;
     views.sort_by(|one, other| one.name.cmp(&other.name));
     let names = Names::of(&views);
+
     if out.is_json() {
         return out.document(&documents::repair(&views));
     }
     if args.partitions {
         return out.table(&partitions_table(&views, &names));
     }
+
     out.table(&nodes_table(&views))?;
     let owed = owed_table(&views, &names);
     out.line("")?;
@@ -49,8 +51,10 @@ pub(super) async fn run(command: Command, connect: &Connect, out: &mut Output) -
     } else {
         out.line(nothing_owed(&views))?
     }
+
     out.line("")?;
     out.table(&repaired_table(&views))?;
+
     let pulling = reports(&views).filter(|(_, report)| report.pulls.left > 0);
     let lines: Vec<String> = pulling
         .map(|(name, report)| format!("{name} pulls {}", line(&Transfer::of_one(&report.pulls), out.is_terminal())))

@@ -39,7 +39,8 @@ pub(super) async fn run(args: Args) -> Result<(), Failure> {
     let name = config.name.clone();
     allow_all_open_files();
     // Before the server starts, so that no signal is missed.
-    let (mut renewal, mut stop) = (renewals()?, server_stops()?);
+    let mut renewal = renewals()?;
+    let mut stop = server_stops()?;
     let server = Server::start(config).await?;
     let facts = server.facts();
     tracing::info!(name, address = %facts.local_address, cluster = %facts.cluster, ca = facts.ca_pin, "running");

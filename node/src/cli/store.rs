@@ -101,8 +101,9 @@ fn print(identity: &Identity, inspection: &Inspection, out: &mut Output) -> Resu
     out.line(format_args!("hints        {}", inspection.hints_count))?;
     out.line(format_args!("rows         {} in {} partitions", inspection.rows_count, inspection.partitions_count))?;
     out.line(format_args!("digests      {} buckets", inspection.buckets_count))?;
-    let (records, after, mode) =
-        (inspection.log_records_count, inspection.at.replay_from.0, log_mode(inspection.log_mode));
+    let records = inspection.log_records_count;
+    let after = inspection.at.replay_from.0;
+    let mode = log_mode(inspection.log_mode);
     out.line(format_args!("log          {records} records after lsn {after}, written {mode}"))?;
     let mut files = vec![vec!["FILE".to_owned(), "BYTES".to_owned(), "STATE".to_owned(), "LSNS".to_owned()]];
     for (name, bytes) in &inspection.files {
@@ -163,6 +164,7 @@ fn verify(disks: &[DirectoryDisk], out: &mut Output, refused: impl Fn(OpenError)
         bar.finish_and_clear();
         found.push((store.identity, verified.map_err(&refused)?));
     }
+
     let first_damage = found.iter().find_map(|(identity, found)| first_damage(identity, found));
     if out.is_json() {
         out.document(&json!({
@@ -175,6 +177,7 @@ fn verify(disks: &[DirectoryDisk], out: &mut Output, refused: impl Fn(OpenError)
             print_verdict(identity, found, digest_key.is_some(), out)?;
         }
     }
+
     match first_damage {
         None => Ok(()),
         Some(damage) => Err(Failure::new(DAMAGED, damage).hint(

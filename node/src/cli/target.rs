@@ -118,7 +118,8 @@ impl Target {
         if out.is_json() {
             return views.iter().flat_map(record::typed).try_for_each(|content| {
                 let field = &self.path;
-                let (address, context) = (self.address.to_string(), snapshot.context().to_string());
+                let address = self.address.to_string();
+                let context = snapshot.context().to_string();
                 out.document(&Shown { address, field, content, context })
             });
         }
@@ -146,7 +147,8 @@ pub(super) fn print_written(address: &Address, written: &Written, out: &mut Outp
         note("note: --w is lower than the keyspace requires; the write is lost if the few nodes that have it fail");
     }
     if written.fallbacks > 0 {
-        let (acks, fallbacks) = (written.acks, written.fallbacks);
+        let acks = written.acks;
+        let fallbacks = written.fallbacks;
         note(format_args!(
             "note: {fallbacks} of {acks} acks came from fallback nodes; reads may miss the write until those deliver it to the replicas"
         ));
@@ -164,7 +166,8 @@ pub(super) fn print_written(address: &Address, written: &Written, out: &mut Outp
 fn print_value(value: &Value, out: &mut Output) -> Result<(), Failure> {
     let is_line = value.content_type == ContentType::Json || value.content_type.name().starts_with("text/");
     if !is_line && out.is_terminal() {
-        let (bytes, kind) = (value.bytes.len(), &value.content_type);
+        let bytes = value.bytes.len();
+        let kind = &value.content_type;
         return Err(Failure::usage(format!("refusing to print {bytes} bytes of {kind} on a terminal"))
             .hint("redirect standard output, or use --json"));
     }

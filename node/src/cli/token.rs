@@ -96,6 +96,7 @@ fn print(credentials: &[Credential], out: &mut Output) -> Result<(), Failure> {
         Proof::Token(_) => "token",
         Proof::SigningKey(_) => "signing key",
     };
+
     if out.is_json() {
         return credentials.iter().try_for_each(|one| {
             let expires_at = one.expires_at.map(|at| at.0);
@@ -105,6 +106,7 @@ fn print(credentials: &[Credential], out: &mut Output) -> Result<(), Failure> {
             }))
         });
     }
+
     let now = wall_time();
     let ends = |at: WallTime| match at.0.checked_sub(now.0) {
         Some(left) => format!("in {} s", left / 1_000),

@@ -63,6 +63,7 @@ impl Unknowns {
 pub(super) async fn repeat(connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let mut unknowns = Unknowns::open(&state_dir()?, &connect.url()?.ca)?;
     let client = connect.open().await?;
+
     let mut left = Vec::new();
     let mut failure = None;
     let mut confirmed = 0;
@@ -77,6 +78,7 @@ pub(super) async fn repeat(connect: &Connect, out: &mut Output) -> Result<(), Fa
     }
     unknowns.operations = left;
     unknowns.save()?;
+
     let left = unknowns.operations.len();
     if out.is_json() {
         out.document(&json!({ "confirmed": confirmed, "unknown": left }))?;

@@ -42,19 +42,23 @@ impl<'a> Known<'a> {
         let objects = explanation.replicas.iter().map(held).collect::<Result<Vec<_>, _>>()?;
         let hints = explanation.hints.iter().map(|hint| Ok((hint, Object::decode(&hint.delta)?)));
         let hints = hints.collect::<Result<Vec<_>, DecodeError>>()?;
+
         let mut whole = Object::default();
         for part in objects.iter().flatten().chain(hints.iter().map(|(_, delta)| delta)) {
             whole.merge_into(part);
         }
+
         let listed = explanation.replicas.iter().map(|replica| (replica.node, replica.name.clone()));
         let names: BTreeMap<_, _> = repair.iter().map(|view| (view.node, view.name.clone())).chain(listed).collect();
         let name = |node: NodeId| names.get(&node).cloned().unwrap_or_else(|| node.to_string());
+
         let mut owed = Vec::new();
         for view in repair {
             let by_it = view.report.iter().flat_map(|report| &report.owed);
             let of_key = by_it.filter(|owed| owed.partitions.contains(&explanation.partition));
             owed.extend(of_key.map(|owed| (name(owed.target), view.name.clone())));
         }
+
         let stores = explanation.stores.iter().cloned().collect();
         let gone = Gone::of(&whole);
         Ok(Self { explanation, objects, whole, gone, hints, owed, names, stores })
@@ -131,6 +135,7 @@ impl<'a> Known<'a> {
                 "live": object.as_ref().map(|object| object.live().iter().take(PIECES_COUNT_MAX).map(live_document).collect::<Vec<_>>()),
             })
         });
+
         let live = live.iter().zip(self.holders(&live)).map(|(piece, holders)| {
             let mut document = live_document(piece);
             if let Writer::Write(dot) = piece.by {
@@ -139,6 +144,7 @@ impl<'a> Known<'a> {
             document["at"] = json!(holders);
             document
         });
+
         let hints = self.hints.iter().map(|(hint, delta)| {
             json!({
                 "holder": self.name(hint.holder), "target": self.name(hint.target),
@@ -150,6 +156,7 @@ impl<'a> Known<'a> {
         let outdated = self.outdated().into_iter().map(|(old, content, by)| {
             json!({ "write": dot(&old), "content": content, "replaced_by_one_of": by.iter().map(dot).collect::<Vec<_>>() })
         });
+
         json!({
             "address": address.to_string(), "partition": self.explanation.partition.index,
             "replicas": replicas.collect::<Vec<_>>(), "live": live.collect::<Vec<_>>(), "live_count": live_count, "gone": ranges_document(self.gone.ranges()),

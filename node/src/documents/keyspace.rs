@@ -129,6 +129,7 @@ impl From<KeyspaceSettings> for KeyspaceSpec {
             Size::Count(count) => count,
             Size::Majority => 0,
         };
+
         Self {
             class: Class { n: settings.n, r: size(settings.r), w: size(settings.w) },
             layout: match settings.layout {

@@ -16,12 +16,14 @@ pub(crate) fn layouts(layouts: &Layouts) -> Json {
             "bytes_before": node.bytes.map(|bytes| bytes.0), "bytes_after": node.bytes.map(|bytes| bytes.1),
         })
     };
+
     let texts = |nodes: &[NodeId]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>();
     let wait = |wait: &LayoutWait| {
         json!({
             "layout": wait.layout.to_string(), "unfenced": texts(&wait.unfenced), "unsynced": texts(&wait.unsynced),
         })
     };
+
     json!({
         "active": layouts.active.iter().map(ToString::to_string).collect::<Vec<_>>(),
         "nodes": layouts.nodes.iter().map(node).collect::<Vec<_>>(),

@@ -35,6 +35,7 @@ fn document(view: &RepairView, names: &Names) -> Json {
         let class = partition.class;
         json!({ "n": class.n, "r": class.r, "w": class.w, "index": partition.index })
     };
+
     let compared = |one: &Compared| {
         json!({
             "partition": partition(&one.partition), "with": names.name(one.peer), "clean_s": one.clean_s, "held_s": one.held_s,
@@ -46,6 +47,7 @@ fn document(view: &RepairView, names: &Names) -> Json {
             "partitions": owed.partitions.iter().map(partition).collect::<Vec<_>>(),
         })
     };
+
     let report = view.report.as_ref().map(|report| {
         let repaired = report.repaired.iter().map(|(cause, moved)| (word(*cause).to_owned(), amount(moved)));
         json!({

@@ -45,7 +45,9 @@ pub(super) async fn accept(endpoint: Endpoint, web: Web, door: Door) {
             incoming.refuse();
             continue;
         };
-        let (web, members, door) = (web.clone(), Rc::clone(&members), door.clone());
+        let web = web.clone();
+        let members = Rc::clone(&members);
+        let door = door.clone();
         spawn_local(async move {
             // Dropping a connection ends it.
             select(pin!(serve(incoming, web, (members, &seat), door)), pin!(seat.lost())).await;
@@ -63,11 +65,13 @@ async fn serve(incoming: Incoming, web: Web, (members, seat): (Members, &Seat), 
         Ok(Err(error)) => return debug!(%from, %error, "handshake failed"),
         Err(_) => return debug!(%from, "handshake not finished in time"),
     };
+
     let handshake = connection.handshake_data().and_then(|any| any.downcast::<HandshakeData>().ok());
     let alpn = handshake.and_then(|data| data.protocol).unwrap_or_default();
     if alpn == ALPN_WEB {
         return web_transport::serve(&connection, &web.origins, (seat, &door)).await;
     }
+
     if PeerIdentity::of(&connection).is_nodes() {
         let mut members = members.borrow_mut();
         // When the list is full, nodes at further addresses compete with clients for places.
@@ -75,6 +79,7 @@ async fn serve(incoming: Incoming, web: Web, (members, seat): (Members, &Seat), 
             members.insert(from.ip());
         }
     }
+
     let Ok(Ok((send, receive))) = timeout(HELLO_WITHIN, connection.accept_bi()).await else {
         return debug!(%from, "no stream opened");
     };

@@ -173,6 +173,7 @@ impl Doorkeeper {
         now: WallTime,
     ) -> Result<Arc<Principal>, RequestError> {
         let Some(operators) = &self.operators else { return Ok(Arc::clone(&self.operator)) };
+
         let refused = |reason: &str| RequestError::Unauthenticated { reason: reason.into() };
         let token = shown.token.as_ref().ok_or_else(|| refused("a token is needed"))?;
         if !shown.is_private {
@@ -183,14 +184,18 @@ impl Doorkeeper {
         if token.len() > TOKEN_BYTES_MAX {
             return Err(refused("the token is longer than 8 KiB"));
         }
+
+        // A token without the prefix is a signed one.
         if !token.starts_with(TOKEN_PREFIX) {
             let found = signed::recognize(token, credential, (self.audience.as_deref(), now));
             return found.map(Arc::new).map_err(|reason| refused(&reason));
         }
+
         let hash = token_hash(token);
         if operators.iter().any(|known| constant_time_eq_32(known, &hash)) {
             return Ok(Arc::clone(&self.operator));
         }
+
         let is_its = |known: &&Credential| matches!(&known.proof, Proof::Token(its) if constant_time_eq_32(its, &hash));
         let known = credential(Proof::Token(hash).id()).filter(is_its);
         let known = known.ok_or_else(|| refused("the token is unknown here, or was revoked"))?;

@@ -149,7 +149,8 @@ fn change(request: &ClientRequest) -> Option<String> {
         ClientRequest::Access(request) => match request {
             AccessRequest::Add(credential) => {
                 let grants: Vec<String> = credential.grants.iter().map(ToString::to_string).collect();
-                let (id, name) = (credential.id(), &credential.name);
+                let id = credential.id();
+                let name = &credential.name;
                 Some(format!("register credential {id} ({name}): {}", grants.join(" ")))
             }
             AccessRequest::Revoke { id } => Some(format!("revoke credential {id}")),

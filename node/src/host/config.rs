@@ -288,11 +288,14 @@ impl Settings {
     /// # Errors
     /// `ConfigError` for the first missing or wrong setting.
     pub fn resolve(self) -> Result<ServerConfig, ConfigError> {
-        let (secrets, certificate, https) = (self.secrets()?, self.certificate()?, self.https_certificate()?);
+        let secrets = self.secrets()?;
+        let certificate = self.certificate()?;
+        let https = self.https_certificate()?;
         let cluster_id = self.cluster_id.map(|text| cluster_id(&text)).transpose()?;
         let listen = self.listen.unwrap_or(LISTEN_DEFAULT);
         let auth = self.auth.unwrap_or(if secrets.is_some() { Auth::On } else { Auth::Off });
         let trusted_proxies = self.trusted_proxies.unwrap_or_default();
+
         let config = ServerConfig {
             data_dir: self.data_dir.ok_or(ConfigError::Missing { setting: "data_dir" })?,
             listen,
@@ -382,6 +385,7 @@ impl ServerConfig {
                 return Err(ConfigError::BadName { setting });
             }
         }
+
         let advertised = [("advertise_peer", &self.advertise_peer), ("advertise_client", &self.advertise_client)];
         if let Some((setting, _)) = advertised.into_iter().find(|(_, list)| list.len() > ADDRESSES_COUNT_MAX) {
             return Err(ConfigError::TooManyAddresses { setting });
@@ -391,6 +395,7 @@ impl ServerConfig {
                 return Err(ConfigError::BadAddress { address: address.clone() });
             }
         }
+
         for (setting, count) in [("expect", u32::from(self.expect)), ("weight", self.weight)] {
             if count == 0 {
                 return Err(ConfigError::Zero { setting });
@@ -399,6 +404,8 @@ impl ServerConfig {
         if self.stores.is_some_and(|stores| !(1..=CELLS_COUNT_MAX).contains(&stores)) {
             return Err(ConfigError::BadStores);
         }
+
+        // Other machines may reach the node only if it has a secret and checks tokens.
         if self.secrets.is_none() && !self.listen.ip().is_loopback() {
             return Err(ConfigError::NoSecret { listen: self.listen });
         }
@@ -412,6 +419,7 @@ impl ServerConfig {
         if self.secrets.as_ref().is_some_and(|secrets| secrets.iter().count() > 1) && self.cluster_id.is_none() {
             return Err(ConfigError::Missing { setting: "cluster_id" });
         }
+
         if let Some(origin) = self.web.origins.iter().find(|origin| !is_origin(origin)) {
             return Err(ConfigError::BadOrigin { origin: origin.clone() });
         }

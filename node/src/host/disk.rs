@@ -232,6 +232,7 @@ mod tests {
         } else {
             vec![LogMode::Synced; 2]
         };
+
         let path = directory.path().join("log-000001");
         let mut expected = blocks(0);
         for (step, mode) in (1..).zip(modes) {
@@ -240,6 +241,7 @@ mod tests {
             let mut found = blocks(9);
             file.read(0, &mut found).unwrap();
             assert_eq!(found[..], expected[..], "{mode:?}");
+
             expected[BLOCK_BYTES..].fill(step);
             file.write(BLOCK_BYTES as u64, &expected[BLOCK_BYTES..]).unwrap();
             file.sync_data().unwrap();

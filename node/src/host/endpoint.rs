@@ -119,15 +119,18 @@ fn transport(window_bytes: u32, idle: Duration) -> TransportConfig {
     congestion.initial_window(INITIAL_WINDOW_BYTES);
     let mut acks = AckFrequencyConfig::default();
     acks.ack_eliciting_threshold(VarInt::from_u32(ACK_EVERY_PACKETS));
+
     let mut transport = TransportConfig::default();
     transport.enable_segmentation_offload(true);
     transport.mtu_discovery_config(Some(mtu));
     transport.ack_frequency_config(Some(acks));
     transport.congestion_controller_factory(Arc::new(congestion));
     transport.initial_rtt(INITIAL_RTT);
+
     transport.stream_receive_window(VarInt::from_u32(window_bytes));
     transport.receive_window(VarInt::from_u32(window_bytes));
     transport.send_window(u64::from(WINDOW_BYTES_MAX));
+
     transport.max_concurrent_bidi_streams(VarInt::from_u32(STREAMS_COUNT_MAX));
     transport.max_concurrent_uni_streams(VarInt::from_u32(0));
     transport.datagram_receive_buffer_size(None);

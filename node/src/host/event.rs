@@ -100,7 +100,8 @@ impl Door {
     /// Creates the channel. Returns both of its ends.
     pub(super) fn new(limits: LinkLimits, load: LoadLimits) -> (Self, mpsc::Receiver<Event>) {
         let (events, receiver) = mpsc::channel(EVENTS_COUNT_MAX);
-        let (load, request_times) = (Rc::new(Load::new(load)), RequestTimes::new());
+        let load = Rc::new(Load::new(load));
+        let request_times = RequestTimes::new();
         (Self { events, limits, load, request_times, ids: Rc::default() }, receiver)
     }
 

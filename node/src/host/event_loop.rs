@@ -128,8 +128,10 @@ enum Woken {
 impl EventLoop {
     /// Runs until the node has stopped.
     pub(super) async fn run(mut self) -> LoopEnd {
-        let (mut done, mut events) = (Vec::new(), Vec::new());
+        let mut done = Vec::new();
+        let mut events = Vec::new();
         self.perform();
+
         // Nearly every request changes the next deadline. A wake-up that is too early now and then costs less
         // than a new timer for each change.
         let mut alarm = pin!(sleep_until(Instant::now()));
@@ -139,6 +141,7 @@ impl EventLoop {
                 alarm.as_mut().reset(next);
                 alarm_at = Some(next);
             }
+
             // A timer would delay the waiting requests by a millisecond. The yield gives connection tasks
             // their turn first.
             let is_behind = self.node.is_behind();
@@ -150,6 +153,7 @@ impl EventLoop {
                 () = yield_now(), if is_behind => Woken::Due,
                 () = &mut alarm, if alarm_at.is_some() => Woken::Timer,
             };
+
             let now = self.now();
             self.cpu.lap();
             match woken {
@@ -176,11 +180,13 @@ impl EventLoop {
                 Woken::Due => {}
                 Woken::Timer => alarm_at = None,
             }
+
             if self.node.next_deadline().is_some_and(|deadline| deadline <= now.instant) {
                 self.handle(now, Input::Tick);
             }
             self.look_for_guests(now);
             self.perform();
+
             if !self.awaiting.is_empty() && self.node.status(now.instant).serving.is_ok() {
                 for serves in self.awaiting.drain(..) {
                     let _ = serves.send(());
@@ -328,7 +334,8 @@ impl EventLoop {
     /// clients and still answers those of other nodes.
     fn input(&mut self, now: Now, input: Input, name: Option<&RequestName>) {
         if let Input::ClientCall { connection, request, caller, call } = &input {
-            let (of, id) = ((*connection, *request), name.map(|name| Arc::clone(&name.id)));
+            let of = (*connection, *request);
+            let id = name.map(|name| Arc::clone(&name.id));
             let trace = name.and_then(|name| name.trace);
             self.tracer.began(of, (operation(&call.request), id.as_deref()), trace, now.instant);
             self.meter.began(of, (&call.request, id.clone()), now.instant);
@@ -440,6 +447,7 @@ impl EventLoop {
             self.perform();
             self.stage = Stage::Leaving(now + LEAVE_WITHIN);
         }
+
         if let Stage::Leaving(until) = self.stage
             && (now >= until || self.node.has_left())
         {
@@ -449,6 +457,7 @@ impl EventLoop {
             self.endpoint.set_server_config(None);
             self.stage = Stage::Parting(now + PART_WITHIN);
         }
+
         match self.stage {
             Stage::Serving | Stage::Draining(_) | Stage::Leaving(_) => false,
             Stage::Parting(until) => now >= until || self.switchboard.is_empty(),

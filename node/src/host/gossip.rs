@@ -149,11 +149,13 @@ pub(super) async fn gossip(
     let outbox = door.outbox(Side::Peer);
     let id = door.next_id();
     let met = Cell::new(None);
+
     let conversation = async {
         let mut frames = Frames::new(receive, PEER_HELLO_BYTES_MAX);
         let hello = exchange_hellos(&mut frames, &outbox, &opened, door).await?;
         let node = hello.member.node;
         PeerIdentity::of(connection).check_node(node).map_err(LinkEnd::Refused)?;
+
         let link = GossipLink {
             id,
             is_incoming: matches!(opened, Opened::There),
@@ -167,6 +169,7 @@ pub(super) async fn gossip(
         let (never, _) = tokio::try_join!(hear_packets(connection, node, door), hear_messages(frames, node, door))?;
         Ok(never)
     };
+
     let end = run(&outbox, send, conversation).await;
     if let Some(node) = met.get() {
         // The send fails only if the node is stopping, which needs no handling.

@@ -13,7 +13,8 @@ pub(crate) fn compact(text: &str) -> serde_json::Result<String> {
     // Some programs on Windows begin a text with a byte order mark.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     serde_json::from_str::<IgnoredAny>(text)?;
-    let (mut in_string, mut escaped) = (false, false);
+    let mut in_string = false;
+    let mut escaped = false;
     let keep = |c: &char| {
         let ends = in_string && *c == '"' && !escaped;
         let begins = !in_string && *c == '"';

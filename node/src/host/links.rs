@@ -42,10 +42,12 @@ where
 {
     let outbox = door.outbox(Side::Client);
     let connection = ConnectionId(door.next_id());
+
     let conversation = async {
         let mut frames = Frames::new(reader, CLIENT_HELLO_BYTES_MAX);
         let hello: ClientHello = frames.first(FrameKind::Hello).await?;
         frames.allow(CLIENT_FRAME_BYTES_MAX);
+
         let features = hello.features;
         let arrival = Rc::clone(&outbox);
         let verdict =
@@ -54,12 +56,14 @@ where
         outbox.account().iter().for_each(|account| seat.belongs_to(account.name()));
         let caller = Caller { session: welcome.session.actor, principal, features };
         say(&outbox, FrameKind::Welcome, &welcome)?;
+
         loop {
             let frame = frames.next_within(&outbox).await?;
             expect(&frame, FrameKind::Request)?;
             take_client_call(frame, connection, &caller, &outbox, door).await?;
         }
     };
+
     let end = run(&outbox, writer, conversation).await;
     let _ = door.tell(Event::ClientGone { connection }).await;
     end
@@ -73,15 +77,18 @@ where
 {
     let outbox = door.outbox(Side::Peer);
     let link = LinkId(door.next_id());
+
     let conversation = async {
         let mut frames = Frames::new(reader, PEER_HELLO_BYTES_MAX);
         let hello: PeerHello = frames.first(FrameKind::Hello).await?;
         frames.allow(PEER_FRAME_BYTES_MAX);
         let from = hello.member.node;
         identity.check_node(from).map_err(LinkEnd::Refused)?;
+
         let arrival = Rc::clone(&outbox);
         let verdict = door.ask(|verdict| Event::PeerHello { link, hello, outbox: arrival, verdict }).await?;
         say(&outbox, FrameKind::Welcome, &verdict.map_err(LinkEnd::Refused)?)?;
+
         loop {
             let frame = frames.next().await?;
             if frame.kind == FrameKind::Trace {
@@ -94,6 +101,7 @@ where
             take_peer_call(frame, link, from, &outbox, door).await?;
         }
     };
+
     let end = run(&outbox, writer, conversation).await;
     let _ = door.tell(Event::LinkGone { link }).await;
     end
@@ -121,6 +129,7 @@ where
 {
     let outbox = door.outbox(Side::Peer);
     let announced = Cell::new(None);
+
     let conversation = async {
         let own = door.ask(|answer| Event::OwnHello { answer }).await?;
         say(&outbox, FrameKind::Hello, &own)?;
@@ -128,6 +137,7 @@ where
         let hello: PeerHello = frames.first(FrameKind::Welcome).await?;
         frames.allow(PEER_FRAME_BYTES_MAX);
         identity.check_node(hello.member.node).map_err(LinkEnd::Refused)?;
+
         match errand {
             Errand::Find { seed } => {
                 door.ask(|verdict| Event::Found { hello, seed, verdict }).await?.map_err(LinkEnd::Refused)?;
@@ -157,6 +167,7 @@ where
             Errand::Link { .. } => Err(LinkEnd::Closed),
         }
     };
+
     let end = run(&outbox, writer, conversation).await;
     if let Some(node) = announced.get() {
         let _ = door.tell(Event::PeerDown { node }).await;
@@ -200,11 +211,13 @@ async fn take_client_call(
         door.request_times().refused(&error);
         say_to(outbox, request, &Err::<ClientResponse, _>(error))
     };
+
     let is_in_doubt = match admit(&frame, outbox)? {
         Room::Yes => false,
         Room::No => return refuse(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS }),
         Room::OnlyForStatus => true,
     };
+
     match codec::decode_from_stranger::<ClientCall>(&frame.body) {
         Ok(call) if is_in_doubt && call.request != ClientRequest::Cluster(ClusterRequest::Status) => {
             refuse(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS })

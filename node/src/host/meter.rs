@@ -88,7 +88,8 @@ impl Meter {
             let outcome = result.as_ref().map_or_else(RequestError::code, |_| "ok");
             let took = now.since(began);
             self.times.observe(operation, outcome, took.as_secs_f64());
-            let (connection, request) = (of.0.0, of.1.0);
+            let connection = of.0.0;
+            let request = of.1.0;
             let took_us = took.as_micros() as u64;
             debug!(target: "requests", request = id.as_deref(), connection, number = request, operation, outcome, took_us, "answered");
         }
@@ -142,7 +143,8 @@ mod tests {
         meter.answered(left, &Err(overloaded.clone()), now);
         times.refused(&overloaded);
 
-        let (mut registry, mut text) = (Registry::default(), String::new());
+        let mut registry = Registry::default();
+        let mut text = String::new();
         times.register(&mut registry);
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
         for (operation, outcome) in [("keyspaces", "ok"), ("keyspaces", "overloaded"), ("unread", "overloaded")] {

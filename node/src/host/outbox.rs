@@ -173,12 +173,16 @@ impl Outbox {
         if inner.in_flight.contains_key(&request) {
             return Admission::Duplicate;
         }
+
+        // Check the limits of this connection.
         let bytes_after = inner.in_flight_bytes + bytes;
         if inner.in_flight.len() >= self.limits.in_flight_count_max
             || (bytes_after > self.limits.in_flight_bytes_max && !inner.in_flight.is_empty())
         {
             return Admission::Overloaded;
         }
+
+        // Check the limits that it shares with other connections.
         let has_room = match &mut inner.share {
             Some(share) => share.requests.grow_to(bytes_after),
             None => self.load.has_room(bytes),
@@ -186,6 +190,7 @@ impl Outbox {
         if !has_room {
             return Admission::NodeOverloaded;
         }
+
         if inner.share.is_none() {
             self.load.took(bytes);
         }
@@ -234,22 +239,26 @@ impl Outbox {
         if inner.state != State::Open {
             return Ok(());
         }
+
         let bytes_max = match self.side {
             Side::Client => self.limits.outbox_bytes_max,
             Side::Peer => self.limits.outbox_bytes_max.saturating_mul(PEER_OUTBOXES),
         };
-        let (start, waiting_bytes) = (inner.buffer.len(), inner.waiting_bytes);
+        let start = inner.buffer.len();
+        let waiting_bytes = inner.waiting_bytes;
         if waiting_bytes > bytes_max {
             drop(inner);
             self.end_at_once(LinkEnd::SlowReader { waiting_bytes, bytes_max });
             return Ok(());
         }
+
         write_frame(&mut inner.buffer, kind, request, |out| codec::encode_to(body, out));
         let bytes = (inner.buffer.len() - start) as u64;
         if bytes > u64::from(PEER_FRAME_BYTES_MAX) {
             inner.buffer.truncate(start);
             return Err(FrameTooLong { bytes });
         }
+
         let waiting_bytes = waiting_bytes + inner.buffer.len() - start;
         inner.waits(waiting_bytes);
         if inner.buffer.len() >= SPARE_BYTES_MAX {
@@ -426,7 +435,8 @@ mod tests {
 
     #[tokio::test(flavor = "current_thread")]
     async fn connections_of_one_principal_share_its_room_and_give_it_back_when_they_end() {
-        let (load, budget) = (Rc::new(Load::new(LoadLimits::default())), Budget::new(100));
+        let load = Rc::new(Load::new(LoadLimits::default()));
+        let budget = Budget::new(100);
         let client = || {
             let outbox = Outbox::new(LIMITS, Rc::clone(&load), Side::Client);
             outbox.bill(&budget.account("ada"));

@@ -77,7 +77,8 @@ impl Peers {
     ) -> Self {
         let sides = Rc::new(RefCell::new(sides));
         let remembered = book.known().clone();
-        let (known, rng) = (BTreeMap::new(), ChaCha8Rng::from_seed(seed));
+        let known = BTreeMap::new();
+        let rng = ChaCha8Rng::from_seed(seed);
         let mut peers = Self { endpoint, sides, door, own, known, book, rng, is_stopped: Rc::default() };
         for (node, addresses) in remembered.into_iter().filter(|(node, _)| *node != own) {
             peers.know(node).remembered.replace(addresses);
@@ -88,7 +89,8 @@ impl Peers {
     /// Begins to look for a node at a seed's address. The search never ends, because another node may use the
     /// address later.
     pub(super) fn find(&mut self, seed: String) {
-        let (dialer, waits) = (self.dialer(), self.waits());
+        let dialer = self.dialer();
+        let waits = self.waits();
         spawn_local(find(dialer, seed, waits));
     }
 
@@ -116,7 +118,8 @@ impl Peers {
         }
         let known = Rc::<Known>::default();
         self.known.insert(node, Rc::clone(&known));
-        let (dialer, waits) = (self.dialer(), self.waits());
+        let dialer = self.dialer();
+        let waits = self.waits();
         spawn_local(keep(dialer, node, Rc::clone(&known), waits));
         known
     }
@@ -146,7 +149,9 @@ impl Peers {
     }
 
     fn dialer(&self) -> Dialer {
-        let (endpoint, sides, door) = (self.endpoint.clone(), Rc::clone(&self.sides), self.door.clone());
+        let endpoint = self.endpoint.clone();
+        let sides = Rc::clone(&self.sides);
+        let door = self.door.clone();
         Dialer { endpoint, sides, door, is_stopped: Rc::clone(&self.is_stopped) }
     }
 
@@ -174,6 +179,7 @@ impl Known {
 async fn find(dialer: Dialer, seed: String, mut waits: Waits) {
     let mut told = None;
     let mut complaint = Complaint::default();
+
     loop {
         let addresses = resolve(&seed).await;
         let mut failure = addresses.is_empty().then(|| "its name has no address".to_owned());
@@ -187,11 +193,13 @@ async fn find(dialer: Dialer, seed: String, mut waits: Waits) {
                 failure = Some(end.to_string());
             }
         }
+
         let Some(reason) = failure else {
             waits.reset();
             tokio::time::sleep(LOOK_AGAIN_AFTER).await;
             continue;
         };
+
         if told.as_ref() != Some(&reason) {
             told = Some(reason.clone());
             // The send fails only if the node is stopping, which needs no handling.

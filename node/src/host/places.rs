@@ -71,7 +71,8 @@ impl Places {
             }
         }
         seats.last += 1;
-        let (number, lost) = (seats.last, Arc::<Notify>::default());
+        let number = seats.last;
+        let lost = Arc::<Notify>::default();
         let own = if address.is_some() { 0 } else { number };
         let holder = Holder::Stranger(address.map(network), own);
         seats.taken.insert(number, Taken { holder: holder.clone(), lost: Arc::clone(&lost) });

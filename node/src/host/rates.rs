@@ -72,7 +72,8 @@ impl Rates {
             self.buckets.retain_recent();
             self.sweep_at = (2 * self.buckets.len()).max(BUCKETS_COUNT_MIN);
         }
-        let (actual, max) = (count.get().into(), self.burst.into());
+        let actual = count.get().into();
+        let max = self.burst.into();
         let too_long = |_| RequestError::Limit { limit: "batch".into(), actual, max };
         self.buckets.check_key_n(&principal.name, count).map_err(too_long)?.map_err(|not_until| {
             let wait = not_until.wait_time_from(self.buckets.clock().now());

@@ -268,6 +268,7 @@ fn host(
             return None;
         }
     };
+
     let tasks = LocalSet::new();
     tasks.block_on(&runtime, async move {
         match assemble(config, sockets, controls) {
@@ -293,8 +294,10 @@ fn assemble(
     sockets: Sockets,
     controls: mpsc::Receiver<Control>,
 ) -> Result<((Facts, Renewal), EventLoop), StartError> {
-    let (cluster, papers) = (config.cluster(), config.papers());
-    let (node, secrets) = (papers.node, papers.secrets.clone());
+    let cluster = config.cluster();
+    let papers = config.papers();
+    let node = papers.node;
+    let secrets = papers.secrets.clone();
     let mut entropy = entropy()?;
     let (done, stored) = mpsc::unbounded_channel();
     let commits = CommitTimes::default();
@@ -316,7 +319,8 @@ fn assemble(
     let audit = Audit::new(config.access.auth, &mut measured);
     let doorkeeper = Doorkeeper::new(&config.access, &secrets);
     let rates = Rates::new(config.limits.rate);
-    let (files, access) = (web_files(&config)?, config.access.clone());
+    let files = web_files(&config)?;
+    let access = config.access.clone();
     let secure = Secure::new(&config, local_address)?;
     http::serve((sockets.tcp, secure), web.clone(), (files, access, measured), door.clone()).map_err(system)?;
     spawn_local(accept(endpoint.clone(), web, door.clone()));
@@ -376,6 +380,7 @@ fn node_config(
     };
     let advertise_peer = or(config.advertise_peer, &[local_address.to_string()]);
     let advertise_client = or(config.advertise_client, &advertise_peer);
+
     NodeConfig {
         cluster,
         node,
@@ -423,8 +428,10 @@ fn open_storage(
         reserve_bytes: limits.reserve_bytes as u64,
         doubt: Doubt::Nothing,
     };
+
     let incarnation = || Actor::incarnation(entropy.next_u64());
     let stores = cells::prepare(&disk, &options, config.stores, incarnation).map_err(refused)?;
+
     let start = |(disk, mut options): (DirectoryDisk, OpenOptions)| {
         let count = usize::from(options.place.count);
         options.cache_bytes /= count;

@@ -113,7 +113,10 @@ impl StorageThreads {
             done,
             commits,
         });
-        let (for_log, for_rows, for_reads) = (Arc::clone(&shared), Arc::clone(&shared), shared);
+
+        let for_log = Arc::clone(&shared);
+        let for_rows = Arc::clone(&shared);
+        let for_reads = shared;
         let name = |lane: &str| format!("shoal-{lane}-{}", options.place.cell.0);
         let threads = vec![
             spawn(name("log"), move || for_log.run_log()),
@@ -226,8 +229,11 @@ impl<D: Disk> Shared<D> {
 
     /// Opens the files again. Returns `false` if the threads are stopped before that succeeds.
     fn reopen(&self) -> bool {
-        let (mut log, mut rows, mut reads) = (locked(&self.log), locked(&self.rows), locked(&self.reads));
+        let mut log = locked(&self.log);
+        let mut rows = locked(&self.rows);
+        let mut reads = locked(&self.reads);
         (*log, *rows, *reads) = (None, None, None);
+
         let mut wait = REOPEN_WAIT_MIN;
         loop {
             let doubt = *locked(&self.doubt);
@@ -246,6 +252,7 @@ impl<D: Disk> Shared<D> {
                     }
                 }
             }
+
             if self.inboxes.log.is_stopped_within(wait) {
                 return false;
             }
@@ -273,7 +280,8 @@ fn lanes<D: Disk>(engine: Engine<D>, inboxes: &Arc<Inboxes>) -> (LogLane<D>, Row
 /// took, so that other work gets half of the disk's time. The fuller the memtables are, the shorter the
 /// pause. If no other work was submitted, there is none.
 fn rest(inboxes: Arc<Inboxes>) -> Rest {
-    let (mut since, mut foreground_count) = (Instant::now(), 0);
+    let mut since = Instant::now();
+    let mut foreground_count = 0;
     Box::new(move |chunk| {
         let before = std::mem::replace(&mut foreground_count, inboxes.foreground_count.load(Ordering::Relaxed));
         if before == foreground_count {

@@ -78,7 +78,8 @@ impl Tracer {
         let start = |collector| {
             let (finished, export) = export::start(collector, who.1, now);
             let (requests, asks, answers) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-            let (node, one_in) = (who.0, config.one_in);
+            let node = who.0;
+            let one_in = config.one_in;
             Recorder { node, one_in, passed_over: one_in, ids, requests, asks, answers, finished, export }
         };
         Self(config.collector.clone().map(start))

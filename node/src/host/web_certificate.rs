@@ -120,7 +120,8 @@ pub(super) fn derived_key(secret: &ClusterSecret, purpose: &str, of: &[u8]) -> S
 
 /// Encodes a key for the libraries that create certificates.
 pub(super) fn pkcs8(key: &SecretKey) -> PrivatePkcs8KeyDer<'static> {
-    let (private, public) = (key.to_bytes(), key.public_key().to_sec1_point(false));
+    let private = key.to_bytes();
+    let public = key.public_key().to_sec1_point(false);
     PrivatePkcs8KeyDer::from([P256_PKCS8_PREFIX, &private[..], P256_PKCS8_MIDDLE, public.as_bytes()].concat())
 }
 

@@ -81,6 +81,7 @@ impl Session {
             std::future::pending::<Result<Infallible, LinkEnd>>().await
         };
         let Err(end) = tokio::try_join!(client, page);
+
         match end {
             LinkEnd::SlowReader { .. } | LinkEnd::StalledReader { .. } => {
                 let capsule = Capsule::CloseWebTransportSession { code: CLOSE_SLOW_READER, reason: end.to_string() };
@@ -100,6 +101,7 @@ impl Session {
             | LinkEnd::Untrusted(_)
             | LinkEnd::Stopping => {}
         }
+
         part(connection, &mut self.answer).await;
         end
     }
@@ -149,7 +151,8 @@ async fn keep_alive(answer: &mut SendStream) -> Result<Infallible, LinkEnd> {
 }
 
 async fn say(answer: &mut SendStream, capsule: &Capsule) -> io::Result<()> {
-    let (mut body, mut out) = (BytesMut::new(), BytesMut::new());
+    let mut body = BytesMut::new();
+    let mut out = BytesMut::new();
     capsule.encode(&mut body);
     Frame::DATA.encode(&mut out);
     web_transport_proto::VarInt::from_u32(body.len() as u32).encode(&mut out);

@@ -51,7 +51,8 @@ impl Context {
         if hi <= lo || hi <= known {
             return;
         }
-        let (mut lo, mut hi) = (lo, hi);
+        let mut lo = lo;
+        let mut hi = hi;
         while let Some((end, start)) = self.early_touching(actor, lo, hi) {
             self.early.remove(&end);
             lo = lo.min(start);

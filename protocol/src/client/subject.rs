@@ -122,7 +122,8 @@ pub fn check_batch(items: &[BatchItem]) -> Result<(), RequestError> {
     if !items.is_empty() && items.len() <= BATCH_COUNT_MAX {
         return Ok(());
     }
-    let (actual, max) = (items.len() as u64, BATCH_COUNT_MAX as u64);
+    let actual = items.len() as u64;
+    let max = BATCH_COUNT_MAX as u64;
     Err(RequestError::Limit { limit: "batch".into(), actual, max })
 }
 

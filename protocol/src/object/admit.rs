@@ -130,12 +130,15 @@ fn admit_joined(current: &Object, delta: &Object, limits: &Limits) -> Result<(),
     if content(&joined) < content(current) {
         return Ok(());
     }
+
     let known = current.context.of_actors(joined.context.actors());
     let ranges_count = current.context.ranges_count() - known.ranges_count() + joined.context.ranges_count();
-    let (before, bytes) = (current.weight(), content(&joined) + CONTEXT_RANGE_WEIGHT * ranges_count);
+    let before = current.weight();
+    let bytes = content(&joined) + CONTEXT_RANGE_WEIGHT * ranges_count;
     if bytes > limits.object_bytes_max && bytes > before {
         return Err(Refusal::ObjectTooLarge { bytes, bytes_max: limits.object_bytes_max });
     }
+
     let sessions = |context: &Context| context.actors().filter(|actor| actor.is_session()).count();
     let added = sessions(&joined.context) - sessions(&known);
     if added > 0 && current.context.ranges_count() + added > limits.session_actors_max {
@@ -144,8 +147,10 @@ fn admit_joined(current: &Object, delta: &Object, limits: &Limits) -> Result<(),
             return Err(Refusal::TooManySessions { count, count_max: limits.session_actors_max });
         }
     }
+
     for actor in joined.context.actors() {
-        let (before, count) = (known.gaps_count(actor), joined.context.gaps_count(actor));
+        let before = known.gaps_count(actor);
+        let count = joined.context.gaps_count(actor);
         if count > limits.gaps_max && count > before {
             return Err(Refusal::TooManyGaps { count, count_max: limits.gaps_max });
         }
@@ -175,8 +180,10 @@ impl<'a> Admission<'a> {
                 }
             }
         }
+
         self.values(delta)?;
         self.siblings(current, delta, path)?;
+
         let absent = Body::default();
         for (field, inner) in delta.map.iter() {
             self.bytes(field.len())?;
@@ -337,7 +344,8 @@ mod tests {
 
     #[test]
     fn another_live_type_is_refused_at_every_place() {
-        let (add, add_in_field) = (Operation::CounterAdd { by: 1 }, field(Operation::CounterAdd { by: 1 }));
+        let add = Operation::CounterAdd { by: 1 };
+        let add_in_field = field(Operation::CounterAdd { by: 1 });
         let set = state(&[element(1)]);
         let wrong = Err(Refusal::WrongType { live: TypeTag::Set, wanted: TypeTag::Counter });
         assert_eq!(check(&set, &add), wrong);
@@ -374,10 +382,12 @@ mod tests {
             assert!(matches!(check_at(&register, &operation, WallTime(99)), Err(Refusal::WrongType { .. })));
             assert_eq!(check_at(&register, &operation, WallTime(100)), Ok(()));
         }
+
         let field_of_a_map = field(add.clone());
         assert_eq!(check_at(&state(&[until(100)]), &field_of_a_map, WallTime(100)), Ok(()));
         let one_lives = state(&[until(100), until(101)]);
         assert!(matches!(check_at(&one_lives, &add, WallTime(100)), Err(Refusal::WrongType { .. })));
+
         let full = state(&(0..64).map(|_| until(100)).collect::<Vec<_>>());
         assert!(matches!(check_at(&full, &until(200), WallTime(99)), Err(Refusal::TooManySiblings { .. })));
         assert_eq!(check_at(&full, &until(200), WallTime(100)), Ok(()));
@@ -430,7 +440,8 @@ mod tests {
             let nested = removals.iter().cloned().map(field);
             for operation in all.iter().chain(&removals).cloned().chain(nested).chain([remove_field.clone()]) {
                 let delta = delta(2, 1, &operation, &before);
-                let (joined, outline) = (merge(&before, &delta), before.outline_with(&delta));
+                let joined = merge(&before, &delta);
+                let outline = before.outline_with(&delta);
                 let context = joined.context.of_actors(outline.context.actors());
                 assert_eq!((outline.weight, outline.context), (joined.weight, context), "{operation:?}");
             }

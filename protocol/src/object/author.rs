@@ -43,6 +43,7 @@ impl Object {
         if dot.n == 0 {
             return Err(AuthorError::NoDot);
         }
+
         for (actor, lo, hi) in self.reach().ranges().filter(|(actor, _, _)| *actor != session) {
             let mut range = Context::default();
             range.insert_range(actor, lo, hi);
@@ -50,6 +51,7 @@ impl Object {
                 return Err(AuthorError::Unseen { actor });
             }
         }
+
         if self.body.dots().any(|live| live != dot) {
             return Err(AuthorError::ForeignContent);
         }

@@ -257,7 +257,8 @@ mod tests {
     impl Pair {
         fn apply(&mut self, at: usize, operation: &Operation) {
             self.minted += 1;
-            let (actor, state) = ([A, B][at], &mut self.states[at]);
+            let actor = [A, B][at];
+            let state = &mut self.states[at];
             let path = operation.counter_path().unwrap_or_default();
             let total = own_total(state, actor, &path).plus(operation.counter_by().unwrap_or(0)).unwrap();
             let delta = bind(operation, &mint(actor, self.minted, total), state).unwrap();
@@ -314,6 +315,7 @@ mod tests {
             pair.sync();
             pair.apply(0, &reset);
             pair.apply(1, &add);
+
             let left = match pair.sync() {
                 View::Map(fields) => fields.get(&"f".to_owned()).unwrap().clone(),
                 view @ (View::Absent

@@ -49,7 +49,8 @@ impl Body {
 
     /// Returns the content that `old`, an object with the context `seen`, lacks.
     pub(crate) fn unseen_by(&self, old: &Self, seen: &Context) -> Self {
-        let (no_dots, nowhere) = (DotSet::default(), Self::default());
+        let no_dots = DotSet::default();
+        let nowhere = Self::default();
         let elements = |element: &_, dots: &DotSet| dots.unseen_by(old.set.get(element).unwrap_or(&no_dots), seen);
         let fields = |field: &_, body: &Self| body.unseen_by(old.map.get(field).unwrap_or(&nowhere), seen);
         Self {

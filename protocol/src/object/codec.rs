@@ -111,7 +111,8 @@ impl Object {
 
     /// Reads everything before the body. Skips the checks that `decode` has made when the bytes were accepted.
     pub(crate) fn read_head(reader: &mut Reader<'_>) -> Result<Context, DecodeError> {
-        let (_version, _parts) = (reader.byte()?, reader.array()?);
+        let _version = reader.byte()?;
+        let _parts = reader.array()?;
         let actors = ActorTable::read(reader)?;
         Context::read(reader, &actors)
     }
@@ -126,8 +127,10 @@ impl Object {
         if reader.array()? != 3 + usize::from(has_gone) {
             return Err(DecodeError::expected("[actors, context, body]"));
         }
+
         let actors = ActorTable::read(&mut reader)?;
         let context = Context::read(&mut reader, &actors)?;
+
         reader.allow(allowed.parts);
         let mut input = BodyReader { reader, actors, context, live: Vec::new() };
         let body = input.body(0)?;
@@ -138,10 +141,12 @@ impl Object {
         }
         let BodyReader { reader, actors, context, live } = input;
         reader.finish()?;
+
         // Sorting with a heap needs a tenth of the code of `sort`, and browsers have to load this code.
         if !BinaryHeap::from(live).into_sorted_vec().is_sorted_by(|a, b| a < b) {
             return Err(DecodeError::not_canonical("each live dot is at one place only"));
         }
+
         // Every actor of the table must be used by the context or by a counter.
         let mut uncovered = actors.iter().filter(|actor| context.max(*actor) == 0).peekable();
         if uncovered.peek().is_some() {
@@ -177,6 +182,7 @@ fn write_body(out: &mut Vec<u8>, body: &Body, actors: &ActorTable) {
         TypeTag::Counter => !body.counter.is_empty(),
         TypeTag::Map => !body.map.is_empty(),
     };
+
     write_map(out, TypeTag::ALL.iter().filter(|tag| present(tag)).count());
     for tag in TypeTag::ALL.iter().filter(|tag| present(tag)) {
         out.push(tag.number());
@@ -306,6 +312,7 @@ impl BodyReader<'_> {
             let tag = self.type_tag()?;
             ascending(below < tag.number())?;
             below = tag.number();
+
             let is_empty = match tag {
                 TypeTag::Register => {
                     body.register = self.register()?;
@@ -515,6 +522,7 @@ mod tests {
             (Actor(5), 4, Operation::SetAdd { element: Element::Text("x".into()) }),
             (Actor(5), 5, field(Operation::CounterAdd { by: 6 })),
         ];
+
         let mut object = Object::default();
         for (actor, n, operation) in operations {
             let total = Some(Totals { p: 6, n: 0 });
@@ -558,6 +566,7 @@ mod tests {
         assert_eq!(refused(&twice), DecodeError::not_canonical("each live dot is at one place only"));
         let newer = [1, 0x93, 0x91, 5, 0x91, 1, 0x81, 4, 0x93, 1, 0x90, 0x90];
         assert_eq!(refused(&newer), DecodeError::expected("[epoch 0, empty base, cells]"));
+
         let with_gone = |gone: &[u8]| [&[2, 0x94, 0x91, 5, 0x91, 1, 0x80], gone].concat();
         for part in [&[0xc0][..], &[0x91, 3], &[7]] {
             let unseen = with_gone(&[&[0x93, 0x90], part, &[0x92, 0x91, 5, 0x91, 0x92, 1, 2]].concat());
@@ -566,6 +575,7 @@ mod tests {
         assert_eq!(refused(&with_gone(&[0x90])), DecodeError::expected("[path, part, context] for each place"));
         let seen = with_gone(&[0x93, 0x90, 0xc0, 0x92, 0x91, 5, 0x91, 2]);
         assert_eq!(refused(&seen), DecodeError::not_canonical("removals that the context covers are left out"));
+
         let mut deep = vec![1, 0x93, 0x90, 0x90];
         for _ in 0..=DEPTH_MAX {
             deep.extend([0x81, 5, 0x81, 0xa0]);

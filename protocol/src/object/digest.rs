@@ -69,7 +69,8 @@ mod tests {
             collection: collection.into(),
             key: key.into(),
         };
-        let (key, object) = (DigestKey([1; 32]), Object::default());
+        let key = DigestKey([1; 32]);
+        let object = Object::default();
         assert_eq!(
             object.digest(&key, &place("ab", "c")),
             Digest::of_encoded(&key, &place("ab", "c"), &object.encode())

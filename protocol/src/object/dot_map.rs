@@ -137,6 +137,7 @@ impl<V: Payload> DotStore for DotMap<V> {
                 }
             }
         }
+
         if self.is_empty() {
             self.0 = SortedMap::for_count(other.len());
         }

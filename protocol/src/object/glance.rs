@@ -63,7 +63,9 @@ impl Glance<'_> {
     }
 
     fn shows_value(&mut self) -> Result<bool, DecodeError> {
-        let (mut greatest, mut greatest_shows, mut any_shows) = (None, false, false);
+        let mut greatest = None;
+        let mut greatest_shows = false;
+        let mut any_shows = false;
         for _ in 0..self.reader.array()? {
             self.reader.array()?;
             // The table lists actors in ascending order, so their indexes compare like the actors.
@@ -94,7 +96,9 @@ impl Glance<'_> {
     }
 
     fn shows_count(&mut self) -> Result<bool, DecodeError> {
-        let (_parts, _epoch, _base) = (self.reader.array()?, self.reader.uint()?, self.reader.array()?);
+        let _parts = self.reader.array()?;
+        let _epoch = self.reader.uint()?;
+        let _base = self.reader.array()?;
         let mut is_live = false;
         for _ in 0..self.reader.array()? / 5 {
             self.reader.uint()?;

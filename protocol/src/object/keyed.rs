@@ -96,7 +96,8 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
     /// must not look so. `part` gets each store with its change and its covered dots.
     pub(crate) fn touched(&self, delta: &Self, covered: &[Dot], part: impl Fn(&V, &V, &[Dot]) -> V) -> Self {
         let Some(Parts { stores, index, .. }) = self.0.as_deref() else { return Self::default() };
-        let (absent, nothing) = (V::default(), Parts::default());
+        let absent = V::default();
+        let nothing = Parts::default();
         let changes = &delta.0.as_deref().unwrap_or(&nothing).stores;
         let mut touched = touched(changes, index, covered);
         if let Some(key) = stores.keys().find(|key| !touched.contains_key(key)) {
@@ -117,6 +118,7 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
         for (_, store) in stores.iter_mut() {
             change(store, join);
         }
+
         stores.retain(|key, store| {
             let kept = !store.is_empty();
             if !kept {
@@ -124,6 +126,7 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
             }
             kept
         });
+
         index.retain(|dot, key| {
             let kept = stores.get(key).is_some_and(|store| store.contains(*dot));
             if !kept {
@@ -131,6 +134,7 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
             }
             kept
         });
+
         if stores.is_empty() {
             self.0 = None;
         }
@@ -196,18 +200,22 @@ impl<K: Key, V: DotStore> Parts<K, V> {
         if self.stores.is_empty() {
             self.stores = SortedMap::for_count(other.stores.len());
         }
+
         let touched = touched(&other.stores, &self.index, covered);
         let absent = V::default();
-        let (mut appeared, mut vanished) = (Vec::new(), Vec::new());
+        let mut appeared = Vec::new();
+        let mut vanished = Vec::new();
         for (key, covered) in touched {
             let theirs = other.stores.get(key).unwrap_or(&absent);
             let (own_key, mine) = self.stores.slot(key);
-            let (was_empty, cells_before) = (mine.is_empty(), mine.live_cells());
+            let was_empty = mine.is_empty();
+            let cells_before = mine.live_cells();
             mine.merge(theirs, join, &covered);
             self.live_cells = self.live_cells + mine.live_cells() - cells_before;
             if theirs.has_cells() && !self.counting.contains(own_key) {
                 self.counting.insert(Arc::clone(own_key));
             }
+
             for dot in covered.into_iter().chain(theirs.dots()) {
                 match (self.index.contains_key(&dot), mine.contains(dot)) {
                     // The key of the delta would be a second copy.
@@ -225,6 +233,8 @@ impl<K: Key, V: DotStore> Parts<K, V> {
                 self.stores.remove(key);
             }
         }
+
+        // Bring the index of dots up to date.
         for dot in vanished {
             // Several removals may have named it.
             if self.index.remove(&dot).is_some() {

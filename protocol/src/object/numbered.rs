@@ -73,7 +73,10 @@ impl Numbered<'_> {
         if !found.context().covers_all(&all) {
             return Err(NumberError::Incomplete);
         }
-        let (number, dot) = (self.number, self.dot());
+
+        // Only the next number is bound; an earlier one is a repetition.
+        let number = self.number;
+        let dot = self.dot();
         let last_number = u32::try_from(last.n >> FINGERPRINT_BITS).unwrap_or(u32::MAX);
         if number == last_number && dot != last {
             return Err(NumberError::Reused { number });
@@ -84,6 +87,7 @@ impl Numbered<'_> {
         if number - last_number > 1 {
             return Err(NumberError::TooEarly { number, last: last_number });
         }
+
         let total = match (self.operation.counter_path(), self.operation.counter_by()) {
             (Some(path), Some(by)) => {
                 Some(own_total(found, self.session, &path).plus(by).ok_or(NumberError::Overflow)?)
@@ -109,7 +113,8 @@ impl Object {
     /// would then claim to have their counter totals, too.
     fn retold(&self, dot: Dot) -> Self {
         let others: Context = self.body.dots().filter(|live| *live != dot).collect();
-        let (known, mut own) = (self.context.minus(&others), Context::default());
+        let known = self.context.minus(&others);
+        let mut own = Context::default();
         for (actor, lo, hi) in known.ranges().filter(|(actor, _, _)| *actor == dot.actor) {
             own.insert_range(actor, lo, hi);
         }
@@ -168,7 +173,8 @@ mod tests {
     fn a_write_that_is_repeated_does_not_win_over_what_replaced_it() {
         let put = |text: &str| Operation::Put { value: Value::json(text.to_owned()) };
         let first = bound(1, &put("1"), &Object::default()).unwrap();
-        let (session, operation) = (Actor::session(20_000, 2), put("2"));
+        let session = Actor::session(20_000, 2);
+        let operation = put("2");
         let theirs = Numbered { session, number: 1, operation: &operation, expires_at: None, seen: None };
         let replaced = merge(&first, &theirs.bind(&first, WallTime(6)).unwrap());
         let again = bound(1, &put("1"), &replaced).unwrap();

@@ -175,7 +175,8 @@ impl Operation {
 
     /// Returns the operation inside all map updates, and the fields that lead to it.
     fn target(&self) -> (Vec<&String>, &Self) {
-        let (mut path, mut operation) = (Vec::new(), self);
+        let mut path = Vec::new();
+        let mut operation = self;
         while let Self::MapUpdate { field, operation: inner } = operation {
             path.push(field);
             operation = inner;

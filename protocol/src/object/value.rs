@@ -86,8 +86,10 @@ impl Value {
 /// Returns the deepest nesting of lists and objects in a JSON text. Brackets inside strings do not count.
 #[must_use]
 pub fn json_depth(text: &[u8]) -> usize {
-    let (mut depth, mut deepest) = (0_usize, 0);
-    let (mut in_string, mut is_escaped) = (false, false);
+    let mut depth = 0_usize;
+    let mut deepest = 0;
+    let mut in_string = false;
+    let mut is_escaped = false;
     for byte in text {
         match byte {
             _ if is_escaped => is_escaped = false,

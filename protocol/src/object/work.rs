@@ -123,7 +123,8 @@ fn work(object: &Object, delta: &Object, object_bytes_max: usize) -> (u64, u64) 
 
 #[test]
 fn a_small_delta_costs_the_same_in_a_small_and_in_a_large_object() {
-    let (few, many) = (60, 600);
+    let few = 60;
+    let many = 600;
     for (kind, (name, _)) in contents(1).into_iter().enumerate() {
         let (small, large) = (object(kind, few), object(kind, many));
         for ((what, to_small), (_, to_large)) in deltas(few).into_iter().zip(deltas(many)) {
@@ -179,6 +180,7 @@ fn content_that_is_not_shown_costs_little_when_a_write_of_another_type_comes() {
         }
         steps(|| assert_eq!(admit(&object, &flag, &Limits::default(), NOW), Ok(())))
     };
+
     let expired = Operation::AddSibling { value: Value { expires_at: Some(NOW), ..Value::json("1") } };
     let add = Operation::CounterAdd { by: 1 };
     for (write, removal) in [(expired, None), (add, Some(Operation::CounterReset))] {
@@ -199,6 +201,7 @@ fn a_merge_does_not_cost_by_what_the_object_declares_gone() {
         }
         object
     };
+
     let work = |size: u64| {
         let mut object = object(size);
         // The write of another session that the removals have seen arrives late, and is removed at once.
@@ -208,6 +211,7 @@ fn a_merge_does_not_cost_by_what_the_object_declares_gone() {
         assert_eq!(Object::decode(&object.encode()).as_ref(), Ok(&object));
         steps
     };
+
     let (few, many) = (work(500), work(5_000));
     assert!(many <= few + 100, "{many} steps instead of {few}");
 }

@@ -58,7 +58,8 @@ proptest! {
     #[test]
     fn encoding_survives_decoding((_, parts) in history_and_parts(1)) {
         let bytes = parts[0].encode();
-        let (copied, shared) = (Object::decode(&bytes), Object::decode_shared(&bytes));
+        let copied = Object::decode(&bytes);
+        let shared = Object::decode_shared(&bytes);
         prop_assert_eq!(copied.as_ref(), Ok(&parts[0]));
         prop_assert_eq!(shared.as_ref(), Ok(&parts[0]));
         prop_assert_eq!(copied.unwrap().encode(), bytes);

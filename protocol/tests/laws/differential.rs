@@ -23,7 +23,8 @@ struct Replicas {
 
 impl Replicas {
     fn apply(&mut self, at: usize, operation: &Operation) {
-        let (actor, object) = (Actor(at as u64 + 1), &mut self.objects[at]);
+        let actor = Actor(at as u64 + 1);
+        let object = &mut self.objects[at];
         let prev = self.minted[at];
         self.minted[at] += 1;
         let total = operation
@@ -53,7 +54,8 @@ enum SetStep {
 }
 
 fn set_step() -> impl Strategy<Value = SetStep> {
-    let (at, element) = (0..3_usize, 0..4_i64);
+    let at = 0..3_usize;
+    let element = 0..4_i64;
     prop_oneof![
         3 => (at.clone(), element.clone()).prop_map(|(at, element)| SetStep::Add(at, element)),
         2 => (at.clone(), element).prop_map(|(at, element)| SetStep::Remove(at, element)),
@@ -92,6 +94,7 @@ proptest! {
                     orswots[to].merge(theirs);
                 }
             }
+
             for (at, orswot) in orswots.iter().enumerate() {
                 let theirs: BTreeSet<i64> = orswot.read().val.into_iter().collect();
                 let theirs: Vec<Element> = theirs.into_iter().map(Element::Int).collect();
@@ -120,6 +123,7 @@ proptest! {
                 let theirs = counters[from].clone();
                 counters[at].merge(theirs);
             }
+
             for (at, counter) in counters.iter().enumerate() {
                 let ours = match replicas.view(at) {
                     View::Absent => 0,

@@ -70,6 +70,7 @@ pub(crate) fn history_and_parts(parts: usize) -> impl Strategy<Value = (History,
 pub(crate) fn run(steps: &[Step]) -> History {
     let mut history = History { deltas: Vec::new(), states: vec![Object::default(); MINTERS.len()] };
     let mut last = [0; MINTERS.len()];
+
     for (at, step) in steps.iter().enumerate() {
         match step {
             Step::Learn { from, to } => {
@@ -77,7 +78,8 @@ pub(crate) fn run(steps: &[Step]) -> History {
                 history.states[*to].merge_into(&theirs);
             }
             Step::Do { minter, operation, skip, forgot } => {
-                let (actor, state) = (MINTERS[*minter], &mut history.states[*minter]);
+                let actor = MINTERS[*minter];
+                let state = &mut history.states[*minter];
                 let dot = Dot { actor, n: last[*minter] + 1 + skip };
                 let prev = if *forgot { dot.n - 1 } else { last[*minter] };
                 last[*minter] = dot.n;

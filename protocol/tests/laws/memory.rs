@@ -58,10 +58,12 @@ fn no_object_takes_much_more_memory_than_it_weighs() {
             }),
         ),
     ];
+
     for (name, operation) in shapes {
         let before = memory();
         let object = object(operation);
-        let (memory, weight) = (memory() - before, object.weight());
+        let memory = memory() - before;
+        let weight = object.weight();
         assert!(memory <= 5 * weight / 2, "{name}: {memory} bytes, but a weight of {weight}");
         assert!(weight <= 2 * memory, "{name}: a weight of {weight}, but {memory} bytes");
     }

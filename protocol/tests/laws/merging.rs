@@ -81,7 +81,8 @@ proptest! {
         let mint = Mint {
             dot: Dot { actor: Actor(77), n: 1 }, prev: 0, hlc: Hlc(20), total: Some(Totals { p: 1, n: 0 }),
         };
-        let (object, seen) = (&parts[0], parts[1].context());
+        let object = &parts[0];
+        let seen = parts[1].context();
         for made in &history.deltas {
             let expected = bind(&made.operation, &mint, &object.as_seen_by(seen));
             prop_assert_eq!(bind_seen(&made.operation, &mint, object, seen), expected);

@@ -72,7 +72,8 @@ proptest! {
 
     #[test]
     fn numbered_writes_have_the_same_result_as_if_each_was_sent_once(turns in vec(turn(), 1..10)) {
-        let (mut world, mut once) = (World::default(), World::default());
+        let mut world = World::default();
+        let mut once = World::default();
         for (at, turn) in turns.iter().enumerate() {
             let write = (at + 1, &turn.operation);
             for request in &turn.unanswered {

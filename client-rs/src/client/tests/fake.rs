@@ -79,6 +79,7 @@ impl FakeCluster {
             name: KeyspaceName::new(name).unwrap(),
             spec: KeyspaceSpec { class: CLASS, layout, conflict, quorum: QuorumMode::Strict, ttl_s: None },
         };
+
         Self(Arc::new(Mutex::new(World {
             nodes: (0..nodes_count).map(|n| (name_of(n), node(n))).collect(),
             objects: BTreeMap::new(),
@@ -149,6 +150,7 @@ impl FakeCluster {
         let mut frames = FrameReader::new(CLIENT_FRAME_BYTES_MAX);
         let hello = next(&mut stream, &mut frames).await?;
         let hello: ClientHello = codec::decode(&hello.body).unwrap();
+
         let welcome = self.welcome(&name, &hello);
         let mut out = BytesMut::new();
         match &welcome {
@@ -157,11 +159,13 @@ impl FakeCluster {
         }
         stream.write_all(&out).await.ok()?;
         let session = welcome.ok()?.session.actor;
+
         loop {
             let frame = next(&mut stream, &mut frames).await?;
             assert_eq!(frame.kind, FrameKind::Request);
             let call: ClientCall = codec::decode(&frame.body).unwrap();
             assert!(call.deadline_ms > 0);
+
             let act = match self.recognize(&hello) {
                 Ok(()) => self.next_act(&name, &call.request),
                 Err(error) => Act::Say(error),
@@ -183,6 +187,7 @@ impl FakeCluster {
                     Err(error)
                 }
             };
+
             let mut out = BytesMut::new();
             write_frame(&mut out, FrameKind::Response, frame.request, |b| codec::encode_to(&answer, b));
             stream.write_all(&out).await.ok()?;

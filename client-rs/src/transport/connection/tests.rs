@@ -87,6 +87,7 @@ async fn connected() -> (Connection, Node, Arc<AtomicUsize>) {
         wall: WallTime(0),
         features: Features::OWN,
     };
+
     let stream = Stream { reader: Box::new(reader), writer: Box::new(writer) };
     let said = hello();
     let (connection, ()) = tokio::join!(Connection::open(stream, &said), async {
@@ -95,6 +96,7 @@ async fn connected() -> (Connection, Node, Arc<AtomicUsize>) {
         assert_eq!(codec::decode::<ClientHello>(&first.body).unwrap(), hello());
         node.send(FrameKind::Welcome, 0, &welcome).await;
     });
+
     let connection = connection.unwrap();
     assert_eq!(connection.welcome(), &welcome);
     (connection, node, writes)

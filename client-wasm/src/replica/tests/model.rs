@@ -64,6 +64,7 @@ fn moves() -> impl Strategy<Value = Vec<(usize, Move)>> {
         1 => Just(Fate::Unavailable),
         1 => Just(Fate::Refused),
     ];
+
     let step = prop_oneof![
         16 => (0..KEYS.len(), any::<u8>()).prop_map(|(key, kind)| Move::Write { key, kind }),
         10 => Just(Move::Store),
@@ -79,6 +80,7 @@ fn moves() -> impl Strategy<Value = Vec<(usize, Move)>> {
         1 => (1u64..70).prop_map(Move::Days),
         1 => Just(Move::Repair),
     ];
+
     let rare = prop_oneof![Just(Move::WitnessIsLost), Just(Move::SessionsAreForgotten)];
     proptest::collection::vec((0usize..2, prop_oneof![60 => step, 1 => rare]), 1..80)
 }
@@ -140,12 +142,14 @@ impl World {
         let holding = || Browser::holding(start(), &keyspace(), &collection("notes"));
         let mut browsers = [holding(), holding()];
         browsers[0].give(Input::Hold(collection("other")));
-        let (writes, uncertain) = (Vec::new(), BTreeSet::new());
+        let writes = Vec::new();
+        let uncertain = BTreeSet::new();
         Self { server: Server::new(), browsers, writes, items: 1_000, bits: [0; KEYS.len()], uncertain }
     }
 
     fn step(&mut self, at: usize, step: Move) {
-        let (browser, server) = (&mut self.browsers[at], &mut self.server);
+        let browser = &mut self.browsers[at];
+        let server = &mut self.server;
         match step {
             Move::Write { key, kind } => self.write(at, key, kind),
             Move::Store => self.keeping_views(at, Browser::store),
@@ -179,6 +183,7 @@ impl World {
             Move::SessionsAreForgotten => server.forget_sessions(),
             Move::Repair => server.repair(),
         }
+
         self.note_uncertain();
     }
 
@@ -198,6 +203,7 @@ impl World {
         let shown = self.browsers[browser].view(&place);
         let is_held = shown.is_ok();
         let shown = shown.map(|view| items(&view)).unwrap_or_default();
+
         self.items += 1;
         let item = self.items;
         let is_counter = |item: &u32| *item < 1_000;
@@ -211,6 +217,7 @@ impl World {
             |field: &str, operation| Operation::MapUpdate { field: field.into(), operation: Box::new(operation) };
         let some = shown.iter().copied().filter(|item| !is_counter(item)).nth(usize::from(kind / 16) % 4);
         let one = |item: Option<u32>| item.into_iter().collect::<Items>();
+
         let (operation, item, saw) = match (of, kind % 6) {
             (Kind::Counter | Kind::Set | Kind::Register | Kind::Map, 0) if kind > 128 => {
                 (Operation::Delete, None, shown)
@@ -243,14 +250,18 @@ impl World {
             (Kind::Flag, 0 | 1) => (Operation::Disable, None, Items::new()),
             (Kind::Flag, _) => (Operation::Enable, None, Items::new()),
         };
+
         let id = self.browsers[browser].write(&place, operation);
         self.writes.push(Known { browser, id, key, item, saw, is_held, excused: false });
     }
 
     fn answer(&mut self, at: usize, fate: Fate) {
-        let (browser, server) = (&mut self.browsers[at], &mut self.server);
+        let browser = &mut self.browsers[at];
+        let server = &mut self.server;
         let Some((request, write)) = browser.flying.front().cloned() else { return };
-        let (grant, wall) = (browser.connection.unwrap(), browser.now.wall);
+        let grant = browser.connection.unwrap();
+        let wall = browser.now.wall;
+
         let error = match fate {
             Fate::Taken => return self.keeping_views_unless_expired(at, &write),
             Fate::Cut { arrived } => {
@@ -266,12 +277,14 @@ impl World {
             Fate::Unavailable => RequestError::Unavailable { replied: 0, needed: 2 },
             Fate::Refused => RequestError::ForgedContext,
         };
+
         browser.flying.pop_front();
         browser.give(Input::Answered { request, answer: Err(error) });
     }
 
     fn keeping_views_unless_expired(&mut self, at: usize, write: &Write) {
-        let (browser, server) = (&mut self.browsers[at], &mut self.server);
+        let browser = &mut self.browsers[at];
+        let server = &mut self.server;
         let grant = browser.connection.unwrap();
         if server.welcome(browser.now.wall, Some(grant)).is_none() {
             browser.deliver(server);
@@ -312,6 +325,7 @@ impl World {
         let browser = &self.browsers[write.browser];
         let outcomes = browser.outcomes.get(&write.id).map_or(&[][..], Vec::as_slice);
         let place = place(KEYS[write.key].0, KEYS[write.key].1);
+
         let is_it = |given_up: &&GivenUp| {
             given_up.place == place && write.item.is_some_and(|item| brought(&given_up.operation).contains(&item))
         };
@@ -321,9 +335,11 @@ impl World {
             Outcome::GivenUp(failure) => Some(failure),
             Outcome::Durable | Outcome::Acked | Outcome::NotTaken(_) => None,
         });
+
         // Of values that were combined while they waited, the outbox lists only the last one.
         let mut own = self.writes.iter().filter(|own| own.browser == write.browser && own.key == write.key);
         let is_replaced = own.any(|own| write.item.is_some_and(|item| own.saw.contains(&item)));
+
         match (outcomes, told.or(listed)) {
             (outcomes, _) if outcomes.contains(&Outcome::Acked) => Fact::Happened,
             ([Outcome::NotTaken(_)], _) => Fact::Never,

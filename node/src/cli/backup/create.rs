@@ -47,6 +47,7 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         None => Manifest::new(&args.chosen(&client).await?, wall_time()),
     };
     directory.keep(&manifest)?;
+
     let bar = progress::bytes(None);
     while let Some((saved, next)) = manifest.next() {
         let keyspace = same(&client, saved).await?;
@@ -63,6 +64,7 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         directory.keep(&manifest)?;
     }
     bar.finish_and_clear();
+
     if manifest.keyspaces().iter().any(|saved| is_weak(args.r, KeyspaceSpec::from(saved.settings).class)) {
         note("note: --r is lower than the keyspaces require; the newest records may be missing");
     }

@@ -86,6 +86,8 @@ pub(in crate::cli) async fn run(args: Args, connect: &Connect, out: &mut Output)
     let manifest = directory.whole()?;
     let chosen = args.chosen(&manifest)?;
     verify(&directory, &chosen)?;
+
+    // Check all target keyspaces before anything is written.
     let memory = args.memory(connect, &manifest)?;
     let restore = Restore { connect, client: connect.open().await?, directory, memory, as_new: args.as_new };
     let mut targets = Vec::new();
@@ -98,6 +100,7 @@ pub(in crate::cli) async fn run(args: Args, connect: &Connect, out: &mut Output)
     if args.dry_run {
         return print(&targets, out);
     }
+
     let mut all = Tally::default();
     for Target { saved, into, there, differing: _ } in targets {
         let tally = restore.restore(saved, into, there).await?;
@@ -109,11 +112,13 @@ pub(in crate::cli) async fn run(args: Args, connect: &Connect, out: &mut Output)
         }
         all = all.and(tally);
     }
+
     // The progress is deleted only at the end: until then the same command needs it to recognise its own
     // writes. An empty backup has none.
     if restore.memory.exists() {
         forget(&restore.memory).map_err(|error| Failure::file(&restore.memory, &error))?;
     }
+
     let Tally { lines, failed, .. } = all;
     if failed == 0 {
         Ok(())
@@ -158,12 +163,15 @@ impl Restore<'_> {
         if self.memory_of(&info).exists() {
             return Ok(There::Begun);
         }
+
         if self.as_new {
             let is_same = info.spec.layout == KeyspaceSpec::from(saved.settings).layout;
             let failure =
                 || Failure::new(CONFIG, format!("`{into}` and the saved `{}` have different layouts", saved.name));
             return if is_same { Ok(There::Living) } else { Err(failure()) };
         }
+
+        // An existing keyspace must be empty, and have matching settings.
         let elsewhere =
             "`--keyspace NAME --into OTHER` restores it under another name; `--as-new` writes over the existing data";
         let count = self.client.keyspace(into.as_str()).await?.scan().limit(1).count().await?;
@@ -176,7 +184,9 @@ impl Restore<'_> {
                 format!("too few replicas answered to check whether `{into}` is empty"),
             ));
         }
-        let (here, there) = (info.spec, KeyspaceSpec::from(saved.settings));
+
+        let here = info.spec;
+        let there = KeyspaceSpec::from(saved.settings);
         if (here.layout, here.conflict, here.ttl_s) != (there.layout, there.conflict, None) {
             let failure = format!("`{into}` is empty, but its layout, conflict mode or ttl differs from the backup");
             return Err(
@@ -196,9 +206,11 @@ impl Restore<'_> {
             There::Empty | There::Living => {}
             There::Begun => note(format_args!("note: continuing the interrupted restore into {into}")),
         }
+
         let keyspace = self.client.keyspace(into.as_str()).await?;
         let memory = self.memory_of(keyspace.info());
         private_files::make_directory(&memory).map_err(|error| Failure::file(&memory, &error))?;
+
         let mut all = Tally::default();
         for (number, part) in saved.parts.iter().enumerate() {
             let file = saved.file(number);
@@ -207,6 +219,7 @@ impl Restore<'_> {
             import.source = format!("{file}, ");
             all = all.and(import.run(self.directory.lines(saved, number)?).await?);
         }
+
         if !self.as_new {
             let change = KeyspaceChange { quorum: Some(settings.quorum), ttl_s: Some(settings.ttl_s) };
             self.client.set_keyspace(into.as_str(), change).await?;
@@ -254,15 +267,18 @@ fn print(targets: &[Target<'_>], out: &mut Output) -> Result<(), Failure> {
         There::Begun => "begun",
         There::Living => "in use",
     };
+
     if out.is_json() {
         return targets.iter().try_for_each(|Target { saved, into, there, differing }| {
-            let (records, state) = (saved.total().records, word(*there));
+            let records = saved.total().records;
+            let state = word(*there);
             let name = &saved.name;
             out.document(
                 &json!({ "keyspace": name, "into": into, "records": records, "state": state, "differing": differing }),
             )
         });
     }
+
     let head = ["KEYSPACE", "RECORDS", "INTO", "STATE"].map(str::to_owned).to_vec();
     let rows = targets.iter().map(|Target { saved, into, there, differing }| {
         let differing = differing.map_or_else(String::new, |count| format!(", {count} records differ"));

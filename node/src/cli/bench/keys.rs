@@ -36,6 +36,7 @@ impl Keys {
         if spec.conflict != Conflict::Lww {
             return Err(other("keeps siblings, where a put is a read and a write"));
         }
+
         let collections = match spec.layout {
             KeyspaceLayout::Collection => {
                 let names = (0..args.collections).map(|n| keyspace.collection(format!("bench-{n}")));
@@ -46,6 +47,7 @@ impl Keys {
             }
             KeyspaceLayout::Key => Vec::new(),
         };
+
         let prefix = match mix.content() {
             Content::Register => "bench",
             Content::Counter => "bench-counter",

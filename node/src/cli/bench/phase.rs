@@ -59,7 +59,8 @@ impl<'a> Phase<'a> {
     fn last_second(&self) -> String {
         let measured = self.measured.borrow();
         let Some(second) = measured.timeline.iter().rev().nth(1) else { return "...".to_owned() };
-        let (count, p99) = (second.latency.len(), second.latency.value_at_quantile(0.99));
+        let count = second.latency.len();
+        let p99 = second.latency.value_at_quantile(0.99);
         format!("{count}/s, p99 {:.1} ms, {} errors", p99 as f64 / 1e3, second.errors)
     }
 
@@ -104,14 +105,17 @@ impl<'a> Phase<'a> {
             }
             Action::CounterAdd | Action::SetAdd => distribution.choose(self.args.keys.into(), rng),
         };
+
         if let (Action::Scan, Some(collection)) = (action, keys.collection(number)) {
             let limit = 1 + rng.next_u64() % SCAN_ROWS_MAX;
             return collection.scan().limit(limit).page().await.map(drop);
         }
+
         let key = keys.key(number)?;
         if matches!(action, Action::Get | Action::Modify) {
             key.read().await?;
         }
+
         let operation = match action {
             Action::Get | Action::Scan => return Ok(()),
             Action::Put | Action::Insert | Action::Modify => {

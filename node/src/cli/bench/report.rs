@@ -12,7 +12,8 @@ use crate::cli::output::{Output, note};
 
 pub(super) fn print(args: &Args, pids: &[u32], subjects: &[Subject], out: &mut Output) -> Result<(), Failure> {
     for Subject { mix, measured, .. } in subjects {
-        let (name, reached) = (mix.name(), per_second(measured));
+        let name = mix.name();
+        let reached = per_second(measured);
         if let Some(error) = &measured.last_error {
             note(format_args!("note: {name}: {} operations failed; last error: {error}", measured.errors));
         }
@@ -20,9 +21,11 @@ pub(super) fn print(args: &Args, pids: &[u32], subjects: &[Subject], out: &mut O
             note(format_args!("note: {name}: {reached:.0} operations per second were answered instead of {rate}"));
         }
     }
+
     if out.is_json() {
         return subjects.iter().try_for_each(|subject| out.document(&document(args, pids, subject)));
     }
+
     let Args { clients, connections, keys, value_bytes, rounds, .. } = args;
     out.line(format_args!(
         "{rounds} rounds, {clients} clients over {connections} connection(s) to each node, {keys} keys, {value_bytes} B values",
@@ -57,11 +60,13 @@ fn rows(Subject { mix, measured, .. }: &Subject, are_nodes_here: bool) -> Vec<Ve
         nodes(per_operation(usage.nodes_allocations, measured)),
         format!("{:.0}", per_operation(usage.loopback, measured)),
     ];
+
     let row = |name: String, latency: &Histogram<u64>, used: Vec<String>| {
         let rate = format!("{:.0}", latency.len() as f64 / measured.time.as_secs_f64());
         let times = [0.5, 0.9, 0.99, 0.999, 1.0].map(|quantile| latency.value_at_quantile(quantile).to_string());
         [vec![name, latency.len().to_string(), rate], times.to_vec(), used].concat()
     };
+
     let mut rows = vec![row(mix.name(), &measured.latency(), used.to_vec())];
     if measured.actions.len() > 1 {
         let nothing = vec!["-".to_owned(); used.len()];

@@ -43,6 +43,7 @@ impl Child {
     ) -> Result<Self, Failure> {
         let name = format!("n{}", index + 1);
         let text = |path: PathBuf| path.to_string_lossy().into_owned();
+
         let mut arguments: Vec<String> =
             ["server", "--until-stdin-closes", "--cluster", "dev"].map(str::to_owned).into();
         let settings = [
@@ -59,6 +60,7 @@ impl Child {
             [] | [_] => arguments.push("--found-alone".to_owned()),
             [first, second, ..] => arguments.extend(["--seeds".to_owned(), format!("{first},{second}")]),
         }
+
         let log = directory.log(&name);
         let program = std::env::current_exe()?;
         Ok(Self { name, address, program, arguments, log, running: None, pid: 0, status: None })

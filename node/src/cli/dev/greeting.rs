@@ -35,6 +35,7 @@ fn text(directory: &Directory, (info, has_demo): (&DevInfo, bool), out: &mut Out
     for node in &info.nodes {
         out.line(format_args!("  {}  {}  pid {}", node.name, node.address, node.pid))?;
     }
+
     out.line("\nClients connect to")?;
     out.line(format_args!("  {}", info.url))?;
     if let Some(node) = info.nodes.first() {
@@ -46,6 +47,7 @@ fn text(directory: &Directory, (info, has_demo): (&DevInfo, bool), out: &mut Out
             out.line("  run scripts/browser-client to build the browser client and a demo page")?;
         }
     }
+
     out.line("\nTry, in another terminal:")?;
     let here = std::env::current_dir().is_ok_and(|here| here.join(DEV_DIR_DEFAULT) == directory.path());
     if here {
@@ -63,6 +65,7 @@ fn text(directory: &Directory, (info, has_demo): (&DevInfo, bool), out: &mut Out
     ] {
         out.line(format_args!("  {shoal} {command}"))?;
     }
+
     out.line("\nFrom Rust:")?;
     out.line(format_args!("  let client = shoal_client::Client::connect(\"{}\").await?;", info.url))?;
     out.line("  let users = client.keyspace(\"app\").await?.collection(\"users\")?;")?;

@@ -93,6 +93,7 @@ impl<'a> Applier<'a> {
         let mut open = self.open(chunk.lines, &mut outcomes);
         let mut waited = Duration::ZERO;
         let mut pause = PAUSE_FIRST;
+
         loop {
             let tried = self.attempt(&open).await?;
             let mut left = Vec::new();
@@ -108,6 +109,7 @@ impl<'a> Applier<'a> {
                 }
             }
             open = left;
+
             match reason {
                 None => break,
                 Some(error) if waited >= RETRY_FOR => return Err(error.into()),
@@ -117,6 +119,7 @@ impl<'a> Applier<'a> {
             waited += pause;
             pause = (pause * 2).min(PAUSE_LONGEST);
         }
+
         outcomes.sort_by_key(|(number, _)| *number);
         Ok((chunk.end, outcomes))
     }
@@ -163,8 +166,10 @@ impl<'a> Applier<'a> {
         let conflict = self.keyspace.info().spec.conflict;
         let mut tried: Vec<Option<Tried>> = lines.iter().map(|_| None).collect();
         let snapshots = self.read(lines, &mut tried).await?;
+
         let mut batch = self.client.batch();
-        let (mut batched, mut counts) = (Vec::new(), Vec::new());
+        let mut batched = Vec::new();
+        let mut counts = Vec::new();
         for (at, open) in lines.iter().enumerate().filter(|(at, _)| tried[*at].is_none()).collect::<Vec<_>>() {
             let snapshot = snapshots[at].as_ref();
             let there = snapshot.map_or(&View::Absent, Snapshot::view);
@@ -183,6 +188,7 @@ impl<'a> Applier<'a> {
                 }
             }
         }
+
         for (at, answer) in batched.into_iter().zip(send(batch).await?) {
             note_error(&mut tried[at], answer.err())?;
         }
@@ -241,6 +247,7 @@ impl<'a> Applier<'a> {
                 }
             }
             self.ledger().bind(fresh)?;
+
             let answers = join_all(sending.iter().map(|(_, _, bound)| self.client.repeat(bound))).await;
             let mut done = Vec::new();
             for ((at, id, bound), answer) in sending.into_iter().zip(answers) {
@@ -263,7 +270,8 @@ impl<'a> Applier<'a> {
     /// Binds a counter operation in the shared session. The inner error means that the line is wrong.
     async fn bind(&self, place: &Place, operation: &Operation) -> Result<Result<BoundOperation, String>, Failure> {
         let now = Now { instant: Instant::default(), wall: wall_time() };
-        let (spec, observed) = (&self.keyspace.info().spec, &Observed::default());
+        let spec = &self.keyspace.info().spec;
+        let observed = &Observed::default();
         for _ in 0..SESSIONS_TRIED {
             let mut over = None;
             if let Some(session) = self.counting.borrow_mut().as_mut() {

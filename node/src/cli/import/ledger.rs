@@ -85,6 +85,8 @@ impl Ledger {
             }
             Err(TryLockError::Error(error)) => return Err(Failure::file(path, &error)),
         }
+
+        // Replay the complete entries.
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes).map_err(|error| Failure::file(path, &error))?;
         let mut ledger = Self { path: path.to_owned(), file, counted: BTreeMap::new(), progress: None };
@@ -96,6 +98,8 @@ impl Ledger {
         if valid == 0 && !bytes.is_empty() {
             return Err(another(path));
         }
+
+        // Cut off an incomplete last entry.
         let cut = ledger.file.set_len(valid as u64).and_then(|()| ledger.file.seek(SeekFrom::End(0)));
         cut.map_err(|error| Failure::file(path, &error))?;
         if valid == 0 {

@@ -30,7 +30,8 @@ pub(super) struct NumberedLine {
 
 impl<R: Read> Lines<R> {
     pub(super) fn new(input: R) -> Self {
-        let (hasher, at) = (blake3::Hasher::new(), Progress::default());
+        let hasher = blake3::Hasher::new();
+        let at = Progress::default();
         let before_last = (hasher.clone(), at);
         Self { input: BufReader::new(input), hasher, at, last: Vec::new(), before_last, is_put_back: false }
     }
@@ -58,10 +59,12 @@ impl<R: Read> Lines<R> {
             if self.last.is_empty() {
                 return Ok(None);
             }
+
             self.hasher.update(&self.last);
             self.at.offset += self.last.len() as u64;
             self.at.line += 1;
             let number = self.at.line;
+
             if self.last.len() > LINE_BYTES_MAX {
                 self.skip_rest()?;
                 let text = Err(format!("the line is longer than {LINE_BYTES_MAX} bytes"));

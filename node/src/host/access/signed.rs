@@ -158,7 +158,8 @@ mod tests {
         let credential = |id| Some(&known).filter(|known| known.id() == id);
         let ask = |token: &str| recognize(token, credential, (None, NOW));
         let ask_in_shop = |token: &str| recognize(token, credential, (Some("shop"), NOW));
-        let (header, exp) = (json!({ "alg": "EdDSA", "kid": kid, "typ": "JWT" }), NOW.0 / 1_000 + 60);
+        let header = json!({ "alg": "EdDSA", "kid": kid, "typ": "JWT" });
+        let exp = NOW.0 / 1_000 + 60;
         let claims = json!({ "sub": "ada", "exp": exp, "grants": ["write:app/user:ada"], "iat": 1 });
 
         let ada = ask(&signed(&pair, &header, &claims)).unwrap();

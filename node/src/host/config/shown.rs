@@ -40,6 +40,7 @@ impl fmt::Display for Shown<'_> {
             traces: TraceSettings::of(&config.traces),
             ..Settings::default()
         };
+
         let secrets_count = config.secrets.as_ref().map_or(0, |secrets| secrets.iter().count());
         f.write_str(&toml::to_string(&settings).map_err(|_| fmt::Error)?)?;
         writeln!(f, "# secrets: {secrets_count}, not shown")?;

@@ -71,15 +71,18 @@ async fn take_body(visitor: Visitor, request: Request, next: Next) -> Result<Res
         return Ok(refuse_method(request.uri().clone()).await);
     }
     unsupported::check(request.method(), request.uri(), request.headers())?;
+
     let (parts, body) = request.into_parts();
     let is_short = body.size_hint().upper().is_some_and(|bytes| bytes <= STRANGERS_BODY_BYTES_MAX);
     let account = if is_short { None } else { Some(visitor.permit(None).await?) };
-    let (max, announced) = (BODY_BYTES_MAX as u64, body.size_hint().lower());
+    let max = BODY_BYTES_MAX as u64;
+    let announced = body.size_hint().lower();
     let too_long = RequestError::Limit { limit: "frame".into(), actual: announced.max(max + 1), max };
     if announced > max {
         // A client that waits for permission to send the body (`Expect: 100-continue`) then does not send it.
         return Err(too_long.into());
     }
+
     // At most `max` bytes of the body are read.
     let bytes = body.size_hint().upper().map_or(max, |bytes| bytes.min(max)) as u32;
     let whole = to_bytes(body, BODY_BYTES_MAX);
@@ -91,6 +94,7 @@ async fn take_body(visitor: Visitor, request: Request, next: Next) -> Result<Res
         }
         None => whole.await,
     };
+
     // If the client has disconnected, it reads no answer. So the only error that matters here is a body that
     // is too long.
     let answer = next.run(Request::from_parts(parts, body.map_err(|_| too_long)?.into())).await;

@@ -47,7 +47,8 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_leaves_gives_its_slot_back_when_its_work_has_ended() {
         let (end, ended) = mpsc::channel::<()>();
-        let (slots, client) = (Slots::new(1), Holder::Stranger(None, 0));
+        let slots = Slots::new(1);
+        let client = Holder::Stranger(None, 0);
         let left = in_slot(slots.take(client.clone()).await, move || ended.recv()).now_or_never();
         assert!(left.is_none());
         assert!(slots.take(client.clone()).now_or_never().is_none());

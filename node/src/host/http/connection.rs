@@ -28,7 +28,8 @@ use super::upload;
 pub(super) async fn serve(stream: Box<dyn Stream>, line: Line, routes: Router) -> Result<(), Box<dyn Error>> {
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEADERS_WITHIN).max_buf_size(HEADERS_BYTES_MAX);
-    let (routes, begun) = (TowerToHyperService::new(routes), Instant::now());
+    let routes = TowerToHyperService::new(routes);
+    let begun = Instant::now();
     let routes = service_fn(move |request: Request<Incoming>| {
         let mut request = upload::receive(request);
         request.extensions_mut().insert(line.clone());

@@ -44,6 +44,7 @@ impl Document {
     pub(super) fn new(status: &Status, certificate_hashes: Vec<String>, asked: Asked<'_>) -> Self {
         let (own, others): (Vec<_>, Vec<_>) =
             status.members.iter().partition(|member| member.endpoint.node == status.node);
+
         let nodes = own.into_iter().chain(others).map(|member| {
             let is_own = member.endpoint.node == status.node;
             let asked_at = asked.authority.filter(|_| is_own);
@@ -61,6 +62,7 @@ impl Document {
                 websocket: urls(&addresses, if asked.is_https { "wss" } else { "ws" }, WEBSOCKET_PATH),
             }
         });
+
         Self { cluster: status.cluster.to_string(), certificate_hashes, nodes: nodes.collect() }
     }
 }

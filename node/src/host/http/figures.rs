@@ -33,6 +33,7 @@ impl Figures {
         encoder
             .encode_descriptor("build", "The version that runs", None, MetricType::Info)?
             .encode_info(&[("version", status.version.as_str())])?;
+
         let reachable = status.members.iter().filter(|member| member.is_reachable()).count();
         let own = [
             ("ready", u64::from(status.serving.is_ok())),
@@ -42,6 +43,7 @@ impl Figures {
         ];
         let mut figures: BTreeMap<&str, u64> =
             status.figures.iter().map(|(name, value)| (name.as_str(), *value)).chain(own).collect();
+
         for family in FAMILIES {
             let mut metric = encoder.encode_descriptor(family.name, family.help, None, family.kind.metric_type())?;
             for (labels, figure) in family.figures {
@@ -51,6 +53,8 @@ impl Figures {
                 }
             }
         }
+
+        // Figures without a family become gauges.
         for (name, value) in figures {
             let help = name.replace('_', " ");
             encoder.encode_descriptor(name, &help, None, MetricType::Gauge)?.encode_gauge(&value)?;

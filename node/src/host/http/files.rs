@@ -30,8 +30,11 @@ impl Files {
     /// # Errors
     /// The directory cannot be read, or exceeds the bounds.
     pub(in crate::host) fn read(directory: &Path) -> io::Result<Self> {
-        let (mut files, mut bytes_count, mut entries_count) = (BTreeMap::new(), 0, 0);
+        let mut files = BTreeMap::new();
+        let mut bytes_count = 0;
+        let mut entries_count = 0;
         let mut directories = vec![(directory.to_owned(), String::new())];
+
         while let Some((directory, prefix)) = directories.pop() {
             for entry in std::fs::read_dir(directory)? {
                 let path = entry?.path();

@@ -30,7 +30,8 @@ pub(super) async fn metrics(visitor: Visitor) -> Result<Response, Problem> {
     visitor.permit(Some(Right::Read)).await?;
     let site = &visitor.site;
     let measures = site.measures(visitor.client()).await.ok_or_else(Problem::stopping)?;
-    let (mut counted, mut text) = (Registry::with_prefix(PREFIX), String::new());
+    let mut counted = Registry::with_prefix(PREFIX);
+    let mut text = String::new();
     counted.register_collector(Box::new(Figures(measures)));
     encode_registry(&mut text, &site.measured)
         .and_then(|()| encode_registry(&mut text, &counted))

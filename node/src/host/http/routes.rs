@@ -101,9 +101,11 @@ async fn check_origin(State(site): State<Arc<Site>>, request: Request, next: Nex
     if let Some(reason) = refused {
         return Problem::origin(reason).into_response();
     }
+
     // Before a page can write, the browser asks for permission with an `OPTIONS` request.
     let is_question = request.method() == Method::OPTIONS && origin.is_some();
     let mut response = if is_question { StatusCode::NO_CONTENT.into_response() } else { next.run(request).await };
+
     let headers = response.headers_mut();
     headers.append(VARY, HeaderValue::from_static("origin"));
     if let Some(origin) = origin {
@@ -144,7 +146,8 @@ async fn discover(State(site): State<Arc<Site>>, Extension(line): Extension<Line
         Some(status) => {
             // A client that sends a false header misleads only itself.
             let forwarded = headers.get(FORWARDED_PROTO).map(|scheme| scheme == "https");
-            let (is_https, is_proxied) = (forwarded.unwrap_or(line.is_tls), forwarded == Some(true));
+            let is_https = forwarded.unwrap_or(line.is_tls);
+            let is_proxied = forwarded == Some(true);
             let authority = authority(&headers).filter(|name| !name.is_empty());
             let asked = Asked { authority, is_https, is_proxied };
             let document = Document::new(&status, site.web.certificates.hashes(), asked);

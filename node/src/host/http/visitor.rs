@@ -93,7 +93,8 @@ fn badge(parts: &Parts) -> Badge {
     let said = parts.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let token = said.and_then(|said| said.split_once(' ')).filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
     let line = parts.extensions.get::<Line>();
-    let (seat, is_private) = (line.map(|line| Arc::clone(&line.seat)), line.is_some_and(|line| line.is_private));
+    let seat = line.map(|line| Arc::clone(&line.seat));
+    let is_private = line.is_some_and(|line| line.is_private);
     Badge::on(seat, token.map(|(_, token)| token.trim().to_owned()), is_private)
 }
 

@@ -158,8 +158,8 @@ mod tests {
             let mut roots = RootCertStore::empty();
             roots.add(CertificateDer::from_pem_slice(authority(byte).pem().as_bytes()).unwrap()).unwrap();
             let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build().unwrap();
-            let (name, now) =
-                (ServerName::try_from(name).unwrap(), UnixTime::since_unix_epoch(Duration::from_millis(now.0)));
+            let name = ServerName::try_from(name).unwrap();
+            let now = UnixTime::since_unix_epoch(Duration::from_millis(now.0));
             verifier.verify_server_cert(&issued.chain[0], &[], &name, &[], now).is_ok()
         };
         for name in ["localhost", "::1", "db.example", "192.0.2.1"] {

@@ -57,12 +57,14 @@ impl HttpsFiles {
         if chain.is_empty() {
             return Err(wrong(&self.certificate, "no certificate in it"));
         }
+
         let key = PrivateKeyDer::from_pem_slice(&text.key).map_err(|error| {
             let is_missing = matches!(error, pem::Error::NoItemsFound);
             let reason =
                 if is_missing { "no private key in it, or one with a passphrase".into() } else { error.to_string() };
             wrong(&self.key, reason)
         })?;
+
         CertifiedKey::from_der(chain, key, &provider()).map_err(|error| {
             let certificate = &self.certificate;
             if matches!(error, Error::InconsistentKeys(_)) {
@@ -193,6 +195,7 @@ mod tests {
         let files = HttpsFiles { certificate, key };
         let ((certificate, key), (_, other_key)) = (pair(), pair());
         let half = &certificate[..certificate.len() / 2];
+
         for (certificate, key, said) in [
             (&*certificate, &*key, None),
             (&certificate, &other_key, Some("key.pem: not the key of the certificate in")),
@@ -207,6 +210,7 @@ mod tests {
             assert_eq!(refused.is_some(), said.is_some(), "{refused:?}");
             assert!(refused.unwrap_or_default().contains(said.unwrap_or_default()), "{said:?}");
         }
+
         std::fs::remove_file(&files.key).unwrap();
         assert!(files.check().unwrap_err().to_string().contains("key.pem: No such file"));
     }

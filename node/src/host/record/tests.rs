@@ -28,11 +28,13 @@ fn the_natural_form_of_each_type_is_golden() {
         ("n".to_owned(), vec![View::Counter(3)]),
         ("x".to_owned(), vec![View::Flag(true), View::Counter(1)]),
     ]);
+
     let (collection, key) = (Bytes::from_static(b"c"), Bytes::from_static(b"\xfe"));
     let shown: Vec<String> = [register(values), set, View::Counter(-5), View::Flag(true), View::Map(map)]
         .iter()
         .map(|view| lines(&collection, &key, view).unwrap().remove(0))
         .collect();
+
     let head = r#"{"collection":"c","key":{"base64":"/g=="},"type":"#;
     assert_eq!(
         shown,

@@ -43,7 +43,8 @@ impl CertificateFiles {
         let key = PrivateKeyDer::from_pem_file(&self.key).map_err(|error| wrong(&self.key, error))?;
         CertifiedKey::from_der(chain.clone(), key.clone_key(), &provider()).map_err(|error| wrong(&self.key, error))?;
 
-        let (mut roots, mut issuer) = (RootCertStore::empty(), None);
+        let mut roots = RootCertStore::empty();
+        let mut issuer = None;
         let mut unfit = Error::NoCertificatesPresented;
         for ca in certificates(&self.ca)? {
             let mut only = RootCertStore::empty();

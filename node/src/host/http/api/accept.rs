@@ -56,6 +56,7 @@ mod tests {
         ] {
             assert!(prefers(accept), "{accept}");
         }
+
         for accept in [
             "",
             "*/*",

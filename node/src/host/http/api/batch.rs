@@ -52,7 +52,8 @@ pub(super) async fn run(visitor: Visitor, uri: Uri, body: Bytes) -> Result<Json<
         .await?
         .map_err(|error| Problem::request(format!("the body is not a list of operations: {error}")))?;
     if items.len() > BATCH_COUNT_MAX {
-        let (actual, max) = (items.len() as u64, BATCH_COUNT_MAX as u64);
+        let actual = items.len() as u64;
+        let max = BATCH_COUNT_MAX as u64;
         return Err(RequestError::Limit { limit: "batch".into(), actual, max }.into());
     }
     let bytes_count = AtomicUsize::new(0);
@@ -74,6 +75,7 @@ async fn one(
     let (at, context, session) = (text("at")?, text("context")?, text("session")?);
     let target = Target::find(visitor, &at.ok_or_else(|| Problem::request("`at` must name a key"))?).await?;
     let seen = context.map_or(Ok(Seen::Unsaid), |context| Seen::parse(&context))?;
+
     if operation::take::<bool>(&mut item, "get").map_err(Problem::request)? == Some(true) {
         if session.is_some() || !item.is_empty() {
             return Err(Problem::request("with `get`, only `at` and `context` are allowed"));
@@ -89,6 +91,7 @@ async fn one(
         }
         return Ok(answer);
     }
+
     let turn = session.map(|session| Turn::parse(&session)).transpose()?;
     let change = target.change(operation::read(item).map_err(Problem::request)?, seen, turn)?;
     let written = target.write(visitor, writing, change).await?;
@@ -99,7 +102,8 @@ fn check_room(bytes: usize) -> Result<(), Problem> {
     if bytes < BYTES_MAX {
         return Ok(());
     }
-    let (actual, max) = (bytes as u64, BYTES_MAX as u64);
+    let actual = bytes as u64;
+    let max = BYTES_MAX as u64;
     Err(RequestError::Limit { limit: "batch_answer".into(), actual, max }.into())
 }
 

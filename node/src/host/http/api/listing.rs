@@ -51,6 +51,7 @@ pub(super) async fn show(visitor: Visitor, uri: &Uri, headers: &HeaderMap) -> Re
     if headers.contains_key(CONTEXT) {
         return Err(Problem::request(format!("{CONTEXT}: only a single key can be read as of a context")));
     }
+
     let mut parts = path(uri).trim_end_matches('/').split('/');
     let (Some(keyspace), collection, None) = (parts.next(), parts.next(), parts.next()) else {
         return Err(Problem::request("KEYSPACE/COLLECTION/ and KEYSPACE/ can be listed"));
@@ -60,6 +61,7 @@ pub(super) async fn show(visitor: Visitor, uri: &Uri, headers: &HeaderMap) -> Re
         check_no_events(headers)?;
         return list_all(&visitor, &info, &listing).await;
     };
+
     keyspaces::check_layout(&info, true)?;
     let collection = Bytes::from(decode_part(collection));
     if wants_events {
@@ -88,8 +90,9 @@ async fn list_all(visitor: &Visitor, info: &KeyspaceInfo, listing: &Listing) -> 
         }
         None => (0, None),
     };
-    let (limit, mut all) =
-        (listing.limit.unwrap_or(ROWS_COUNT), Page { rows: Vec::new(), cursor: None, complete: true });
+
+    let limit = listing.limit.unwrap_or(ROWS_COUNT);
+    let mut all = Page { rows: Vec::new(), cursor: None, complete: true };
     let mut bytes_count = 0;
     while partition < PARTITIONS_COUNT {
         let left = limit.saturating_sub(u32::try_from(all.rows.len()).unwrap_or(limit));
@@ -97,6 +100,7 @@ async fn list_all(visitor: &Visitor, info: &KeyspaceInfo, listing: &Listing) -> 
             all.cursor = Some([&partition.to_be_bytes(), inner.as_deref().unwrap_or_default()].concat().into());
             break;
         }
+
         let listing = Listing { limit: Some(left), ..listing.clone() };
         let page = scan(visitor, info, &listing, (ScanScope::Partition(partition), inner.take())).await?;
         all.complete &= page.complete;
@@ -107,6 +111,7 @@ async fn list_all(visitor: &Visitor, info: &KeyspaceInfo, listing: &Listing) -> 
             None => partition += 1,
         }
     }
+
     answer(visitor, info.spec.conflict, all).await
 }
 
@@ -181,6 +186,7 @@ async fn watch(
     if *watching.place() != place {
         return Err(Problem::request("last-event-id: it is of another collection"));
     }
+
     // This first request is answered at once. If it can never succeed, the client gets an error instead of a
     // stream. After any other error the stream begins, and tries again by itself.
     let question = ClientRequest::Data(DataRequest::Watch(Watch { place, cursor: None }));
@@ -189,6 +195,7 @@ async fn watch(
     {
         return Err(problem);
     }
+
     let events = unfold((visitor, info, watching), async |(visitor, info, mut watching)| {
         let answer = visitor.ask(Some(WAIT_MS), ClientRequest::Data(watching.request())).await;
         if answer.as_ref().is_err_and(Problem::is_refusal) {
@@ -196,7 +203,8 @@ async fn watch(
         }
         let told = match answer.ok().and_then(|answer| watching.answered(answer)) {
             Some(events) => {
-                let (conflict, id) = (info.spec.conflict, URL_SAFE_NO_PAD.encode(codec::encode(&watching)));
+                let conflict = info.spec.conflict;
+                let id = URL_SAFE_NO_PAD.encode(codec::encode(&watching));
                 let changed =
                     |event: &WatchEvent| if let WatchEvent::Changed(row) = event { row.object.len() } else { 0 };
                 let bytes_count = events.iter().map(changed).sum();
@@ -208,6 +216,7 @@ async fn watch(
                 String::new()
             }
         };
+
         // Without events, a comment shows the client that the stream is alive.
         let text = if told.is_empty() { ":\n\n".to_owned() } else { told };
         // If the client's share of memory has no room for the events, the connection ends. The client can then
@@ -215,6 +224,7 @@ async fn watch(
         let text = visitor.held.keep(text.into());
         Some((text, (visitor, info, watching)))
     });
+
     let headers = [(CONTENT_TYPE, EVENTS), (CACHE_CONTROL, "no-store")];
     Ok((headers, Body::from_stream(events)).into_response())
 }
@@ -238,6 +248,7 @@ fn tell(conflict: Conflict, id: &str, events: Vec<WatchEvent>) -> String {
                 Err(_) => continue,
             },
         };
+
         // Only the last event has the id: a client that has missed some of these events gets all of them again.
         let id = if at == last { format!("id: {id}\n") } else { String::new() };
         told += &format!("event: {name}\n{id}data: {data}\n\n");

@@ -63,6 +63,7 @@ fn within(mut path: Vec<String>, name: &str, about: &RawValue) -> Result<Operati
     if path.len() > DEPTH_MAX {
         return Err(format!("`path` has {} fields; maps nest {DEPTH_MAX} levels deep at most", path.len()));
     }
+
     let value = || json::compact(about.get()).map(Value::json).map_err(|error| format!("{name}: {error}"));
     let only =
         |operation: Operation| if one(name, about)? { Ok(operation) } else { Err(format!("{name}: must be `true`")) };
@@ -135,6 +136,7 @@ mod tests {
         ] {
             assert_eq!(read(json), Ok(operation), "{json}");
         }
+
         for (json, said) in [
             ("{}", "one member"),
             (r#"{"counter_add": 1, "flag": true}"#, "one member"),
@@ -146,6 +148,7 @@ mod tests {
             let error = read(json).unwrap_err();
             assert!(error.contains(said), "{json}: {error}");
         }
+
         let path = vec!["f"; 1_000_000];
         for name in ["counter_add", "delete", "nothing"] {
             let error = read(&json!({ name: 1, "path": path }).to_string()).unwrap_err();

@@ -70,7 +70,8 @@ impl Turn {
     ) -> Result<Bytes, Problem> {
         // The node has accepted this context for the read of the key, so it is genuine.
         let seen = seen.map(EncodedContext::claim).transpose().map_err(Problem::request)?;
-        let (session, number) = (self.session.actor, self.number);
+        let session = self.session.actor;
+        let number = self.number;
         let numbered = Numbered { session, number, operation, expires_at, seen: seen.as_ref() };
         Ok(numbered.bind(found, wall_time())?.encode())
     }

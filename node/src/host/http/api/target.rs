@@ -66,7 +66,9 @@ impl Target {
     ) -> Result<(Result<Box<RawValue>, Problem>, EncodedContext), Problem> {
         let Got { object, context, weak, .. } = self.get(visitor, reading, min_ctx).await?;
         let object_bytes = object.len();
-        let (address, conflict, shown) = (self.address.clone(), self.info.spec.conflict, context.to_string());
+        let address = self.address.clone();
+        let conflict = self.info.spec.conflict;
+        let shown = context.to_string();
         let record = move || {
             let view = Object::decode_shared(&object).map_err(Problem::damaged)?.view(conflict, wall_time());
             if view == View::Absent {
@@ -103,7 +105,8 @@ impl Target {
         } else {
             let Change { mut operation, seen: context, turn: _ } = change;
             operation.expire_by_default(expires_at);
-            let (w, quorum) = (writing.w, writing.quorum.map(Quorum::mode));
+            let w = writing.w;
+            let quorum = writing.quorum.map(Quorum::mode);
             let operate = Operate { place: self.place.clone(), operation, context, w, quorum };
             visitor.ask(writing.timeout_ms, ClientRequest::Data(DataRequest::Operate(operate))).await?
         };
@@ -120,13 +123,16 @@ impl Target {
         let got = self.get(visitor, &reading, change.seen.clone()).await?;
         let by_default = || self.info.spec.ttl_s.map(|s| WallTime(wall_time().0 + u64::from(s) * 1_000));
         let expires_at = expires_at.or_else(by_default);
-        let (object, operation, seen) = (got.object.clone(), change.operation.clone(), change.seen.clone());
+        let object = got.object.clone();
+        let operation = change.operation.clone();
+        let seen = change.seen.clone();
         let bind = move || {
             let found = Object::decode_shared(&object).map_err(Problem::damaged)?;
             turn.bind(&found, (&operation, expires_at), seen.as_ref())
         };
         let delta = visitor.beside(got.object.len(), bind).await??;
-        let (w, quorum) = (writing.w, writing.quorum.map(Quorum::mode));
+        let w = writing.w;
+        let quorum = writing.quorum.map(Quorum::mode);
         Ok(client::Write { place: self.place.clone(), delta, contexts: vec![got.context], w, quorum })
     }
 

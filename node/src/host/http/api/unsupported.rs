@@ -21,6 +21,7 @@ pub(super) fn check(method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(
         let detail = format!("{name}: conditional and partial requests are not supported; nothing was done");
         return Err(Problem::new(StatusCode::NOT_IMPLEMENTED, "bad_request", detail));
     }
+
     for (name, plain, status) in [
         (CONTENT_ENCODING, "identity", StatusCode::UNSUPPORTED_MEDIA_TYPE),
         (TRANSFER_ENCODING, "chunked", StatusCode::NOT_IMPLEMENTED),
@@ -30,6 +31,7 @@ pub(super) fn check(method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(
             return Err(Problem::new(status, "bad_request", detail));
         }
     }
+
     let is_data = uri.path().starts_with(DATA);
     let is_taken = |name: &HeaderName| is_data && (*name == CONTEXT || *name == SESSION && !is_read);
     if let Some(name) = headers.keys().find(|name| name.as_str().starts_with(OWN) && !is_taken(name)) {
