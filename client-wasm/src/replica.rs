@@ -31,7 +31,7 @@ use shoal_protocol::causality::{Context, EncodedContext};
 use shoal_protocol::client::{ClientResponse, KeyspaceInfo, SessionGrant, Write};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{KeyspaceId, RequestId};
-use shoal_protocol::object::{Object, Operation, Refusal};
+use shoal_protocol::object::{AdmitError, Object, Operation};
 use shoal_protocol::sorted::SortedSet;
 use shoal_protocol::time::{Hlc, Instant, Now};
 
@@ -220,7 +220,7 @@ pub enum WriteError {
     },
     /// A node would refuse the write, judging by the state that is held here.
     #[error(transparent)]
-    Refused(Refusal),
+    Refused(AdmitError),
     /// The operation is invalid and cannot be bound.
     #[error("{reason}")]
     Invalid {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::address::KeyspaceName;
 use crate::codec::{self, CodecError};
 use crate::id::{CredentialId, KeyspaceId};
-use crate::object::{Refusal, TypeTag};
+use crate::object::{AdmitError, TypeTag};
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -206,21 +206,21 @@ pub fn decode_answer<T: DeserializeOwned>(body: &[u8]) -> Result<Result<T, Reque
 }
 
 /// Converts the refusal of an operation to the client's error.
-impl From<Refusal> for RequestError {
-    fn from(refusal: Refusal) -> Self {
+impl From<AdmitError> for RequestError {
+    fn from(error: AdmitError) -> Self {
         let limit = |limit: &str, actual: usize, max: usize| Self::Limit {
             limit: limit.into(),
             actual: actual as u64,
             max: max as u64,
         };
-        match refusal {
-            Refusal::WrongType { live, wanted } => Self::WrongType { found: live, wanted },
-            Refusal::ValueTooLarge { bytes, bytes_max } => limit("value", bytes, bytes_max),
-            Refusal::TooManySiblings { count, count_max } => limit("siblings", count, count_max),
-            Refusal::TooDeep { depth, depth_max } => limit("depth", depth, depth_max),
-            Refusal::ObjectTooLarge { bytes, bytes_max } => limit("object", bytes, bytes_max),
-            Refusal::TooManySessions { count, count_max } => limit("actors", count, count_max),
-            Refusal::TooManyGaps { count, count_max } => limit("ranges", count, count_max),
+        match error {
+            AdmitError::WrongType { live, wanted } => Self::WrongType { found: live, wanted },
+            AdmitError::ValueTooLarge { bytes, bytes_max } => limit("value", bytes, bytes_max),
+            AdmitError::TooManySiblings { count, count_max } => limit("siblings", count, count_max),
+            AdmitError::TooDeep { depth, depth_max } => limit("depth", depth, depth_max),
+            AdmitError::ObjectTooLarge { bytes, bytes_max } => limit("object", bytes, bytes_max),
+            AdmitError::TooManySessions { count, count_max } => limit("actors", count, count_max),
+            AdmitError::TooManyGaps { count, count_max } => limit("ranges", count, count_max),
         }
     }
 }

@@ -37,7 +37,7 @@ mod value;
 #[cfg(test)]
 mod work;
 
-pub use admit::{Limits, Refusal, admit};
+pub use admit::{AdmitError, Limits, admit};
 pub use author::{AuthorError, floors_known};
 pub use bind::{BindError, Mint, bind, bind_seen, own_total};
 pub use codec::{DELTA_PARTS_MAX, DEPTH_MAX};

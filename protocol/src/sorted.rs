@@ -158,8 +158,8 @@ impl<K: Ord, V> SortedMap<K, V> {
         };
         match place {
             Ok((run, at)) => self.run_mut(run).get_mut(at).map(|(_, old)| std::mem::replace(old, value)),
-            Err(place) => {
-                self.add(place, key, value);
+            Err((run, at)) => {
+                self.add(run, at, key, value);
                 None
             }
         }
@@ -180,7 +180,7 @@ impl<K: Ord, V> SortedMap<K, V> {
         K: Clone,
         V: Default,
     {
-        let (run, at) = self.find(key).unwrap_or_else(|place| self.add(place, key.clone(), V::default()));
+        let (run, at) = self.find(key).unwrap_or_else(|(run, at)| self.add(run, at, key.clone(), V::default()));
         let (key, value) = &mut self.run_mut(run)[at];
         (key, value)
     }
@@ -222,7 +222,7 @@ impl<K: Ord, V> SortedMap<K, V> {
     }
 
     /// Inserts an entry and returns its final position.
-    fn add(&mut self, (number, at): (usize, usize), key: K, value: V) -> (usize, usize) {
+    fn add(&mut self, number: usize, at: usize, key: K, value: V) -> (usize, usize) {
         let run = self.run_mut(number);
         if run.len() < RUN_MAX {
             run.insert(at, (key, value));

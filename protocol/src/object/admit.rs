@@ -52,7 +52,7 @@ impl Default for Limits {
 /// operations that make it smaller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
-pub enum Refusal {
+pub enum AdmitError {
     /// The place has live content of another type. Delete that first.
     #[error("wrong type: this is a {live}, not a {wanted}")]
     WrongType {
@@ -115,7 +115,7 @@ pub enum Refusal {
 ///
 /// # Errors
 /// The first limit that it breaks.
-pub fn admit(current: &Object, delta: &Object, limits: &Limits, wall: WallTime) -> Result<(), Refusal> {
+pub fn admit(current: &Object, delta: &Object, limits: &Limits, wall: WallTime) -> Result<(), AdmitError> {
     Admission { seen: &current.context, delta, limits, wall }.body(&current.body, &delta.body, &mut Vec::new())?;
     let fits = current.weight() + delta.weight() <= limits.object_bytes_max
         && current.context.ranges_count() + delta.context.ranges_count() <= limits.session_actors_max
@@ -124,7 +124,7 @@ pub fn admit(current: &Object, delta: &Object, limits: &Limits, wall: WallTime) 
 }
 
 /// Checks what a merge would make of the object.
-fn admit_joined(current: &Object, delta: &Object, limits: &Limits) -> Result<(), Refusal> {
+fn admit_joined(current: &Object, delta: &Object, limits: &Limits) -> Result<(), AdmitError> {
     let joined = current.outline_with(delta);
     let content = |object: &Object| object.weight + object.gone.weight();
     if content(&joined) < content(current) {
@@ -136,7 +136,7 @@ fn admit_joined(current: &Object, delta: &Object, limits: &Limits) -> Result<(),
     let before = current.weight();
     let bytes = content(&joined) + CONTEXT_RANGE_WEIGHT * ranges_count;
     if bytes > limits.object_bytes_max && bytes > before {
-        return Err(Refusal::ObjectTooLarge { bytes, bytes_max: limits.object_bytes_max });
+        return Err(AdmitError::ObjectTooLarge { bytes, bytes_max: limits.object_bytes_max });
     }
 
     let sessions = |context: &Context| context.actors().filter(|actor| actor.is_session()).count();
@@ -144,7 +144,7 @@ fn admit_joined(current: &Object, delta: &Object, limits: &Limits) -> Result<(),
     if added > 0 && current.context.ranges_count() + added > limits.session_actors_max {
         let count = sessions(&current.context) + added;
         if count > limits.session_actors_max {
-            return Err(Refusal::TooManySessions { count, count_max: limits.session_actors_max });
+            return Err(AdmitError::TooManySessions { count, count_max: limits.session_actors_max });
         }
     }
 
@@ -152,7 +152,7 @@ fn admit_joined(current: &Object, delta: &Object, limits: &Limits) -> Result<(),
         let before = known.gaps_count(actor);
         let count = joined.context.gaps_count(actor);
         if count > limits.gaps_max && count > before {
-            return Err(Refusal::TooManyGaps { count, count_max: limits.gaps_max });
+            return Err(AdmitError::TooManyGaps { count, count_max: limits.gaps_max });
         }
     }
     Ok(())
@@ -169,14 +169,14 @@ struct Admission<'a> {
 
 impl<'a> Admission<'a> {
     /// Checks the place to which `path` leads, and all below it.
-    fn body(&self, current: &Body, delta: &'a Body, path: &mut Vec<&'a String>) -> Result<(), Refusal> {
+    fn body(&self, current: &Body, delta: &'a Body, path: &mut Vec<&'a String>) -> Result<(), AdmitError> {
         for wanted in TypeTag::ALL.into_iter().filter(|tag| self.adds(*tag, current, delta)) {
             if wanted == TypeTag::Map && path.len() >= self.limits.map_depth_max {
-                return Err(Refusal::TooDeep { depth: path.len() + 1, depth_max: self.limits.map_depth_max });
+                return Err(AdmitError::TooDeep { depth: path.len() + 1, depth_max: self.limits.map_depth_max });
             }
             for live in TypeTag::ALL.into_iter().filter(|tag| *tag != wanted) {
                 if self.outlives(live, current, delta, path) {
-                    return Err(Refusal::WrongType { live, wanted });
+                    return Err(AdmitError::WrongType { live, wanted });
                 }
             }
         }
@@ -240,22 +240,22 @@ impl<'a> Admission<'a> {
         store.dots().any(|dot| !self.seen.covers(dot))
     }
 
-    fn values(&self, delta: &Body) -> Result<(), Refusal> {
+    fn values(&self, delta: &Body) -> Result<(), AdmitError> {
         delta.register.iter().try_for_each(|(_, entry)| {
             self.bytes(entry.value.bytes.len())?;
-            let too_deep = |depth| Err(Refusal::TooDeep { depth, depth_max: JSON_DEPTH_MAX });
+            let too_deep = |depth| Err(AdmitError::TooDeep { depth, depth_max: JSON_DEPTH_MAX });
             entry.value.excess_depth().map_or(Ok(()), too_deep)
         })?;
         delta.set.iter().try_for_each(|(element, _)| self.bytes(element.bytes_count()))
     }
 
-    fn bytes(&self, bytes: usize) -> Result<(), Refusal> {
+    fn bytes(&self, bytes: usize) -> Result<(), AdmitError> {
         let bytes_max = self.limits.value_bytes_max;
-        if bytes > bytes_max { Err(Refusal::ValueTooLarge { bytes, bytes_max }) } else { Ok(()) }
+        if bytes > bytes_max { Err(AdmitError::ValueTooLarge { bytes, bytes_max }) } else { Ok(()) }
     }
 
     /// Checks the number of siblings that are shown, and also that of all siblings: a write looks at the expired ones, too.
-    fn siblings(&self, current: &Body, delta: &Body, path: &[&String]) -> Result<(), Refusal> {
+    fn siblings(&self, current: &Body, delta: &Body, path: &[&String]) -> Result<(), AdmitError> {
         let added = delta.register.iter().filter(|(dot, _)| !self.seen.covers(*dot)).count();
         if added == 0 {
             return Ok(());
@@ -269,7 +269,7 @@ impl<'a> Admission<'a> {
         for ((before, kept), count_max) in [(shown, count_max), (all, count_max * EXPIRED_FACTOR)] {
             let count = kept + added;
             if count > count_max && count > before {
-                return Err(Refusal::TooManySiblings { count, count_max });
+                return Err(AdmitError::TooManySiblings { count, count_max });
             }
         }
         Ok(())
@@ -322,11 +322,11 @@ mod tests {
         state
     }
 
-    fn check(state: &Object, operation: &Operation) -> Result<(), Refusal> {
+    fn check(state: &Object, operation: &Operation) -> Result<(), AdmitError> {
         check_at(state, operation, WallTime(0))
     }
 
-    fn check_at(state: &Object, operation: &Operation, wall: WallTime) -> Result<(), Refusal> {
+    fn check_at(state: &Object, operation: &Operation, wall: WallTime) -> Result<(), AdmitError> {
         admit(state, &delta(2, 1, operation, state), &Limits::default(), wall)
     }
 
@@ -347,7 +347,7 @@ mod tests {
         let add = Operation::CounterAdd { by: 1 };
         let add_in_field = field(Operation::CounterAdd { by: 1 });
         let set = state(&[element(1)]);
-        let wrong = Err(Refusal::WrongType { live: TypeTag::Set, wanted: TypeTag::Counter });
+        let wrong = Err(AdmitError::WrongType { live: TypeTag::Set, wanted: TypeTag::Counter });
         assert_eq!(check(&set, &add), wrong);
         assert_eq!(check(&state(&[field(element(1))]), &add_in_field), wrong);
         assert!(check(&set, &add_in_field).is_err());
@@ -379,20 +379,20 @@ mod tests {
         let add = Operation::CounterAdd { by: 1 };
         for (there, operation) in [(until(100), add.clone()), (field(until(100)), field(add.clone()))] {
             let register = state(std::slice::from_ref(&there));
-            assert!(matches!(check_at(&register, &operation, WallTime(99)), Err(Refusal::WrongType { .. })));
+            assert!(matches!(check_at(&register, &operation, WallTime(99)), Err(AdmitError::WrongType { .. })));
             assert_eq!(check_at(&register, &operation, WallTime(100)), Ok(()));
         }
 
         let field_of_a_map = field(add.clone());
         assert_eq!(check_at(&state(&[until(100)]), &field_of_a_map, WallTime(100)), Ok(()));
         let one_lives = state(&[until(100), until(101)]);
-        assert!(matches!(check_at(&one_lives, &add, WallTime(100)), Err(Refusal::WrongType { .. })));
+        assert!(matches!(check_at(&one_lives, &add, WallTime(100)), Err(AdmitError::WrongType { .. })));
 
         let full = state(&(0..64).map(|_| until(100)).collect::<Vec<_>>());
-        assert!(matches!(check_at(&full, &until(200), WallTime(99)), Err(Refusal::TooManySiblings { .. })));
+        assert!(matches!(check_at(&full, &until(200), WallTime(99)), Err(AdmitError::TooManySiblings { .. })));
         assert_eq!(check_at(&full, &until(200), WallTime(100)), Ok(()));
         let many = state(&(0..1_024).map(|_| until(100)).collect::<Vec<_>>());
-        let refused = Err(Refusal::TooManySiblings { count: 1_025, count_max: 1_024 });
+        let refused = Err(AdmitError::TooManySiblings { count: 1_025, count_max: 1_024 });
         assert_eq!(check_at(&many, &until(200), WallTime(100)), refused);
         assert_eq!(check_at(&many, &Operation::Replace { value: Value::json("1") }, WallTime(100)), Ok(()));
     }
@@ -412,17 +412,17 @@ mod tests {
     fn values_and_siblings_and_depth_have_limits() {
         let limits = Limits::default();
         let large = "v".repeat(limits.value_bytes_max + 1);
-        assert!(matches!(check(&Object::default(), &sibling(&large)), Err(Refusal::ValueTooLarge { .. })));
-        assert!(matches!(check(&Object::default(), &element(large.len())), Err(Refusal::ValueTooLarge { .. })));
+        assert!(matches!(check(&Object::default(), &sibling(&large)), Err(AdmitError::ValueTooLarge { .. })));
+        assert!(matches!(check(&Object::default(), &element(large.len())), Err(AdmitError::ValueTooLarge { .. })));
         let full = state(&(0..64).map(|n| sibling(&n.to_string())).collect::<Vec<_>>());
-        assert_eq!(check(&full, &sibling("x")), Err(Refusal::TooManySiblings { count: 65, count_max: 64 }));
+        assert_eq!(check(&full, &sibling("x")), Err(AdmitError::TooManySiblings { count: 65, count_max: 64 }));
         assert_eq!(check(&full, &Operation::Replace { value: Value::json("x") }), Ok(()));
         let nested = |depth| (0..depth).fold(Operation::Enable, |inner, _| field(inner));
         assert_eq!(check(&Object::default(), &nested(8)), Ok(()));
-        assert_eq!(check(&Object::default(), &nested(9)), Err(Refusal::TooDeep { depth: 9, depth_max: 8 }));
+        assert_eq!(check(&Object::default(), &nested(9)), Err(AdmitError::TooDeep { depth: 9, depth_max: 8 }));
         let list = |depth: usize| sibling(&["[".repeat(depth), "]".repeat(depth)].concat());
         assert_eq!(check(&Object::default(), &field(list(128))), Ok(()));
-        let refused = Err(Refusal::TooDeep { depth: 129, depth_max: 128 });
+        let refused = Err(AdmitError::TooDeep { depth: 129, depth_max: 128 });
         assert_eq!(check(&Object::default(), &list(129)), refused);
         assert_eq!(check(&Object::default(), &field(list(129))), refused);
     }
@@ -451,7 +451,7 @@ mod tests {
     #[test]
     fn an_object_over_its_limits_takes_what_shrinks_it() {
         let full = state(&(0..5).map(|n| element((1 << 20) - n)).collect::<Vec<_>>());
-        assert!(matches!(check(&full, &element(1)), Err(Refusal::ObjectTooLarge { .. })));
+        assert!(matches!(check(&full, &element(1)), Err(AdmitError::ObjectTooLarge { .. })));
         let remove = Operation::SetRemove { element: Element::Text("e".repeat(1 << 20)) };
         assert_eq!(check(&full, &remove), Ok(()));
         assert_eq!(check(&full, &Operation::SetClear), Ok(()));
@@ -463,7 +463,7 @@ mod tests {
         for session in 10..10 + 4_096 {
             many.merge_into(&delta(session, 1, &Operation::Enable, &many));
         }
-        let refused = Err(Refusal::TooManySessions { count: 4_097, count_max: 4_096 });
+        let refused = Err(AdmitError::TooManySessions { count: 4_097, count_max: 4_096 });
         assert_eq!(check(&many, &Operation::Enable), refused);
         assert_eq!(check(&many, &Operation::Disable), Ok(()));
         many.merge_into(&delta(10, 2, &Operation::Disable, &many));
@@ -475,7 +475,7 @@ mod tests {
             assert_eq!(admit(&object, &gapped(n), &Limits::default(), WallTime(0)), Ok(()));
             object.merge_into(&gapped(n));
         }
-        let refused = Err(Refusal::TooManyGaps { count: 65, count_max: 64 });
+        let refused = Err(AdmitError::TooManyGaps { count: 65, count_max: 64 });
         assert_eq!(admit(&object, &gapped(65), &Limits::default(), WallTime(0)), refused);
         assert_eq!(admit(&object, &gapped(64), &Limits::default(), WallTime(0)), Ok(()));
     }

@@ -38,7 +38,7 @@ struct World {
 }
 
 impl World {
-    fn ask(&mut self, (number, operation): (usize, &Operation), request: &Request) {
+    fn ask(&mut self, number: usize, operation: &Operation, request: &Request) {
         self.requests_count += 1;
         let read = self.replicas.iter().enumerate().filter(|(at, _)| *at != request.unread);
         let found = read.fold(Object::default(), |all, (_, replica)| merge(&all, replica));
@@ -75,16 +75,16 @@ proptest! {
         let mut world = World::default();
         let mut once = World::default();
         for (at, turn) in turns.iter().enumerate() {
-            let write = (at + 1, &turn.operation);
+            let number = at + 1;
             for request in &turn.unanswered {
-                world.ask(write, request);
+                world.ask(number, &turn.operation, request);
             }
             let (unread, unreached) = turn.acknowledged;
-            world.ask(write, &Request { unread, reached: [0, 1, 2].map(|replica| replica != unreached), delay: 0 });
-            once.ask(write, &Request { unread, reached: [true; 3], delay: 0 });
+            world.ask(number, &turn.operation, &Request { unread, reached: [0, 1, 2].map(|replica| replica != unreached), delay: 0 });
+            once.ask(number, &turn.operation, &Request { unread, reached: [true; 3], delay: 0 });
             let (back, copy) = &turn.copy;
             if let Some(earlier) = at.checked_sub(*back) {
-                world.ask((earlier + 1, &turns[earlier].operation), copy);
+                world.ask(earlier + 1, &turns[earlier].operation, copy);
             }
         }
         let left = world.on_the_way.iter().map(|(_, _, delta)| delta);
