@@ -14,7 +14,7 @@ use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{KeyspaceInfo, KeyspaceLayout};
 use shoal_protocol::codec;
 use shoal_protocol::id::KeyspaceId;
-use shoal_protocol::object::{Conflict, ContentType, DEPTH_MAX, Element, Operation, Value};
+use shoal_protocol::object::{Conflict, ContentType, DEPTH_MAX, Element, Operation, OperationKind, Value};
 use shoal_protocol::time::{Instant, Now, WallTime};
 use wasm_bindgen::JsCast;
 use wasm_bindgen::prelude::*;
@@ -146,7 +146,7 @@ impl Engine {
         let place = self.place(&place)?;
         let is_lww = self.conflict(place.keyspace) == Conflict::Lww;
         let [what, form] = texts(&change);
-        let operation = operation(&what, (&form, change.get(2)), is_lww);
+        let operation = operation(&what, &form, change.get(2), is_lww);
         let mut operation = operation.ok_or_else(|| failed("bad_request", &format!("unknown operation `{what}`")))?;
         // `bind` refuses a path that is too deep by one field. More nesting could overflow the stack, so
         // further fields are left out.
@@ -312,7 +312,7 @@ fn now() -> Now {
 }
 
 /// Returns the operation called `what`; `None` if it is unknown, or if `given` does not have the form `form`.
-fn operation(what: &str, (form, given): (&str, JsValue), is_lww: bool) -> Option<Operation> {
+fn operation(what: &str, form: &str, given: JsValue, is_lww: bool) -> Option<Operation> {
     let text = || given.as_string().unwrap_or_default();
     let bytes = || match form {
         "binary" => Some(Uint8Array::new(&given).to_vec().into()),
@@ -330,18 +330,18 @@ fn operation(what: &str, (form, given): (&str, JsValue), is_lww: bool) -> Option
         _ => bytes().map(Element::Bytes),
     };
 
-    Some(match what {
-        "put" if is_lww => Operation::Put { value: value()? },
-        "put" => Operation::Replace { value: value()? },
-        "delete" => Operation::Delete,
-        "enable" => Operation::Enable,
-        "disable" => Operation::Disable,
-        "setAdd" => Operation::SetAdd { element: element()? },
-        "setRemove" => Operation::SetRemove { element: element()? },
-        "setClear" => Operation::SetClear,
-        "add" => Operation::CounterAdd { by: text().parse().ok()? },
-        "reset" => Operation::CounterReset,
-        _ => return None,
+    Some(match OperationKind::from_browser_name(what)? {
+        OperationKind::Put | OperationKind::Replace if is_lww => Operation::Put { value: value()? },
+        OperationKind::Put | OperationKind::Replace => Operation::Replace { value: value()? },
+        OperationKind::Delete => Operation::Delete,
+        OperationKind::Enable => Operation::Enable,
+        OperationKind::Disable => Operation::Disable,
+        OperationKind::SetAdd => Operation::SetAdd { element: element()? },
+        OperationKind::SetRemove => Operation::SetRemove { element: element()? },
+        OperationKind::SetClear => Operation::SetClear,
+        OperationKind::CounterAdd => Operation::CounterAdd { by: text().parse().ok()? },
+        OperationKind::CounterReset => Operation::CounterReset,
+        OperationKind::AddSibling | OperationKind::MapUpdate | OperationKind::MapRemove => return None,
     })
 }
 

@@ -236,6 +236,8 @@ async fn dispatch(connect: Connect, command: Command, out: &mut Output) -> Resul
 
 #[cfg(test)]
 mod tests {
+    use shoal_protocol::object::{OperationKind, TypeTag};
+
     use super::*;
 
     #[test]
@@ -258,6 +260,16 @@ mod tests {
         for wrong in [&["shoal", "frobnicate"][..], &["shoal", "get"], &["shoal", "get", "app/a/b", "--r", "0"]] {
             let error = Cli::try_parse_from(wrong).unwrap_err();
             assert_eq!(error.exit_code(), 2, "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn every_operation_and_data_type_has_its_command() {
+        let shoal = Cli::command();
+        let writes = OperationKind::ALL.iter().filter_map(|kind| kind.command()).map(str::to_owned);
+        for words in writes.chain(TypeTag::ALL.map(|tag| format!("{tag} get"))) {
+            let found = words.split(' ').try_fold(&shoal, |command, word| command.find_subcommand(word));
+            assert!(found.is_some(), "`shoal {words}` is missing");
         }
     }
 }

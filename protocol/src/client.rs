@@ -4,8 +4,8 @@
 //! has the `Place` of its object, with the keyspace's id. So an operation bound for a dropped keyspace cannot
 //! reach a new keyspace of the same name. Deltas and objects travel as canonical bytes.
 //! Source: docs/design/requests.md.
-//! To add an option to a request, add a field to its type here. That changes the protocol, because structs travel
-//! as arrays with a fixed number of items: older builds refuse the longer array (docs/design/wire.md#versions).
+//! To add an option to a request, add a field at the end of its type (docs/formats/evolution.md#messages). Requests
+//! have no `Default`, so the compiler then names every place that makes one.
 
 mod request;
 mod subject;

@@ -8,8 +8,7 @@
 //! that it empties (`gone`), because a replica that missed a write may still hold an older entry there.
 //! Sources: docs/design/data-model.md#objects; Almeida et al. (2018), "Delta State Replicated Data Types".
 //! To add a data type: a variant of `TypeTag` (`value.rs`), its operations (`operation.rs`, `bind.rs`), and a store
-//! in `Body` (`body.rs`). The compiler then names most other places. It does not name the functions in `body.rs`
-//! that go through all stores, `is_absent` in `projection.rs`, `collect` in `live.rs`, and docs/formats/object.md.
+//! in `Body` (`body.rs`). The compiler and the tests then name the other places, except docs/formats/object.md.
 //! A type with dots for its entries can use `DotMap`; one that is merged by a maximum resembles `counter.rs`.
 //! Invariants: `merge` is commutative, associative and idempotent, and never refuses. The context covers every
 //! live dot, and each live dot is at one place only. Equal objects have equal bytes. Only `admit` checks
@@ -29,6 +28,7 @@ mod gone;
 mod join;
 mod keyed;
 mod live;
+mod names;
 mod numbered;
 mod operation;
 mod projection;
@@ -45,6 +45,7 @@ pub use counter::Totals;
 pub use digest::{Digest, DigestKey};
 pub use element::Element;
 pub use live::{Content, Live, Writer};
+pub use names::OperationKind;
 pub use numbered::{NumberError, Numbered};
 pub use operation::{Operation, Path};
 pub use projection::{Conflict, View};

@@ -1,7 +1,7 @@
 // Typed handles for an object, or for one field of a map. Reads are answered from this tab's memory, and writes
 // show at once.
 // To add a data type: its handle and `TYPES` here, `VALUES` in `views.js`, `CHANGES` in `preview.js`, and the
-// operations in `web.rs`.
+// operations in `web.rs`. The tests in `client-wasm/src/tests.rs` name the places that are still missing.
 
 import { ShoalError } from './errors.js';
 import { Observable } from './observable.js';

@@ -241,12 +241,13 @@ impl<'a> Admission<'a> {
     }
 
     fn values(&self, delta: &Body) -> Result<(), AdmitError> {
-        delta.register.iter().try_for_each(|(_, entry)| {
+        let Body { register, flag: _, set, counter: _, map: _ } = delta;
+        register.iter().try_for_each(|(_, entry)| {
             self.bytes(entry.value.bytes.len())?;
             let too_deep = |depth| Err(AdmitError::TooDeep { depth, depth_max: JSON_DEPTH_MAX });
             entry.value.excess_depth().map_or(Ok(()), too_deep)
         })?;
-        delta.set.iter().try_for_each(|(element, _)| self.bytes(element.bytes_count()))
+        set.iter().try_for_each(|(element, _)| self.bytes(element.bytes_count()))
     }
 
     fn bytes(&self, bytes: usize) -> Result<(), AdmitError> {

@@ -2,6 +2,7 @@
 //!
 //! Shape: a type without content is an empty store, and is left out of the encoding. Several types have content at
 //! one place only after concurrent writes (a type conflict).
+//! A function that concerns all stores names each field, so it does not compile until it knows a new data type.
 //! Invariant: a store disappears with its last dot. A counter never does, because its cells must be remembered.
 
 use crate::causality::{Context, Dot};
@@ -33,7 +34,8 @@ impl Body {
 
     /// Returns the floors that reset all counters at and below this place.
     pub(crate) fn floors(&self) -> Self {
-        Self { counter: self.counter.floors(), map: self.map.counting_parts(Self::floors), ..Self::default() }
+        let Self { register: _, flag: _, set: _, counter, map } = self;
+        Self { counter: counter.floors(), map: map.counting_parts(Self::floors), ..Self::default() }
     }
 
     /// Returns the content that `dot` wrote, all counter totals of its actor, and all counter floors.
@@ -75,14 +77,15 @@ impl Body {
 
     /// Calls `visit` with every dot that is live here and not at the same place of `new`.
     pub(crate) fn each_gone(&self, new: &Self, visit: &mut dyn FnMut(Dot)) {
-        self.register.each_gone(&new.register, visit);
-        self.flag.each_gone(&new.flag, visit);
+        let Self { register, flag, set, counter: _, map } = self;
+        register.each_gone(&new.register, visit);
+        flag.each_gone(&new.flag, visit);
         let nothing = DotSet::default();
-        for (element, dots) in self.set.iter() {
+        for (element, dots) in set.iter() {
             dots.each_gone(new.set.get(element).unwrap_or(&nothing), visit);
         }
         let nowhere = Self::default();
-        for (field, body) in self.map.iter() {
+        for (field, body) in map.iter() {
             body.each_gone(new.map.get(field).unwrap_or(&nowhere), visit);
         }
     }
@@ -136,15 +139,17 @@ impl Body {
     }
 
     pub(crate) fn hlc_max(&self) -> Hlc {
-        let own = self.register.iter().map(|(_, entry)| entry.hlc);
-        own.chain(self.map.iter().map(|(_, field)| field.hlc_max())).max().unwrap_or_default()
+        let Self { register, flag: _, set: _, counter: _, map } = self;
+        let own = register.iter().map(|(_, entry)| entry.hlc);
+        own.chain(map.iter().map(|(_, field)| field.hlc_max())).max().unwrap_or_default()
     }
 
     pub(crate) fn prune_lww(&mut self, join: &mut Join<'_>) {
-        if let Some((winner, _)) = register::winner(&self.register) {
-            self.register.retain(join, |dot, _| dot == winner);
+        let Self { register, flag: _, set: _, counter: _, map } = self;
+        if let Some((winner, _)) = register::winner(register) {
+            register.retain(join, |dot, _| dot == winner);
         }
-        self.map.shrink(join, Self::prune_lww);
+        map.shrink(join, Self::prune_lww);
     }
 
     /// Calls `visit` with the losers in the registers that `delta` writes to.
@@ -173,10 +178,11 @@ impl Body {
 
     /// Calls `visit` with every counter cell at or below this place.
     pub(crate) fn each_cell(&self, visit: &mut dyn FnMut(Actor, &Cell)) {
-        for (actor, cell) in self.counter.iter() {
+        let Self { register: _, flag: _, set: _, counter, map } = self;
+        for (actor, cell) in counter.iter() {
             visit(actor, cell);
         }
-        for field in self.map.counting() {
+        for field in map.counting() {
             field.each_cell(visit);
         }
     }
@@ -184,43 +190,47 @@ impl Body {
 
 impl DotStore for Body {
     fn is_empty(&self) -> bool {
-        self.register.is_empty()
-            && self.flag.is_empty()
-            && self.set.is_empty()
-            && self.counter.is_empty()
-            && self.map.is_empty()
+        let Self { register, flag, set, counter, map } = self;
+        register.is_empty() && flag.is_empty() && set.is_empty() && counter.is_empty() && map.is_empty()
     }
 
     fn contains(&self, dot: Dot) -> bool {
-        self.register.contains(dot) || self.flag.contains(dot) || self.set.contains(dot) || self.map.contains(dot)
+        let Self { register, flag, set, counter: _, map } = self;
+        register.contains(dot) || flag.contains(dot) || set.contains(dot) || map.contains(dot)
     }
 
     fn dots(&self) -> impl Iterator<Item = Dot> {
-        self.register.dots().chain(self.flag.dots()).chain(self.set.dots()).chain(self.map.dots())
+        let Self { register, flag, set, counter: _, map } = self;
+        register.dots().chain(flag.dots()).chain(set.dots()).chain(map.dots())
     }
 
     fn between(&self, first: Dot, last: Dot) -> impl Iterator<Item = Dot> {
-        let own = self.register.between(first, last).chain(self.flag.between(first, last));
-        own.chain(self.set.between(first, last)).chain(self.map.between(first, last))
+        let Self { register, flag, set, counter: _, map } = self;
+        let own = register.between(first, last).chain(flag.between(first, last));
+        own.chain(set.between(first, last)).chain(map.between(first, last))
     }
 
     fn live_cells(&self) -> usize {
-        self.counter.live_count() + self.map.live_cells()
+        let Self { register: _, flag: _, set: _, counter, map } = self;
+        counter.live_count() + map.live_cells()
     }
 
     fn has_cells(&self) -> bool {
-        !self.counter.is_empty() || self.map.has_cells()
+        let Self { register: _, flag: _, set: _, counter, map } = self;
+        !counter.is_empty() || map.has_cells()
     }
 
     fn merge(&mut self, other: &Self, join: &mut Join<'_>, covered: &[Dot]) {
-        self.register.merge(&other.register, join, covered);
-        self.flag.merge(&other.flag, join, covered);
-        self.set.merge(&other.set, join, covered);
-        self.counter.merge(&other.counter, join);
-        self.map.merge(&other.map, join, covered);
+        let Self { register, flag, set, counter, map } = self;
+        register.merge(&other.register, join, covered);
+        flag.merge(&other.flag, join, covered);
+        set.merge(&other.set, join, covered);
+        counter.merge(&other.counter, join);
+        map.merge(&other.map, join, covered);
     }
 
     fn weight(&self) -> usize {
-        self.register.weight() + self.flag.weight() + self.set.weight() + self.counter.weight() + self.map.weight()
+        let Self { register, flag, set, counter, map } = self;
+        register.weight() + flag.weight() + set.weight() + counter.weight() + map.weight()
     }
 }

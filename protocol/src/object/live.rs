@@ -52,16 +52,17 @@ impl Object {
 }
 
 fn collect<'a>(body: &'a Body, path: &mut Vec<&'a str>, found: &mut Vec<Live<'a>>) {
+    let Body { register, flag, set, counter, map } = body;
     let piece = |by, content| Live { path: path.clone(), by, content };
-    let values = body.register.iter();
+    let values = register.iter();
     found.extend(values.map(|(dot, entry)| piece(Writer::Write(dot), Content::Value(&entry.value, entry.hlc))));
-    found.extend(body.flag.dots().map(|dot| piece(Writer::Write(dot), Content::On)));
-    for (element, dots) in body.set.iter() {
+    found.extend(flag.dots().map(|dot| piece(Writer::Write(dot), Content::On)));
+    for (element, dots) in set.iter() {
         found.extend(dots.dots().map(|dot| piece(Writer::Write(dot), Content::Element(element))));
     }
-    let parts = body.counter.iter().filter(|(_, cell)| cell.is_live());
+    let parts = counter.iter().filter(|(_, cell)| cell.is_live());
     found.extend(parts.map(|(actor, cell)| piece(Writer::All(actor), Content::Part(cell.value()))));
-    for (field, body) in body.map.iter() {
+    for (field, body) in map.iter() {
         path.push(field);
         collect(body, path, found);
         path.pop();

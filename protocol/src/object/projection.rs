@@ -89,15 +89,16 @@ fn views(body: &Body, conflict: Conflict, wall: WallTime) -> Vec<View> {
 }
 
 fn is_absent(body: &Body, conflict: Conflict, wall: WallTime) -> bool {
+    let Body { register, flag, set, counter, map } = body;
     let has_value = match conflict {
-        Conflict::Siblings => body.register.iter().any(|(_, entry)| !entry.value.is_expired(wall)),
-        Conflict::Lww => winner(&body.register).is_some_and(|(_, entry)| !entry.value.is_expired(wall)),
+        Conflict::Siblings => register.iter().any(|(_, entry)| !entry.value.is_expired(wall)),
+        Conflict::Lww => winner(register).is_some_and(|(_, entry)| !entry.value.is_expired(wall)),
     };
     !has_value
-        && body.flag.is_empty()
-        && body.set.is_empty()
-        && !body.counter.is_live()
-        && body.map.iter().all(|(_, body)| is_absent(body, conflict, wall))
+        && flag.is_empty()
+        && set.is_empty()
+        && !counter.is_live()
+        && map.iter().all(|(_, body)| is_absent(body, conflict, wall))
 }
 
 fn values(body: &Body, conflict: Conflict, wall: WallTime) -> Vec<Value> {

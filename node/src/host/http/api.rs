@@ -198,6 +198,9 @@ const DATA: &str = "/v1/data/";
 const BATCH: &str = "/v1/batch";
 /// Written by hand. A test compares it with `table`.
 const DESCRIPTION: &str = include_str!("api/openapi.json");
+/// The same API, described for people. Tests check that it names every operation and parameter.
+#[cfg(test)]
+const MANUAL: &str = include_str!("../../../../docs/formats/http.md");
 /// Longest body in bytes: a value of the largest size, and what surrounds it.
 const BODY_BYTES_MAX: usize = 2 << 20;
 /// Longest body in bytes that is read before the caller is authenticated. Most values are shorter.

@@ -3,8 +3,7 @@
 //! Shape: an object with one member, named after the operation, and optionally `path` for a field of a map:
 //! `{"counter_add": 2}`, `{"set_add": "milk", "path": ["basket"]}`, `{"flag": true}`, `{"put": {"any": "JSON"}}`,
 //! `{"delete": true}`. Elements of sets are strings, whole numbers or `{"base64"}`.
-//! A new operation also needs an entry in `openapi.json` and docs/formats/http.md; the compiler cannot notice
-//! that.
+//! The names are those of `OperationKind`. A test compares `openapi.json` and docs/formats/http.md with them.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +13,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use shoal_client::nested::wrap;
-use shoal_protocol::object::{DEPTH_MAX, Element, Operation, Value};
+use shoal_protocol::object::{DEPTH_MAX, Element, Operation, OperationKind, Value};
 
 use crate::host::json;
 
@@ -67,18 +66,21 @@ fn within(mut path: Vec<String>, name: &str, about: &RawValue) -> Result<Operati
     let value = || json::compact(about.get()).map(Value::json).map_err(|error| format!("{name}: {error}"));
     let only =
         |operation: Operation| if one(name, about)? { Ok(operation) } else { Err(format!("{name}: must be `true`")) };
-    let operation = match name {
-        "counter_add" => Operation::CounterAdd { by: one(name, about)? },
-        "counter_reset" => only(Operation::CounterReset)?,
-        "set_add" => Operation::SetAdd { element: element(name, about)? },
-        "set_remove" => Operation::SetRemove { element: element(name, about)? },
-        "set_clear" => only(Operation::SetClear)?,
-        "flag" if one(name, about)? => Operation::Enable,
-        "flag" => Operation::Disable,
-        "put" => Operation::Replace { value: value()? },
-        "add_sibling" => Operation::AddSibling { value: value()? },
-        "delete" => only(path.pop().map_or(Operation::Delete, |field| Operation::MapRemove { field }))?,
-        _ => return Err(format!("unknown operation `{name}`; use {NAMES}, or PUT for any value")),
+    let unknown = || format!("unknown operation `{name}`; use {}, or PUT for any value", names().join(", "));
+    let operation = match OperationKind::from_http_name(name).ok_or_else(unknown)? {
+        OperationKind::CounterAdd => Operation::CounterAdd { by: one(name, about)? },
+        OperationKind::CounterReset => only(Operation::CounterReset)?,
+        OperationKind::SetAdd => Operation::SetAdd { element: element(name, about)? },
+        OperationKind::SetRemove => Operation::SetRemove { element: element(name, about)? },
+        OperationKind::SetClear => only(Operation::SetClear)?,
+        OperationKind::Enable | OperationKind::Disable if one(name, about)? => Operation::Enable,
+        OperationKind::Enable | OperationKind::Disable => Operation::Disable,
+        OperationKind::Put | OperationKind::Replace => Operation::Replace { value: value()? },
+        OperationKind::AddSibling => Operation::AddSibling { value: value()? },
+        OperationKind::Delete | OperationKind::MapRemove => {
+            only(path.pop().map_or(Operation::Delete, |field| Operation::MapRemove { field }))?
+        }
+        OperationKind::MapUpdate => return Err(unknown()),
     };
     Ok(wrap(&path, operation))
 }
@@ -105,12 +107,19 @@ fn element(name: &str, about: &RawValue) -> Result<Element, String> {
     })
 }
 
-const NAMES: &str = "counter_add, counter_reset, set_add, set_remove, set_clear, flag, put, add_sibling, delete";
+/// Returns the names of all operations.
+fn names() -> Vec<&'static str> {
+    let mut names: Vec<_> = OperationKind::ALL.iter().filter_map(|kind| kind.http_name()).collect();
+    names.dedup();
+    names
+}
 
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use shoal_protocol::object::TypeTag;
 
+    use super::super::{DESCRIPTION, MANUAL};
     use super::*;
 
     fn read(json: &str) -> Result<Operation, String> {
@@ -153,6 +162,38 @@ mod tests {
         for name in ["counter_add", "delete", "nothing"] {
             let error = read(&json!({ name: 1, "path": path }).to_string()).unwrap_err();
             assert!(error.contains("1000000 fields"), "{name}: {error}");
+        }
+    }
+
+    #[test]
+    fn every_name_reads_as_an_operation_of_its_own_row() {
+        for name in names() {
+            let operation =
+                ["true", "1"].iter().find_map(|argument| read(&format!(r#"{{"{name}": {argument}}}"#)).ok());
+            assert_eq!(operation.and_then(|operation| operation.kind().http_name()), Some(name));
+        }
+    }
+
+    #[test]
+    fn every_operation_and_data_type_is_described_and_no_other_is() {
+        let document: serde_json::Value = serde_json::from_str(DESCRIPTION).unwrap();
+        let schemas = &document["components"]["schemas"];
+        for schema in ["Operation", "BatchItem"] {
+            let choices = schemas[schema]["oneOf"].as_array().unwrap().iter();
+            let described = choices.map(|choice| choice["required"][0].as_str().unwrap());
+            assert_eq!(described.filter(|name| *name != "get").collect::<Vec<_>>(), names(), "{schema}");
+            for name in names() {
+                assert!(schemas[schema]["properties"].get(name).is_some(), "{schema} lacks `{name}`");
+            }
+        }
+
+        for name in names() {
+            assert!(MANUAL.contains(&format!(r#"`{{"{name}": "#)), "docs/formats/http.md lacks `{name}`");
+        }
+
+        let types = json!(TypeTag::ALL.map(|tag| tag.to_string()));
+        for schema in ["Typed", "Record"] {
+            assert_eq!(schemas[schema]["properties"]["type"]["enum"], types, "{schema}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The query parameters of requests. Unknown parameters are refused.
 //!
-//! A new parameter needs a field here and in the request of `shoal_protocol::client` that carries it to the node,
-//! and an entry in `openapi.json` and docs/formats/http.md.
+//! A new parameter needs a field here and in the request of `shoal_protocol::client` that carries it to the node.
+//! A test compares `openapi.json` and docs/formats/http.md with these fields.
 
 use std::num::NonZeroU32;
 
@@ -20,6 +20,7 @@ pub(super) struct Nothing {}
 
 /// Parameters for reading a key.
 #[derive(Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(serde::Serialize))]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Reading {
     /// Replies to wait for.
@@ -29,6 +30,7 @@ pub(super) struct Reading {
 
 /// Parameters of a write or a batch.
 #[derive(Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(serde::Serialize))]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Writing {
     /// Acks to wait for.
@@ -42,6 +44,7 @@ pub(super) struct Writing {
 
 /// Parameters of a delete.
 #[derive(Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(serde::Serialize))]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Deleting {
     w: Option<u8>,
@@ -57,6 +60,7 @@ impl From<Deleting> for Writing {
 
 /// Parameters for listing a collection or a keyspace.
 #[derive(Clone, Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(serde::Serialize))]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Listing {
     /// Replies to wait for.
@@ -71,6 +75,7 @@ pub(super) struct Listing {
 }
 
 #[derive(Clone, Copy, Debug, Deserialize)]
+#[cfg_attr(test, derive(serde::Serialize))]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Quorum {
     Strict,
@@ -90,4 +95,47 @@ impl Quorum {
 /// Reads the parameters of a request.
 pub(super) fn read<T: DeserializeOwned>(uri: &Uri) -> Result<T, Problem> {
     Query::try_from_uri(uri).map(|Query(parameters)| parameters).map_err(Problem::request)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use serde_json::{Value, json};
+
+    use super::super::{BATCH, DATA, DESCRIPTION, MANUAL};
+    use super::*;
+
+    /// Returns the names of the parameters that a request accepts.
+    fn accepted(method: &str, path: &str) -> BTreeSet<String> {
+        let defaults = match method {
+            _ if !path.starts_with(DATA) && path != BATCH => json!({}),
+            "get" if path.ends_with('/') => json!(Listing::default()),
+            "get" => json!(Reading::default()),
+            "delete" => json!(Deleting::default()),
+            _ => json!(Writing::default()),
+        };
+        defaults.as_object().unwrap().keys().cloned().collect()
+    }
+
+    #[test]
+    fn every_parameter_is_described_and_no_other_is() {
+        let document: Value = serde_json::from_str(DESCRIPTION).unwrap();
+        for (path, item) in document["paths"].as_object().unwrap() {
+            for (method, request) in item.as_object().unwrap().iter().filter(|(method, _)| *method != "parameters") {
+                let references = request["parameters"].as_array().into_iter().flatten();
+                let described: BTreeSet<String> = references
+                    .map(|reference| document.pointer(&reference["$ref"].as_str().unwrap()[1..]).unwrap())
+                    .filter(|parameter| parameter["in"] == "query")
+                    .map(|parameter| parameter["name"].as_str().unwrap().to_owned())
+                    .collect();
+                assert_eq!(described, accepted(method, path), "{method} {path}");
+
+                for name in described {
+                    let is_named = MANUAL.contains(&format!("`{name}`")) || MANUAL.contains(&format!("`{name}="));
+                    assert!(is_named, "docs/formats/http.md lacks `{name}`");
+                }
+            }
+        }
+    }
 }
