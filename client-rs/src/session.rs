@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::{Dot, EncodedContext};
 use shoal_protocol::client::{KeyspaceSpec, QuorumMode, SessionGrant, Write};
-use shoal_protocol::object::{self, Mint, Object, Operation, Path, Totals, Value};
+use shoal_protocol::object::{self, Mint, Object, Operation, Path, Totals};
 use shoal_protocol::sorted::{SortedMap, SortedSet};
 use shoal_protocol::time::{Hlc, Now, WallTime};
 
@@ -226,7 +226,8 @@ impl Session {
         let total = added.as_ref().map(|(path, by)| self.total_after(place, path, *by)).transpose()?;
         let dot = Dot { actor: self.grant.actor, n: self.last_dot + 1 };
         let prev = self.chain.prev(place, dot.n);
-        let operation = with_expiry(operation, expiry(wall, spec));
+        let mut operation = operation.clone();
+        operation.expire_by_default(expiry(wall, spec));
         let delta = object::bind(&operation, &Mint { dot, prev, hlc, total }, &observed.object)
             .map_err(|error| BindError::Invalid { reason: error.to_string() })?;
 
@@ -295,28 +296,6 @@ impl Session {
 fn expiry(wall: WallTime, spec: &KeyspaceSpec) -> Option<WallTime> {
     let ttl = Duration::from_secs(u64::from(spec.ttl_s?));
     Some(WallTime(wall.0.saturating_add(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX))))
-}
-
-/// Returns the operation with `expires_at` in register values without an expiry.
-fn with_expiry(operation: &Operation, expires_at: Option<WallTime>) -> Operation {
-    let timed = |value: &Value| Value { expires_at: value.expires_at.or(expires_at), ..value.clone() };
-    match operation {
-        Operation::Put { value } => Operation::Put { value: timed(value) },
-        Operation::Replace { value } => Operation::Replace { value: timed(value) },
-        Operation::AddSibling { value } => Operation::AddSibling { value: timed(value) },
-        Operation::MapUpdate { field, operation } => {
-            Operation::MapUpdate { field: field.clone(), operation: Box::new(with_expiry(operation, expires_at)) }
-        }
-        Operation::Delete
-        | Operation::Enable
-        | Operation::Disable
-        | Operation::SetAdd { .. }
-        | Operation::SetRemove { .. }
-        | Operation::SetClear
-        | Operation::CounterAdd { .. }
-        | Operation::CounterReset
-        | Operation::MapRemove { .. } => operation.clone(),
-    }
 }
 
 #[cfg(test)]

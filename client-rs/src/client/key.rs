@@ -7,7 +7,7 @@ use shoal_protocol::address::{Address, Place};
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{KeyspaceInfo, NodeEndpoint, Written};
 use shoal_protocol::id::Partition;
-use shoal_protocol::object::{Operation, Value};
+use shoal_protocol::object::Operation;
 use shoal_protocol::time::WallTime;
 
 use super::operate::Options;
@@ -132,28 +132,12 @@ impl Key {
     }
 
     /// Adds the handle's expiry to register values without one.
-    pub(super) fn timed(&self, operation: Operation) -> Operation {
+    pub(super) fn timed(&self, mut operation: Operation) -> Operation {
         let Some(expires_in) = self.options.expires_in else { return operation };
         let millis = u64::try_from(expires_in.as_millis()).unwrap_or(u64::MAX);
         let end = WallTime(self.client.engine.clock.now().wall.0.saturating_add(millis));
-        let timed = |value: Value| Value { expires_at: value.expires_at.or(Some(end)), ..value };
-        match operation {
-            Operation::Put { value } => Operation::Put { value: timed(value) },
-            Operation::Replace { value } => Operation::Replace { value: timed(value) },
-            Operation::AddSibling { value } => Operation::AddSibling { value: timed(value) },
-            Operation::MapUpdate { field, operation } => {
-                Operation::MapUpdate { field, operation: Box::new(self.timed(*operation)) }
-            }
-            other @ (Operation::Delete
-            | Operation::Enable
-            | Operation::Disable
-            | Operation::SetAdd { .. }
-            | Operation::SetRemove { .. }
-            | Operation::SetClear
-            | Operation::CounterAdd { .. }
-            | Operation::CounterReset
-            | Operation::MapRemove { .. }) => other,
-        }
+        operation.expire_by_default(Some(end));
+        operation
     }
 
     pub(super) fn with_options(&self, change: impl FnOnce(&mut Options)) -> Self {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 use shoal_protocol::client::{KeyspaceLayout, QuorumMode};
 use shoal_protocol::id::{Actor, Class, KeyspaceId};
-use shoal_protocol::object::{Conflict, Element, View, merge};
+use shoal_protocol::object::{Conflict, Element, Value, View, merge};
 use shoal_protocol::time::Instant;
 
 use super::*;
