@@ -14,11 +14,11 @@ mod catching_up;
 mod cells;
 mod clients;
 mod clocks;
+mod cluster;
 mod config;
 mod departure;
 mod doubles;
 mod effect;
-mod exchange;
 mod explain;
 mod former;
 mod handoff;
@@ -34,14 +34,14 @@ mod report;
 mod returning;
 #[cfg(test)]
 mod rig;
+mod system;
 mod traced;
 mod transition;
 mod views;
 mod work;
 mod writers;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -51,36 +51,31 @@ use shoal_gossip::{Gossip, GossipConfig, Input as GossipInput};
 use shoal_protocol::id::{Actor, NodeId, RequestId};
 use shoal_protocol::layout::NodeRole;
 use shoal_protocol::object::DigestKey;
-use shoal_protocol::peer::{PeerCall, PeerRequest, ReplicaRequest, StoreGeneration};
+use shoal_protocol::peer::{PeerCall, PeerRequest, PeerResponse, ReplicaRequest};
 use shoal_protocol::time::{Instant, Now};
 
 pub use self::access::{Caller, Principal};
-use self::calls::{Calls, NUMBER_BITS};
+use self::calls::{NUMBER_BITS, PeerAnswer};
 use self::cells::Cells;
-use self::clients::QuickAnswers;
-use self::clocks::Clocks;
+use self::clients::ClientRequests;
+use self::cluster::ClusterState;
 pub use self::config::{NodeConfig, NodeLimits};
 use self::doubles::Doubles;
 pub use self::effect::Effect;
-use self::exchange::SystemCalls;
 use self::former::Former;
-use self::handoff::HandoffCalls;
 pub use self::input::{ConnectionId, Input, LinkId, Parcel};
 use self::leases::{LEASES_BLOB, Leases, LeasesError};
-use self::lookups::Lookups;
 use self::repair::Repairs;
 pub use self::report::Measures;
 use self::returning::Returning;
 pub use self::traced::Traced;
 use self::transition::Transition;
 use self::views::Views;
-use self::work::{Queues, Work};
-use self::writers::Writers;
+use self::work::{Routing, Turn};
 use crate::budget::Budget;
 use crate::coordinator::{self, ClusterView, Coordinator};
-use crate::repair::{DeliveryId, Handoff, RepairInput};
+use crate::repair::{DeliveryId, RepairInput};
 use crate::replica::{REFILLS_BLOB, RefillsError};
-use crate::ring::Rings;
 use crate::storage::{CellId, Recovered, Store};
 use crate::system::{FormationConfig, StateError, System, SystemConfig, SystemInput, SystemState};
 
@@ -89,6 +84,20 @@ use crate::system::{FormationConfig, StateError, System, SystemConfig, SystemInp
 pub(crate) struct ClientTag {
     connection: ConnectionId,
     request: RequestId,
+}
+
+/// Identifies another node's request within this process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PeerTag {
+    link: LinkId,
+    from: NodeId,
+    request: RequestId,
+}
+
+impl PeerTag {
+    const fn answer(self, response: PeerResponse) -> Effect {
+        Effect::AnswerPeer { link: self.link, request: self.request, response }
+    }
 }
 
 /// The origin of a question to this node's replica.
@@ -117,56 +126,38 @@ pub enum StoredError {
     Refills(#[from] RefillsError),
 }
 
+/// One node: its rooms, and the messages between them.
+///
+/// # How to call it
+///
+/// 1. Create the node with [`Node::new`], and perform its first effects.
+/// 2. Pass each reading of the clocks through [`Node::on_time`].
+/// 3. Call [`Node::handle`] for each input, and perform the effects in order. Their outcomes are new inputs.
+/// 4. Send [`Input::Tick`] at [`Node::next_deadline`], or at once if [`Node::is_behind`]. Any input can change both.
+///
+/// A new connection is checked before its first input: a client's with [`Node::welcome`], another node's with
+/// [`Node::greet`]. Functions that take `&self`, such as [`Node::status`], can be called between any two inputs.
+///
+/// To stop the node, send [`Input::Drain`] and continue until [`Node::may_stop`]. Then send [`Input::Leave`] and
+/// continue until [`Node::has_left`].
 #[derive(Debug)]
 pub struct Node {
     config: NodeConfig,
     rng: ChaCha8Rng,
-    gossip: Gossip,
+    cluster: ClusterState,
+    cells: Cells,
+    clients: ClientRequests,
+    repairs: Repairs,
     leases: Leases,
-    views: Views,
-    system: System,
-    calls: Calls,
-    system_calls: SystemCalls,
-    lookups: Lookups,
-    quick_answers: QuickAnswers,
-    /// Configured seeds that could not be reached, each with the last error.
-    failed_seeds: BTreeMap<String, String>,
-    /// The rings of the active layouts; `None` until there is a layout.
-    rings: Option<Arc<Rings>>,
+    doubles: Doubles,
+    has_double: bool,
+    was_superseded: bool,
     transition: Transition,
     former: Former,
-    /// Nodes with an open connection to this one, each with the random number of its process.
-    linked: BTreeMap<NodeId, u64>,
-    /// Nodes that can be reached. This node is among them while any of its cells serves.
-    alive: BTreeSet<NodeId>,
-    /// Nodes that gossip suspects to be down.
-    suspects: BTreeSet<NodeId>,
-    doubles: Doubles,
-    clocks: Clocks,
-    writers: Writers,
-    /// Whether another process runs under this node's id.
-    has_double: bool,
-    /// Whether another store has taken the place of this node's store before.
-    was_superseded: bool,
-    /// Whether the other nodes know that this node is leaving.
-    has_left: bool,
-    /// Whether clients are refused until the node is restarted.
     is_draining: bool,
-    /// Whether `Effect::Traced` reports the questions to other nodes.
-    is_traced: bool,
-    coordinator: Coordinator<ClientTag>,
-    cells: Cells,
-    handoff: Handoff,
-    handoff_calls: HandoffCalls,
-    repairs: Repairs,
     returning: Returning,
-    /// The newest store generation of each holder that is catching up, from the durable system state.
-    replaced: BTreeMap<NodeId, StoreGeneration>,
-    /// New incarnations of stores that are not durable yet.
-    renewing: BTreeMap<CellId, Actor>,
-    queues: Queues,
-    /// The memory limit for clients.
-    budget: Budget,
+    views: Views,
+    routing: Routing,
 }
 
 impl Node {
@@ -199,7 +190,6 @@ impl Node {
         let leases = Leases::open(home.blobs.get(LEASES_BLOB).map(AsRef::as_ref), config.boot_nonce)?;
         let damaged: Vec<_> = recovered.iter().map(|recovered| recovered.damaged_records).collect();
         let budget = config.limits.storage.shared_by(u8::try_from(recovered.len()).unwrap_or(u8::MAX));
-        let client_budget = Budget::new(config.limits.client_bytes_max);
         let open = |(cell, recovered)| {
             let mut effects = Vec::new();
             let store = Store::new(budget, recovered, &mut effects);
@@ -212,41 +202,24 @@ impl Node {
         let mut repair_seed = [0; 32];
         rng.fill_bytes(&mut repair_seed);
         let own = config.member(Vec::new(), Vec::new());
+        let gossip = Gossip::new(GossipConfig::default(), own, gossip_seed, now.instant);
+        let first_request = rng.next_u64() >> (u64::BITS - NUMBER_BITS + 1);
         let mut node = Self {
-            gossip: Gossip::new(GossipConfig::default(), own, gossip_seed, now.instant),
+            cluster: ClusterState::new(config.node, system, gossip, now),
+            cells: Cells::new(config.boot_nonce, stores, config.limits.objects, refills.as_deref())?,
+            clients: ClientRequests::new(first_request, config.limits.client_bytes_max),
+            repairs: Repairs::new(&config, damaged.len(), repair_seed),
             leases,
-            views: Views::default(),
-            linked: BTreeMap::new(),
-            suspects: BTreeSet::new(),
             doubles: Doubles::default(),
-            clocks: Clocks::started(now),
-            writers: Writers::new(),
             has_double: false,
             was_superseded: false,
-            has_left: false,
-            is_draining: false,
-            is_traced: false,
-            alive: BTreeSet::from([config.node]),
-            coordinator: Coordinator::new(rng.next_u64() >> (u64::BITS - NUMBER_BITS + 1), client_budget.clone()),
-            repairs: Repairs::new(&config, damaged.len(), repair_seed),
-            cells: Cells::new(config.boot_nonce, stores, config.limits.objects, refills.as_deref())?,
-            handoff: Handoff::new(config.limits.handoff),
-            handoff_calls: HandoffCalls::default(),
-            returning: Returning::default(),
-            replaced: BTreeMap::new(),
-            renewing: BTreeMap::new(),
-            queues: Queues::default(),
-            budget: client_budget,
-            rng,
-            system,
-            calls: Calls::default(),
-            system_calls: SystemCalls::default(),
-            lookups: Lookups::default(),
-            quick_answers: QuickAnswers::default(),
-            failed_seeds: BTreeMap::new(),
-            rings: None,
             transition: Transition::default(),
             former: Former::default(),
+            is_draining: false,
+            returning: Returning::default(),
+            views: Views::default(),
+            routing: Routing::default(),
+            rng,
             config,
         };
         for (cell, damaged_records) in (0..).map(CellId).zip(damaged).filter(|(_, records)| *records > 0) {
@@ -257,42 +230,30 @@ impl Node {
         node.write_leases(out);
         node.system_changed(now, out);
         node.describe(now, out);
-        node.tell_system(now, SystemInput::Tick, out);
+        node.notify_system(now, SystemInput::Tick, out);
         Ok(node)
     }
 
     /// Returns the time to use when this machine's clocks show `now` (docs/design/membership.md#clocks). The
     /// host passes every reading through this function before it calls the node.
     pub fn on_time(&mut self, now: Now) -> Now {
-        self.clocks.read(now)
+        self.cluster.peers.clocks.read(now)
     }
 
     /// Handles one input, and appends the effects to `out` in the order in which they must be performed.
     pub fn handle(&mut self, now: Now, input: Input, out: &mut Vec<Effect>) {
         match input {
-            Input::Tick => {
-                self.coordinate(now, out, |coordinator, around, effects| coordinator.tick(around, effects));
-                // A tick makes the system state check everything, and other rooms cause many ticks. So it
-                // only gets those that it asked for.
-                if self.system.next_deadline().is_some_and(|at| at <= now.instant) {
-                    self.tell_system(now, SystemInput::Tick, out);
-                }
-                let mut effects = Vec::new();
-                self.cells.tick(now, &mut effects);
-                self.route(now, effects.into_iter().map(Work::from).collect(), out);
-                self.advance_lookups(now, out);
-                self.advance_views(now, out);
-                self.confirm_leases_again(now, out);
-                self.advance_handoff(now, out);
-                self.repair(now, RepairInput::Tick, out);
-                self.gossip(now, GossipInput::Tick, out);
-            }
+            Input::Tick => self.tick(now, out),
             Input::ClientCall { connection, request, caller, call } => {
-                self.client_call(now, ClientTag { connection, request }, (caller, call), out);
+                let tag = ClientTag { connection, request };
+                match self.admit_call(now, &caller, call) {
+                    Ok(call) => self.client_call(now, tag, call, out),
+                    Err(error) => clients::answer(tag, Err(error), out),
+                }
             }
             Input::ClientGone { connection } => {
-                self.coordinator.forget(now.instant, |tag| tag.connection == connection);
-                self.lookups.forget(|tag| tag.connection == connection);
+                self.clients.coordinator.forget(now.instant, |tag| tag.connection == connection);
+                self.clients.lookups.forget(|tag| tag.connection == connection);
                 self.views.forget(|tag| tag.connection == connection);
             }
             Input::PeerUp { hello } => self.peer_up(now, hello, out),
@@ -307,19 +268,23 @@ impl Node {
             Input::Drain => self.drain(now, out),
             Input::Leave => self.gossip(now, GossipInput::Leave, out),
             Input::SeedFound { seed, node } => {
-                self.failed_seeds.remove(&seed);
-                self.tell_system(now, SystemInput::SeedFound { seed, node }, out);
+                self.cluster.peers.failed_seeds.remove(&seed);
+                self.notify_system(now, SystemInput::SeedFound { seed, node }, out);
             }
             Input::Doubled => self.refused_as_double(now),
             Input::SeedFailed { seed, reason } => {
-                self.failed_seeds.insert(seed, reason);
+                self.cluster.peers.failed_seeds.insert(seed, reason);
             }
-            Input::PeerCall { link, from, request, call } => self.peer_call(now, (link, from, request), call, out),
-            Input::PeerAnswer { from, request, response } => self.peer_answer(now, from, (request, response), out),
+            Input::PeerCall { link, from, request, call } => {
+                self.peer_call(now, PeerTag { link, from, request }, call, out)
+            }
+            Input::PeerAnswer { from, request, response } => {
+                self.peer_answer(now, PeerAnswer { from, request, response }, out)
+            }
             Input::Stored { cell, done } => {
-                let mut work = self.queue();
-                self.run_cell(cell, &mut work, |replica, effects| replica.stored(now, done, effects));
-                self.route(now, work, out);
+                let mut turn = self.begin_turn(now, out);
+                self.run_cell(&mut turn, cell, |replica, effects| replica.stored(now, done, effects));
+                self.route(turn);
             }
         }
         if std::mem::take(&mut self.transition.is_due) {
@@ -329,40 +294,60 @@ impl Node {
 
     #[must_use]
     pub const fn budget(&self) -> &Budget {
-        &self.budget
+        &self.clients.budget
     }
 
     /// Takes the processor time that the host has measured for the last input. The node uses it to be fair to its
     /// clients.
     pub fn took(&mut self, now: Now, time: Duration) {
-        self.coordinator.took(now.instant, time);
+        self.clients.coordinator.took(now.instant, time);
     }
 
     /// Returns whether requests wait for the next turn. Then the host must send a `Tick` at once.
     #[must_use]
     pub const fn is_behind(&self) -> bool {
-        self.coordinator.has_backlog()
+        self.clients.coordinator.has_backlog()
     }
 
     /// Returns when the host must send the next `Tick`.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        let rooms = [self.coordinator.next_deadline(), self.cells.next_deadline(), self.system.next_deadline()];
-        let own = [self.lookups.next_deadline(), self.views.next_deadline(), self.leases.next_deadline()];
+        let rooms =
+            [self.clients.coordinator.next_deadline(), self.cells.next_deadline(), self.cluster.system.next_deadline()];
+        let own = [self.clients.lookups.next_deadline(), self.views.next_deadline(), self.leases.next_deadline()];
         let repairs = [self.repairs.next_deadline(), self.handoff_deadline()];
-        rooms.into_iter().chain(own).chain(repairs).chain([self.gossip.next_deadline()]).flatten().min()
+        rooms.into_iter().chain(own).chain(repairs).chain([self.cluster.peers.gossip.next_deadline()]).flatten().min()
     }
 
     /// Returns the durable incarnation of the home store.
     #[must_use]
     pub fn incarnation(&self) -> Actor {
-        self.cells.home().store().leases().incarnation
+        self.cells.incarnation()
     }
 
     /// Returns whether the other nodes know that this node is leaving, after `Input::Leave`.
     #[must_use]
     pub const fn has_left(&self) -> bool {
-        self.has_left
+        self.cluster.peers.has_left
+    }
+
+    /// Lets each room do the work that is due.
+    fn tick(&mut self, now: Now, out: &mut Vec<Effect>) {
+        self.coordinate(now, out, |coordinator, view, effects| coordinator.tick(view, effects));
+        // A tick makes the system state check everything, and other rooms cause many ticks. So it
+        // only gets those that it asked for.
+        if self.cluster.system.next_deadline().is_some_and(|at| at <= now.instant) {
+            self.notify_system(now, SystemInput::Tick, out);
+        }
+        let mut work = VecDeque::new();
+        self.cells.tick(now, &mut work);
+        self.route(Turn { now, work, out });
+        self.advance_lookups(now, out);
+        self.advance_views(now, out);
+        self.confirm_leases_again(now, out);
+        self.advance_handoff(now, out);
+        self.repair(now, RepairInput::Tick, out);
+        self.gossip(now, GossipInput::Tick, out);
     }
 
     /// Runs the coordinator and carries out its effects.
@@ -372,16 +357,16 @@ impl Node {
         out: &mut Vec<Effect>,
         run: impl FnOnce(&mut Coordinator<ClientTag>, ClusterView<'_>, &mut Vec<coordinator::Effect<ClientTag>>),
     ) {
-        let mut work = self.queue();
-        self.run_coordinator(now, &mut work, run);
-        self.route(now, work, out);
+        let mut turn = self.begin_turn(now, out);
+        self.run_coordinator(&mut turn, run);
+        self.route(turn);
     }
 
     /// Creates a request to another node.
-    fn call(&self, to: NodeId, request: RequestId, (left, ask): (Duration, PeerRequest)) -> Effect {
+    fn call(&self, to: NodeId, request: RequestId, left: Duration, ask: PeerRequest) -> Effect {
         // A request to keep a hint names no view, because it is served whatever the view.
         let is_hold = matches!(ask, PeerRequest::Replica(ReplicaRequest::Hold { .. }));
-        let view = if is_hold { None } else { Some(self.system.view()) };
+        let view = if is_hold { None } else { Some(self.cluster.system.view()) };
         Effect::Call { to, request, call: PeerCall::new(left, view, ask) }
     }
 }

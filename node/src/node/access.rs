@@ -58,12 +58,12 @@ impl Caller {
 impl Node {
     /// Returns the valid credentials, as far as this node knows them.
     pub fn credentials(&self) -> impl Iterator<Item = &Credential> {
-        self.system.state().credentials().values()
+        self.cluster.system.state().credentials().values()
     }
 
     #[must_use]
     pub fn credential(&self, id: CredentialId) -> Option<&Credential> {
-        self.system.state().credentials().get(&id)
+        self.cluster.system.state().credentials().get(&id)
     }
 
     /// Checks that this node knows all credentials, so that it can refuse an unknown one. For this a majority
@@ -73,8 +73,8 @@ impl Node {
     /// # Errors
     /// `not_serving`: the client can try again, here or at another node.
     pub fn knows_credentials(&self) -> Result<(), RequestError> {
-        let Some(target) = self.system.target() else { return Err(self.not_serving()) };
-        let is_heard = |node: &&NodeId| **node == self.config.node || self.system.has_met(**node);
+        let Some(target) = self.cluster.system.target() else { return Err(self.not_serving()) };
+        let is_heard = |node: &&NodeId| **node == self.config.node || self.cluster.system.has_met(**node);
         if target.members().iter().filter(is_heard).count() >= target.majority() {
             return Ok(());
         }
@@ -130,7 +130,7 @@ impl Node {
 
     /// Returns the keyspaces that a caller with these rights may see, sorted by name.
     pub(super) fn keyspaces_for(&self, rights: &Rights) -> Vec<KeyspaceInfo> {
-        let all = self.system.keyspaces().values().filter(|info| !self.system.is_spreading(info.id));
+        let all = self.cluster.system.keyspaces().values().filter(|info| !self.cluster.system.is_spreading(info.id));
         let mut found: Vec<_> = all.filter(|info| rights.reach(&info.name)).cloned().collect();
         found.sort_by(|one, other| one.name.cmp(&other.name));
         found

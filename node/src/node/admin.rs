@@ -24,7 +24,11 @@ impl Node {
             KeyspaceRequest::Set { name, change } => KeyspaceCommand::Set { name, change },
             KeyspaceRequest::Drop { name } => KeyspaceCommand::Drop { name },
             KeyspaceRequest::Show { name } => {
-                let found = self.system.keyspace_by_name(&name).filter(|info| !self.system.is_spreading(info.id));
+                let found = self
+                    .cluster
+                    .system
+                    .keyspace_by_name(&name)
+                    .filter(|info| !self.cluster.system.is_spreading(info.id));
                 let answer = found.map(ClientResponse::Keyspace).ok_or(RequestError::UnknownKeyspace { name });
                 return clients::answer(tag, answer, out);
             }
@@ -32,8 +36,8 @@ impl Node {
                 return clients::answer(tag, Ok(ClientResponse::Keyspaces(self.keyspaces_for(&rights))), out);
             }
         };
-        let request = self.calls.fresh(Owner::System);
-        self.system_calls.changes.insert(request, tag);
-        self.tell_system(now, SystemInput::Change(KeyspaceCall { request, deadline, command }), out);
+        let request = self.routing.calls.fresh(Owner::System);
+        self.routing.system_calls.changes.insert(request, tag);
+        self.notify_system(now, SystemInput::Change(KeyspaceCall { request, deadline, command }), out);
     }
 }

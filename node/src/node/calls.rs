@@ -49,13 +49,21 @@ impl CallId {
     }
 }
 
+/// Another node's answer to a request of this node.
+#[derive(Debug)]
+pub(super) struct PeerAnswer {
+    pub(super) from: NodeId,
+    pub(super) request: RequestId,
+    pub(super) response: PeerResponse,
+}
+
 /// Numbers requests.
 #[derive(Debug, Default)]
-pub(super) struct Calls {
+pub(super) struct CallNumbers {
     last: u64,
 }
 
-impl Calls {
+impl CallNumbers {
     pub(super) fn fresh(&mut self, owner: Owner) -> RequestId {
         self.last += 1;
         CallId { owner, number: self.last }.into()
@@ -64,30 +72,27 @@ impl Calls {
 
 impl Node {
     /// Passes a peer's answer to the part of this node that sent the request.
-    pub(super) fn peer_answer(
-        &mut self,
-        now: Now,
-        from: NodeId,
-        (request, response): (RequestId, PeerResponse),
-        out: &mut Vec<Effect>,
-    ) {
+    pub(super) fn peer_answer(&mut self, now: Now, answer: PeerAnswer, out: &mut Vec<Effect>) {
+        let PeerAnswer { from, request, .. } = answer;
         let Some(CallId { owner, number }) = CallId::read(request) else { return };
         match owner {
             Owner::Coordinator => {
-                self.tell_answered(request, &response, out);
-                self.note_ack(from, &response);
-                self.coordinate(now, out, |coordinator, around, effects| {
-                    coordinator.answered(around, request, response, effects);
+                self.trace_answer(request, &answer.response, out);
+                self.note_ack(from, &answer.response);
+                self.coordinate(now, out, |coordinator, view, effects| {
+                    coordinator.answered(view, request, answer.response, effects);
                 });
             }
-            Owner::Repair => self.repair(now, RepairInput::Answered { ask: RequestId(number), response }, out),
-            Owner::System => self.system_answered(now, from, (request, response), out),
-            Owner::Leases => self.leases_answered(now, from, (request, &response), out),
-            Owner::Rivals => self.rival_answered(from, (request, &response), out),
-            Owner::Doubles => self.double_answered(from, request, &response),
-            Owner::Lookups => self.look_up_answered(now, from, (request, response), out),
-            Owner::Views => self.view_answered(now, from, (request, response), out),
-            Owner::Handoff => self.handoff_answered(now, from, (request, &response), out),
+            Owner::Repair => {
+                self.repair(now, RepairInput::Answered { ask: RequestId(number), response: answer.response }, out)
+            }
+            Owner::System => self.system_answered(now, answer, out),
+            Owner::Leases => self.leases_answered(now, from, (request, &answer.response), out),
+            Owner::Rivals => self.rival_answered(from, (request, &answer.response), out),
+            Owner::Doubles => self.double_answered(from, request, &answer.response),
+            Owner::Lookups => self.look_up_answered(now, answer, out),
+            Owner::Views => self.view_answered(now, from, (request, answer.response), out),
+            Owner::Handoff => self.handoff_answered(now, answer, out),
             Owner::Operator => {}
         }
     }
@@ -97,8 +102,8 @@ impl Node {
         for owner in OWNERS {
             match owner {
                 Owner::Coordinator => {
-                    self.coordinate(now, out, |coordinator, around, effects| {
-                        coordinator.peer_down(around, node, effects);
+                    self.coordinate(now, out, |coordinator, view, effects| {
+                        coordinator.peer_down(view, node, effects);
                     });
                 }
                 Owner::Repair => self.repair(now, RepairInput::PeerDown(node), out),

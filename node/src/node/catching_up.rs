@@ -29,14 +29,16 @@ impl Node {
     /// Returns whether this node has all its data: each active layout that lists the node names its home
     /// store, or the node has caught up with it; and none of its other stores has lost anything.
     pub(super) fn is_synced(&self) -> bool {
-        let (Some(rings), Some(store)) = (&self.rings, self.system.store_generation()) else { return false };
+        let (Some(rings), Some(store)) = (&self.cluster.rings, self.cluster.system.store_generation()) else {
+            return false;
+        };
         let (me, store) = (self.config.node, store.mark());
         let has_all = |ring: &Ring| {
             let layout = ring.layout();
             let is_named = layout.names(me, store) || Rule::NamedStore.is_broken();
             !layout.lists(me) || is_named || self.transition.has_caught_up(layout.id())
         };
-        self.renewing.is_empty() && rings.iter().all(has_all)
+        !self.cells.is_renewing() && rings.iter().all(has_all)
     }
 
     /// Checks whether a request for a partition of this node may be served. Writes for repair are accepted
@@ -44,7 +46,8 @@ impl Node {
     pub(super) fn check_may_serve(
         &self,
         partition: Partition,
-        (request, is_repair): (&ReplicaRequest, bool),
+        request: &ReplicaRequest,
+        is_repair: bool,
     ) -> Result<(), Refusal> {
         let may_be_served = match request {
             ReplicaRequest::Apply { .. } | ReplicaRequest::Admit { .. } | ReplicaRequest::Hold { .. } => {
@@ -60,7 +63,7 @@ impl Node {
 
     /// Whether other nodes may compare their replicas of a partition with the one of this node.
     pub(super) fn may_compare(&self, partition: Partition) -> bool {
-        let is_held = self.rings.as_ref().is_some_and(|rings| rings.is_owner(self.config.node, partition));
+        let is_held = self.cluster.rings.as_ref().is_some_and(|rings| rings.is_owner(self.config.node, partition));
         let is_synced = (self.is_short_of_holders(partition) || self.is_synced()) && self.is_open(partition);
         is_held && (is_synced || Rule::PullsFromSynced.is_broken())
     }
@@ -73,10 +76,10 @@ impl Node {
     /// Returns whether this store has met enough other holders of a partition, under every active layout that
     /// lists it.
     fn has_met_owners(&self, partition: Partition) -> bool {
-        let Some(rings) = &self.rings else { return false };
+        let Some(rings) = &self.cluster.rings else { return false };
         let mut lists_me = rings.iter().filter(|ring| ring.preference(partition).is_primary(self.config.node));
-        self.renewing.is_empty()
-            && self.system.store_generation().is_some()
+        !self.cells.is_renewing()
+            && self.cluster.system.store_generation().is_some()
             && lists_me.all(|ring| self.has_met_enough(ring, partition))
     }
 
@@ -85,7 +88,7 @@ impl Node {
     /// others, and all are needed.
     pub(super) fn has_met_enough(&self, ring: &Ring, partition: Partition) -> bool {
         let others = ring.preference(partition).primaries.iter().filter(|node| **node != self.config.node);
-        let met = others.filter(|node| self.system.has_met(**node)).count();
+        let met = others.filter(|node| self.cluster.system.has_met(**node)).count();
         met >= ring.numbers(partition.class).pulls_of_others().min(self.others_left(ring, partition))
     }
 
@@ -94,19 +97,19 @@ impl Node {
     pub(super) fn is_short_of_holders(&self, partition: Partition) -> bool {
         let is_short = |ring: &Ring| {
             let primaries = ring.preference(partition).primaries.iter();
-            let complete = primaries.filter(|node| !self.replaced.contains_key(node)).count();
+            let complete = primaries.filter(|node| !self.cluster.replaced.contains_key(node)).count();
             complete < ring.numbers(partition.class).pulls_of_others()
         };
-        self.rings.as_ref().is_some_and(|rings| rings.iter().any(is_short))
+        self.cluster.rings.as_ref().is_some_and(|rings| rings.iter().any(is_short))
     }
 
     /// Returns the ack of a delta that is synced here.
-    pub(super) fn ack(&self, (partition, lsn): (Partition, Lsn), minted: Option<Bytes>) -> PeerResponse {
+    pub(super) fn ack(&self, partition: Partition, lsn: Lsn, minted: Option<Bytes>) -> PeerResponse {
         // The ack of a hint names the holders of the partition that the hint belongs to.
         let partition = data_partition(partition);
-        let incarnation = self.cells.home().store().leases().incarnation;
+        let incarnation = self.cells.incarnation();
         let me = self.config.node;
-        let generation = self.system.store_generation().map_or(0, |store| store.generation);
+        let generation = self.cluster.system.store_generation().map_or(0, |store| store.generation);
         let refill = self.cells.home().refill_count(me, partition, incarnation);
         let known =
             self.co_owners(partition).filter_map(|node| Some((node, self.later_store_generation(node, partition)?)));
@@ -121,14 +124,14 @@ impl Node {
 
     /// Returns the newest store generation of another holder, or `None` if it still has its first one.
     fn later_store_generation(&self, node: NodeId, partition: Partition) -> Option<StoreGeneration> {
-        let newest = self.system.store_generation_of(node)?;
+        let newest = self.cluster.system.store_generation_of(node)?;
         let refill = self.cells.home().refill_count(node, partition, newest.incarnation);
         let store = StoreGeneration { refill, ..newest };
         (store.generation > 0 || store.refill.0 > 0).then_some(store)
     }
 
     fn co_owners(&self, partition: Partition) -> impl Iterator<Item = NodeId> {
-        let owners = self.rings.iter().flat_map(move |rings| rings.each_owner(partition));
+        let owners = self.cluster.rings.iter().flat_map(move |rings| rings.each_owner(partition));
         owners.filter(|node| *node != self.config.node)
     }
 
@@ -142,7 +145,7 @@ impl Node {
         let cells: BTreeSet<CellId> = cells.into_iter().chain([CellId::HOME]).collect();
         for cell in cells {
             let incarnation = Actor::incarnation(self.rng.next_u64());
-            self.renewing.insert(cell, incarnation);
+            self.cells.renewing.insert(cell, incarnation);
             self.renew_again(cell, out);
         }
     }
@@ -171,9 +174,9 @@ impl Node {
     /// Asks a store for its new incarnation, if it is to get one. This is repeated after a failure, which may
     /// have lost it.
     pub(super) fn renew_again(&mut self, cell: CellId, out: &mut Vec<Effect>) {
-        let Some(incarnation) = self.renewing.get(&cell) else { return };
+        let Some(&incarnation) = self.cells.renewing.get(&cell) else { return };
         let mut effects = Vec::new();
-        self.cells.get_mut(cell).store_mut().begin_incarnation(*incarnation, &mut effects);
+        self.cells.get_mut(cell).store_mut().begin_incarnation(incarnation, &mut effects);
         out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
     }
 
@@ -181,11 +184,11 @@ impl Node {
     /// nodes are told.
     pub(super) fn leased(&mut self, now: Now, cell: CellId, out: &mut Vec<Effect>) {
         let durable = self.cells.get(cell).store().leases().incarnation;
-        if self.renewing.get(&cell) == Some(&durable) {
-            self.renewing.remove(&cell);
+        if self.cells.renewing.get(&cell) == Some(&durable) {
+            self.cells.renewing.remove(&cell);
             if cell.is_home() {
                 self.leases.doubt();
-                self.tell_system(now, SystemInput::Replaced { incarnation: durable }, out);
+                self.notify_system(now, SystemInput::Replaced { incarnation: durable }, out);
             }
         }
         self.describe(now, out);

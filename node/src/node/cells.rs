@@ -8,13 +8,16 @@
 //! Invariants: there is at least one cell, and the number of cells never changes. A cell with failed storage
 //! refuses requests, and the others continue.
 
-use shoal_protocol::id::{Partition, ViewId};
+use std::collections::{BTreeMap, VecDeque};
+
+use shoal_protocol::id::{Actor, Partition, ViewId};
 use shoal_protocol::member::StoreLease;
 use shoal_protocol::object::Limits;
 use shoal_protocol::time::{Instant, Now};
 
 use super::Asker;
-use crate::replica::{RefillsError, Repaired, Replica, ReplicaEffect};
+use super::work::Work;
+use crate::replica::{RefillsError, Repaired, Replica};
 use crate::storage::{CellId, CellPlace, DiskSpace, Memory, Store, WriteVolume};
 
 #[derive(Debug)]
@@ -23,6 +26,8 @@ pub(super) struct Cells {
     cells: Vec<Replica<Asker>>,
     /// The view that waiting requests were checked against.
     view: Option<ViewId>,
+    /// New incarnations of stores that are not durable yet.
+    pub(super) renewing: BTreeMap<CellId, Actor>,
 }
 
 impl Cells {
@@ -40,7 +45,11 @@ impl Cells {
         assert!(!stores.is_empty(), "a node has a home store");
         // Only the home cell writes the refill counts, but every cell needs the floors to mint.
         let cell = |store| Replica::new(process, store, limits, refills);
-        Ok(Self { cells: stores.into_iter().map(cell).collect::<Result<_, _>>()?, view: None })
+        Ok(Self {
+            cells: stores.into_iter().map(cell).collect::<Result<_, _>>()?,
+            view: None,
+            renewing: BTreeMap::new(),
+        })
     }
 
     pub(super) fn count(&self) -> u8 {
@@ -74,6 +83,16 @@ impl Cells {
 
     pub(super) fn home_store(&mut self) -> &mut Store {
         self.get_mut(CellId::HOME).store_mut()
+    }
+
+    /// Returns the durable incarnation of the home store.
+    pub(super) fn incarnation(&self) -> Actor {
+        self.home().store().leases().incarnation
+    }
+
+    /// Returns whether a store waits for a new incarnation to become durable.
+    pub(super) fn is_renewing(&self) -> bool {
+        !self.renewing.is_empty()
     }
 
     pub(super) fn any_serves(&self) -> bool {
@@ -145,22 +164,22 @@ impl Cells {
 
     /// Sets the view that requests are checked against. Waiting writes are refused, because they were checked
     /// against an older one.
-    pub(super) fn serve_under(&mut self, view: ViewId, out: &mut Vec<(CellId, ReplicaEffect<Asker>)>) {
+    pub(super) fn serve_under(&mut self, view: ViewId, out: &mut VecDeque<Work>) {
         if self.view.replace(view) == Some(view) {
             return;
         }
         for (id, cell) in self.iter_mut() {
             let mut effects = Vec::new();
             cell.view_changed(&mut effects);
-            out.extend(effects.into_iter().map(|effect| (id, effect)));
+            out.extend(effects.into_iter().map(|effect| Work::Replica(id, effect)));
         }
     }
 
-    pub(super) fn tick(&mut self, now: Now, out: &mut Vec<(CellId, ReplicaEffect<Asker>)>) {
+    pub(super) fn tick(&mut self, now: Now, out: &mut VecDeque<Work>) {
         for (id, cell) in self.iter_mut() {
             let mut effects = Vec::new();
             cell.tick(now, &mut effects);
-            out.extend(effects.into_iter().map(|effect| (id, effect)));
+            out.extend(effects.into_iter().map(|effect| Work::Replica(id, effect)));
         }
     }
 }
@@ -192,7 +211,7 @@ mod tests {
 
     /// Reads, as another node, an object of a partition in this cell.
     fn get_from(rig: &mut Rig, keyspace: KeyspaceId, cell: u8) {
-        rig.asked(PeerRequest::Replica(ReplicaRequest::Get { place: place_in(keyspace, (cell, COUNT)), have: None }));
+        rig.asked(PeerRequest::Replica(ReplicaRequest::Get { place: place_in(keyspace, cell, COUNT), have: None }));
     }
 
     #[test]
@@ -258,7 +277,7 @@ mod tests {
     #[test]
     fn a_write_that_waits_for_its_row_while_the_layout_changes_is_refused_and_a_read_is_not() {
         let mut rig = Rig::start(COUNT);
-        let place = place_in(rig.keyspace(), (1, COUNT));
+        let place = place_in(rig.keyspace(), 1, COUNT);
         let operation = Operation::Enable.into();
         rig.asked(PeerRequest::Replica(ReplicaRequest::Mint {
             place: place.clone(),

@@ -21,13 +21,47 @@ use shoal_protocol::feature::Features;
 use shoal_protocol::id::Actor;
 use shoal_protocol::time::{Instant, Now};
 
-use super::access::{Caller, Principal};
+use super::lookups::Lookups;
 use super::views::Subject;
-use super::writers::Left;
-use super::{ClientTag, Effect, Node};
-use crate::budget::{Hold, admits};
-use crate::coordinator::{Call, names, session_lives};
+use super::writers::{Left, Writers};
+use super::{Caller, ClientTag, Effect, Node, Principal};
+use crate::budget::{Budget, Hold, admits};
+use crate::coordinator::{Call, Coordinator, names, session_lives};
 use crate::system::{IntentCommand, SessionKey};
+
+/// The requests of clients that are under way, and the limits on further ones.
+#[derive(Debug)]
+pub(super) struct ClientRequests {
+    pub(super) coordinator: Coordinator<ClientTag>,
+    pub(super) lookups: Lookups,
+    /// The memory limit for clients.
+    pub(super) budget: Budget,
+    quick_answers: QuickAnswers,
+    writers: Writers,
+    /// Whether `Effect::Traced` reports the questions to other nodes.
+    pub(super) is_traced: bool,
+}
+
+/// A client that waits for an answer until a deadline.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct WaitingClient {
+    pub(super) tag: ClientTag,
+    pub(super) deadline: Instant,
+}
+
+impl ClientRequests {
+    pub(super) fn new(first_request: u64, bytes_max: usize) -> Self {
+        let budget = Budget::new(bytes_max);
+        Self {
+            coordinator: Coordinator::new(first_request, budget.clone()),
+            lookups: Lookups::default(),
+            budget,
+            quick_answers: QuickAnswers::default(),
+            writers: Writers::new(),
+            is_traced: false,
+        }
+    }
+}
 
 impl Node {
     /// Answers a client's hello: confirms the session that it names, or grants a new one.
@@ -66,7 +100,7 @@ impl Node {
         brought: Option<SessionGrant>,
         principal: &Principal,
     ) -> Result<SessionGrant, RequestError> {
-        let key = match self.system.keys() {
+        let key = match self.cluster.system.keys() {
             Some(keys) => keys.session,
             None => return Err(self.not_serving()),
         };
@@ -84,21 +118,24 @@ impl Node {
         }
     }
 
-    pub(super) fn client_call(
+    /// Checks a request against the caller's rights and this node's limits.
+    pub(super) fn admit_call(
         &mut self,
         now: Now,
-        tag: ClientTag,
-        (caller, call): (Caller, ClientCall),
-        out: &mut Vec<Effect>,
-    ) {
+        caller: &Caller,
+        call: ClientCall,
+    ) -> Result<Call<ClientRequest>, RequestError> {
         let deadline = now.instant + Duration::from_millis(u64::from(call.deadline_ms.min(DEADLINE_MS_MAX)));
         let refusal = self.permit(now, &caller.principal, &call.request).err();
-        let account = self.budget.account(&caller.principal.name);
-        let (session, rights) = (caller.session, caller.principal.rights.clone());
-        let call = Call { session, rights, account, deadline, request: call.request };
-        if let Some(error) = refusal.or_else(|| self.not_now(now, &call)) {
-            answer(tag, Err(error), out);
-        } else if self.names_unknown(&call.request) {
+        let account = self.clients.budget.account(&caller.principal.name);
+        let rights = caller.principal.rights.clone();
+        let call = Call { session: caller.session, rights, account, deadline, request: call.request };
+        refusal.or_else(|| self.not_now(now, &call)).map_or(Ok(call), Err)
+    }
+
+    /// Carries out an admitted request, or first looks up the keyspaces that it names.
+    pub(super) fn client_call(&mut self, now: Now, tag: ClientTag, call: Call<ClientRequest>, out: &mut Vec<Effect>) {
+        if self.names_unknown(&call.request) {
             self.look_up(now, tag, call, out);
         } else {
             self.begin(now, tag, call, out);
@@ -108,41 +145,41 @@ impl Node {
     /// Carries out a request after its keyspaces were looked up.
     pub(super) fn begin(&mut self, now: Now, tag: ClientTag, call: Call<ClientRequest>, out: &mut Vec<Effect>) {
         let (client, request) = call.split();
-        let deadline = client.deadline;
+        let waiting = WaitingClient { tag, deadline: client.deadline };
         match request {
-            ClientRequest::Data(request) => self.coordinate(now, out, |coordinator, around, effects| {
-                coordinator.start(around, tag, client.with(request), effects);
+            ClientRequest::Data(request) => self.coordinate(now, out, |coordinator, view, effects| {
+                coordinator.start(view, tag, client.with(request), effects);
             }),
-            ClientRequest::Batch(items) => self.coordinate(now, out, |coordinator, around, effects| {
-                coordinator.start_batch(around, tag, client.with(items), effects);
+            ClientRequest::Batch(items) => self.coordinate(now, out, |coordinator, view, effects| {
+                coordinator.start_batch(view, tag, client.with(items), effects);
             }),
             ClientRequest::Keyspace(request) => self.manage_keyspaces(now, tag, client.with(request), out),
             ClientRequest::Cluster(request) => self.manage_cluster(now, tag, client.with(request), out),
             ClientRequest::Access(AccessRequest::List) => answer(tag, Ok(self.credentials_report()), out),
             ClientRequest::Access(AccessRequest::Add(credential)) => {
-                self.intend(now, (tag, deadline), IntentCommand::Register(credential), out);
+                self.intend(now, waiting, IntentCommand::Register(credential), out);
             }
             ClientRequest::Access(AccessRequest::Revoke { id }) => {
-                self.intend(now, (tag, deadline), IntentCommand::Revoke(id), out);
+                self.intend(now, waiting, IntentCommand::Revoke(id), out);
             }
         }
     }
 
     fn manage_cluster(&mut self, now: Now, tag: ClientTag, call: Call<ClusterRequest>, out: &mut Vec<Effect>) {
         let (client, request) = call.split();
-        let deadline = client.deadline;
+        let waiting = WaitingClient { tag, deadline: client.deadline };
         match request {
             ClusterRequest::Status => answer(tag, Ok(ClientResponse::Status(self.status(now.instant))), out),
-            ClusterRequest::MemberViews => self.gather_views(now, (tag, deadline), (Subject::Members, None), out),
-            ClusterRequest::Repair => self.gather_views(now, (tag, deadline), (Subject::Repair, None), out),
-            ClusterRequest::WeighLayouts => self.gather_views(now, (tag, deadline), (Subject::Sizes, None), out),
+            ClusterRequest::MemberViews => self.gather_views(now, waiting, (Subject::Members, None), out),
+            ClusterRequest::Repair => self.gather_views(now, waiting, (Subject::Repair, None), out),
+            ClusterRequest::WeighLayouts => self.gather_views(now, waiting, (Subject::Sizes, None), out),
             ClusterRequest::Explain { place } => match self.subject_of(&client, place) {
-                Ok(subject) => self.gather_views(now, (tag, deadline), subject, out),
+                Ok(subject) => self.gather_views(now, waiting, subject, out),
                 Err(error) => answer(tag, Err(error), out),
             },
             ClusterRequest::Drain { node } => self.let_drain(now, tag, node, out),
             ClusterRequest::Layouts => answer(tag, Ok(ClientResponse::Layouts(self.layouts_report())), out),
-            ClusterRequest::ChangeLayout(change) => self.change_layout(now, (tag, deadline), change, out),
+            ClusterRequest::ChangeLayout(change) => self.change_layout(now, waiting, change, out),
             ClusterRequest::Routes { class } => answer(tag, self.routes(class).map(ClientResponse::Routes), out),
         }
     }
@@ -150,25 +187,27 @@ impl Node {
     /// Checks that a client may read a key, and reserves memory for what its replicas show.
     fn subject_of(&self, client: &Call<()>, place: Place) -> Result<(Subject, Option<Hold>), RequestError> {
         let gone = RequestError::KeyspaceGone { id: place.keyspace };
-        let info = self.system.keyspace_by_id(place.keyspace).ok_or(gone)?;
+        let info = self.cluster.system.keyspace_by_id(place.keyspace).ok_or(gone)?;
         client.rights.check(Right::Read, &info.name, Some(&place.collection))?;
         names(&place.collection, &place.key)?;
         let partition = place.partition(info.spec.class);
         // The answer contains the object of each replica.
-        let held = client.account.reserve(2 * self.budget.answer_bytes_max());
+        let held = client.account.reserve(2 * self.clients.budget.answer_bytes_max());
         let held = held.ok_or(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS })?;
         Ok((Subject::Key(place, partition), Some(held)))
     }
 
     /// Returns the reason to refuse a request before any work is done for it, if there is one.
     fn not_now(&mut self, now: Now, Call { account, request, .. }: &Call<ClientRequest>) -> Option<RequestError> {
-        if matches!(request, ClientRequest::Cluster(_)) && !self.quick_answers.admit(now.instant, account.name()) {
+        if matches!(request, ClientRequest::Cluster(_))
+            && !self.clients.quick_answers.admit(now.instant, account.name())
+        {
             return Some(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS });
         }
         if matches!(request, ClientRequest::Cluster(ClusterRequest::Status)) {
             return None;
         }
-        if self.rings.is_none() && !matches!(request, ClientRequest::Cluster(ClusterRequest::MemberViews)) {
+        if self.cluster.rings.is_none() && !matches!(request, ClientRequest::Cluster(ClusterRequest::MemberViews)) {
             return Some(self.not_serving());
         }
         let is_watch = matches!(request, ClientRequest::Data(DataRequest::Watch(_)));
@@ -179,13 +218,13 @@ impl Node {
             request,
             ClientRequest::Data(DataRequest::Write(_) | DataRequest::Operate(_)) | ClientRequest::Batch(_)
         );
-        let waiting = self.lookups.len() + self.views.len() + self.system_calls.changes.len();
-        let under_way = self.coordinator.in_flight() + waiting;
+        let waiting = self.clients.lookups.len() + self.views.len() + self.routing.system_calls.changes.len();
+        let under_way = self.clients.coordinator.in_flight() + waiting;
         if !admits(self.config.limits.requests_max, under_way, account.requests_count(), 1) {
             return Some(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS });
         }
         let left = Left { pressure: self.cells.pressure(), room: self.cells.room() };
-        writes.then(|| self.writers.admit(now.instant, (account.name(), request), left).err()).flatten()
+        writes.then(|| self.clients.writers.admit(now.instant, account.name(), request, left).err()).flatten()
     }
 
     pub(super) fn not_serving(&self) -> RequestError {
@@ -196,7 +235,7 @@ impl Node {
 /// The questions about the cluster that were answered in the current turn, by principal. They are answered at once, so
 /// they do not pass the coordinator, which lets clients take turns.
 #[derive(Debug, Default)]
-pub(super) struct QuickAnswers {
+struct QuickAnswers {
     turn: Instant,
     counts: BTreeMap<Arc<str>, usize>,
 }

@@ -35,9 +35,9 @@ impl Node {
     pub(super) fn let_drain(&mut self, now: Now, tag: ClientTag, node: NodeId, out: &mut Vec<Effect>) {
         if node == self.config.node {
             self.drain(now, out);
-        } else if self.alive.contains(&node) {
-            let id = self.calls.fresh(Owner::Operator);
-            out.push(self.call(node, id, (DRAIN_ANSWER_WITHIN, PeerRequest::Node(NodeRequest::Drain))));
+        } else if self.cluster.peers.alive.contains(&node) {
+            let id = self.routing.calls.fresh(Owner::Operator);
+            out.push(self.call(node, id, DRAIN_ANSWER_WITHIN, PeerRequest::Node(NodeRequest::Drain)));
         } else {
             let reason = format!("node {node} cannot be reached from here");
             return clients::answer(tag, Err(RequestError::NotServing { reason }), out);
@@ -61,7 +61,7 @@ impl Node {
 
     /// Passes the hints on if this node is departing, and updates its description.
     pub(super) fn depart(&mut self, now: Now, out: &mut Vec<Effect>) {
-        self.handoff.hand_on(now.instant, self.presence() != Presence::Stays);
+        self.repairs.handoff.hand_on(now.instant, self.presence() != Presence::Stays);
         self.describe(now, out);
     }
 
@@ -69,7 +69,10 @@ impl Node {
     pub(super) fn presence(&self) -> Presence {
         if !self.is_draining && !self.has_left_all_layouts(self.config.node) {
             Presence::Stays
-        } else if self.handoff.has_no_hints() && !self.handoff_calls.is_searching() && !self.former.has_leftovers() {
+        } else if self.repairs.handoff.has_no_hints()
+            && !self.repairs.handoff_calls.is_searching()
+            && !self.former.has_leftovers()
+        {
             Presence::Parted
         } else {
             Presence::Parting
@@ -78,13 +81,13 @@ impl Node {
 
     /// Returns the nodes that have left all layouts, but may not be stopped yet.
     pub(super) fn parting(&self) -> Vec<NodeId> {
-        let Some(rings) = &self.rings else { return Vec::new() };
+        let Some(rings) = &self.cluster.rings else { return Vec::new() };
         let is_ready = |node: NodeId| {
             if node == self.config.node {
                 return self.presence() == Presence::Parted;
             }
-            let is_live = self.gossip.liveness(node).is_live();
-            self.gossip.member(node).is_none_or(|member| !is_live || member.presence == Presence::Parted)
+            let is_live = self.cluster.peers.gossip.liveness(node).is_live();
+            self.cluster.peers.gossip.member(node).is_none_or(|member| !is_live || member.presence == Presence::Parted)
         };
         let nodes = rings.target().layout().intent().nodes.keys().copied();
         nodes.filter(|node| self.has_left_all_layouts(*node) && !is_ready(*node)).collect()
@@ -92,7 +95,7 @@ impl Node {
 
     /// Returns whether a node was told to leave, and no active layout lists it any more.
     fn has_left_all_layouts(&self, node: NodeId) -> bool {
-        self.rings.as_ref().is_some_and(|rings| {
+        self.cluster.rings.as_ref().is_some_and(|rings| {
             let role = rings.target().layout().intent().nodes.get(&node);
             !rings.lists(node) && role.is_some_and(|role| role.state == NodeState::Leaving)
         })
@@ -101,24 +104,24 @@ impl Node {
     /// Returns the nodes that are to get the hints for `target`: the target itself; the present holders, if
     /// it is no longer one of them; or a fallback that keeps the hints in this node's place.
     pub(super) fn receivers(&self, target: NodeId, partition: Partition) -> Receivers {
-        let Some(rings) = &self.rings else { return Receivers::default() };
+        let Some(rings) = &self.cluster.rings else { return Receivers::default() };
         let preference = rings.target().preference(partition);
         if !rings.is_owner(target, partition) {
             return Receivers { nodes: preference.primaries.clone(), hold_for: None };
         }
-        if self.alive.contains(&target) || self.presence() == Presence::Stays {
+        if self.cluster.peers.alive.contains(&target) || self.presence() == Presence::Stays {
             return Receivers { nodes: vec![target], hold_for: None };
         }
         let stays = |node: &NodeId| {
-            let member = self.gossip.member(*node).filter(|member| member.presence == Presence::Stays);
-            self.alive.contains(node) && member.is_some() && !rings.is_owner(*node, partition)
+            let member = self.cluster.peers.gossip.member(*node).filter(|member| member.presence == Presence::Stays);
+            self.cluster.peers.alive.contains(node) && member.is_some() && !rings.is_owner(*node, partition)
         };
         if let Some(fallback) = preference.fallbacks.iter().copied().find(stays) {
             return Receivers { nodes: vec![fallback], hold_for: Some(target) };
         }
         // On fewer holders, the write would be on fewer disks than were acknowledged.
         let holders: Vec<NodeId> =
-            rings.owners(partition).into_iter().filter(|node| self.alive.contains(node)).collect();
+            rings.owners(partition).into_iter().filter(|node| self.cluster.peers.alive.contains(node)).collect();
         let is_enough = holders.len() >= usize::from(rings.target().numbers(partition.class).w);
         Receivers { nodes: if is_enough { holders } else { Vec::new() }, hold_for: None }
     }
@@ -144,7 +147,7 @@ mod tests {
     #[test]
     fn an_object_kept_for_another_node_grows_no_further_than_its_primaries_would_let_it() {
         let mut rig = Rig::start(1);
-        let place = place_in(rig.keyspace(), (0, 1));
+        let place = place_in(rig.keyspace(), 0, 1);
         let value = Value::json("x".repeat(1 << 20));
         for n in 1..=10 {
             let mint = Mint { dot: Dot { actor: Actor(7), n }, prev: n - 1, hlc: Hlc(n), total: None };
@@ -159,7 +162,7 @@ mod tests {
     fn a_node_that_drains_takes_neither_requests_nor_hints_and_stays_until_it_keeps_none() {
         for holds in [false, true] {
             let mut rig = Rig::start(1);
-            let place = place_in(rig.keyspace(), (0, 1));
+            let place = place_in(rig.keyspace(), 0, 1);
             let (target, delta) = (NodeId(9), Object::default().encode());
             let hold = ReplicaRequest::Hold { target, place: place.clone(), delta };
             if holds {

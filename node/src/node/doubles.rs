@@ -56,7 +56,9 @@ impl Node {
         if self.doubles.is_refused(now.instant) && !self.leases.is_proven() {
             return Err(not_yet("this process waits until another process of its node has ended"));
         }
-        let Some(linked) = self.linked.get(&node).copied().filter(|linked| *linked != process) else { return Ok(()) };
+        let Some(linked) = self.cluster.peers.linked.get(&node).copied().filter(|linked| *linked != process) else {
+            return Ok(());
+        };
         let known = self.doubles.asked.get(&node).filter(|inquiry| inquiry.process == linked);
         match known {
             Some(Inquiry { stays: Some(false), .. }) => Ok(()),
@@ -75,12 +77,12 @@ impl Node {
     /// Asks a connected process whether it still runs. If another process uses its address by now, this
     /// question ends the connection at once.
     fn ask_double(&mut self, now: Instant, (node, process): (NodeId, u64), out: &mut Vec<Effect>) {
-        let question = self.calls.fresh(Owner::Doubles);
+        let question = self.routing.calls.fresh(Owner::Doubles);
         // Without stores, this only asks whether the process still runs.
         let (stores, boot_nonce) = (Vec::new(), self.config.boot_nonce);
         let ask =
             PeerRequest::Node(NodeRequest::ConfirmLeases { stores, boot_nonce, earlier: Vec::new(), held: Vec::new() });
-        out.push(self.call(node, question, (GONE_AFTER, ask)));
+        out.push(self.call(node, question, GONE_AFTER, ask));
         self.doubles.asked.insert(node, Inquiry { process, question, at: now, stays: None });
     }
 

@@ -17,7 +17,7 @@ use super::views::{Answers, Source};
 impl Node {
     /// Returns the nodes to ask about a key: its replicas, and each node that may keep a hint for one of them.
     pub(super) fn sources_about(&self, partition: Partition) -> Vec<Source> {
-        let Some(rings) = &self.rings else { return Vec::new() };
+        let Some(rings) = &self.cluster.rings else { return Vec::new() };
         let holders = rings.owners(partition);
         let kept = |node: NodeId| {
             let others = holders.iter().copied().filter(move |target| *target != node);
@@ -28,7 +28,8 @@ impl Node {
 
     /// Combines the answers.
     pub(super) fn explanation(&self, partition: Partition, answers: &Answers) -> Explanation {
-        let owners = self.rings.as_ref().map(|rings| (rings.owners(partition), rings.target().preference(partition)));
+        let owners =
+            self.cluster.rings.as_ref().map(|rings| (rings.owners(partition), rings.target().preference(partition)));
         let (holders, preference) = owners.map_or_else(Default::default, |(all, list)| (all, list.clone()));
         let replica = |node: NodeId, role| {
             let held = (role != ReplicaRole::Fallback).then(|| held(answers.get(&Source::of(node))));
@@ -49,10 +50,10 @@ impl Node {
     /// tell it.
     fn known_stores(&self) -> BTreeMap<Actor, String> {
         let mut stores = BTreeMap::new();
-        for layout in self.system.state().formed().into_iter().chain(self.system.layouts()) {
+        for layout in self.cluster.system.state().formed().into_iter().chain(self.cluster.system.layouts()) {
             stores.extend(layout.stores().iter().map(|(node, store)| (store.incarnation, self.name_of(*node))));
         }
-        for (member, _) in self.gossip.members() {
+        for (member, _) in self.cluster.peers.gossip.members() {
             stores.extend(member.stores.iter().map(|store| (store.incarnation, member.name.clone())));
         }
         stores.extend(self.cells.leases().into_iter().map(|store| (store.incarnation, self.config.name.clone())));

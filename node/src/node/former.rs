@@ -12,9 +12,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use shoal_protocol::id::{Lsn, NodeId, Partition};
-use shoal_protocol::time::Now;
 
-use super::{Effect, Node, Work};
+use super::work::{Turn, Work};
+use super::{Effect, Node};
 use crate::repair::RepairInput;
 use crate::replica::ReplicaEffect;
 use crate::rules::Rule;
@@ -75,7 +75,7 @@ impl Former {
 impl Node {
     /// Asks all stores for their partitions, to find those that this node no longer owns.
     pub(super) fn look_for_former(&mut self, out: &mut Vec<Effect>) {
-        if self.rings.as_ref().is_none_or(|rings| !rings.older().is_empty() && !Rule::PastOwner.is_broken()) {
+        if self.cluster.rings.as_ref().is_none_or(|rings| !rings.older().is_empty() && !Rule::PastOwner.is_broken()) {
             return;
         }
         for (cell, replica) in self.cells.iter() {
@@ -90,57 +90,53 @@ impl Node {
     }
 
     /// Handles the list of partitions of which a store has rows.
-    pub(super) fn found_partitions(&mut self, now: Now, partitions: BTreeSet<Partition>, work: &mut VecDeque<Work>) {
+    pub(super) fn found_partitions(&mut self, turn: &mut Turn<'_>, partitions: BTreeSet<Partition>) {
         let former = partitions.into_iter().filter(|partition| self.is_former(*partition));
         // Without a keyspace in the partition's class, all its data was dropped, and there is nothing to
         // compare.
-        let has_keyspaces =
-            |partition: &Partition| self.system.keyspaces().values().any(|info| info.spec.class == partition.class);
+        let has_keyspaces = |partition: &Partition| {
+            self.cluster.system.keyspaces().values().any(|info| info.spec.class == partition.class)
+        };
         let (leftovers, void): (BTreeSet<Partition>, BTreeSet<Partition>) =
             former.partition(|partition| has_keyspaces(partition) && !Rule::PastOwner.is_broken());
-        self.give_up(void, work);
+        self.give_up(turn, void);
         self.former.leftovers.extend(leftovers);
-        self.hold_leftovers(now, work);
+        self.hold_leftovers(turn);
     }
 
     /// Handles the news that this node and another one have the same content of a partition.
-    pub(super) fn handed_over(
-        &mut self,
-        now: Now,
-        (partition, with): (Partition, NodeId),
-        (work, out): (&mut VecDeque<Work>, &mut Vec<Effect>),
-    ) {
+    pub(super) fn handed_over(&mut self, turn: &mut Turn<'_>, partition: Partition, with: NodeId) {
         if !self.former.leftovers.contains(&partition) {
             return;
         }
         if !self.is_former(partition) {
             // This node owns the partition again.
             self.former.leftovers.remove(&partition);
-        } else if self.rings.as_ref().is_some_and(|rings| rings.is_owner(with, partition)) {
+        } else if self.cluster.rings.as_ref().is_some_and(|rings| rings.is_owner(with, partition)) {
             self.former.leftovers.remove(&partition);
-            self.give_up([partition].into(), work);
+            self.give_up(turn, [partition].into());
         }
-        self.hold_leftovers(now, work);
-        self.depart(now, out);
+        self.hold_leftovers(turn);
+        self.depart(turn.now, turn.out);
     }
 
     /// Tells repair which partitions to compare.
-    fn hold_leftovers(&mut self, now: Now, work: &mut VecDeque<Work>) {
+    fn hold_leftovers(&mut self, turn: &mut Turn<'_>) {
         if let Some(held) = self.newly_held() {
-            self.tell_repair(now, RepairInput::Held(held), work);
+            self.notify_repair(turn, RepairInput::Held(held));
         }
     }
 
     /// Notes that the data of these partitions is lost. `drop_former` deletes the rows when that is durable.
-    fn give_up(&mut self, partitions: BTreeSet<Partition>, work: &mut VecDeque<Work>) {
+    fn give_up(&mut self, turn: &mut Turn<'_>, partitions: BTreeSet<Partition>) {
         if !partitions.is_empty() {
-            self.refill(&partitions, work);
+            self.refill(turn, &partitions);
             self.former.partitions.extend(partitions);
         }
     }
 
     /// Deletes the rows of the partitions that were given up, because the loss is durable now.
-    pub(super) fn drop_former(&mut self, work: &mut VecDeque<Work>) {
+    pub(super) fn drop_former(&mut self, turn: &mut Turn<'_>) {
         for partition in std::mem::take(&mut self.former.partitions) {
             if self.is_former(partition) {
                 let mut effects = Vec::new();
@@ -149,7 +145,7 @@ impl Node {
                 let extent = Extent { partition, keyspace: None };
                 let id = replica.store_mut().drop_rows(extent, Lsn(u64::MAX), &mut effects);
                 self.former.dropping.extend(id.map(|id| ((cell, id), partition)));
-                work.extend(effects.into_iter().map(|effect| Work::Replica(cell, ReplicaEffect::Store(effect))));
+                turn.work.extend(effects.into_iter().map(|effect| Work::Replica(cell, ReplicaEffect::Store(effect))));
             }
         }
     }
@@ -157,7 +153,7 @@ impl Node {
     /// Returns whether this node no longer owns a partition. If the layout has no members, nothing has
     /// another owner.
     fn is_former(&self, partition: Partition) -> bool {
-        let Some(rings) = &self.rings else { return false };
+        let Some(rings) = &self.cluster.rings else { return false };
         let me = self.config.node;
         let is_owner = if Rule::PastOwner.is_broken() {
             rings.target().preference(partition).is_primary(me)

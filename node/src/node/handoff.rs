@@ -2,11 +2,11 @@
 //!
 //! Shape: this file performs the effects of `Handoff` and returns their results to it. It adds what only the
 //! node knows: which nodes can be reached, which hold a partition now, and which keyspaces were dropped. It
-//! also serves other nodes that ask this one to keep a hint or to note a debt.
+//! also serves other nodes that ask this one to keep a hint or to note missed writes.
 //! Invariants: a hint can be refused before it is stored, but is never dropped afterwards; a node can keep
 //! hints for partitions that it does not hold.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,9 +19,11 @@ use shoal_protocol::peer::{
 };
 use shoal_protocol::time::{Instant, Now};
 
-use super::calls::Owner;
+use super::calls::{Owner, PeerAnswer};
 use super::departure::Receivers;
-use super::{Asker, Effect, Node, Work};
+use super::peers::ReplicaCall;
+use super::work::Turn;
+use super::{Asker, Effect, Node};
 use crate::coordinator::MissedWrite;
 use crate::repair::{DeliveryId, DeliveryOutcome, HandoffEffect, HandoffRow, HintsPage, JobId, RepairInput};
 use crate::storage::{
@@ -29,8 +31,14 @@ use crate::storage::{
     hint_partition, hint_place, hinted, hints_for,
 };
 
-/// The node that owes data, the node that is to receive it, and the partition.
-type Debt = (NodeId, NodeId, Partition);
+/// A notice to a node that another one has missed writes of a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct MissedWritesNotice {
+    /// The node that has the writes, and is to deliver them.
+    by: NodeId,
+    target: NodeId,
+    partition: Partition,
+}
 
 /// The requests of handoff that wait for an answer.
 #[derive(Debug, Default)]
@@ -39,22 +47,22 @@ pub(super) struct HandoffCalls {
     /// Each with the last lsn of its store when the scan began.
     scans: BTreeMap<(CellId, ScanId), (JobId, Lsn)>,
     drops: BTreeMap<(CellId, DropId), JobId>,
-    gives: BTreeMap<RequestId, (DeliveryId, NodeId)>,
+    deliveries: BTreeMap<RequestId, (DeliveryId, NodeId)>,
     /// Searches for stored hints, which each store needs after it was opened.
     searches: BTreeMap<CellId, ScanId>,
-    /// Debts that their nodes must still be told, each with the LSN after which data is owed, or `None` if both
-    /// must compare the partition.
-    owing: BTreeMap<Debt, Option<Lsn>>,
-    /// Debts that were sent to their nodes and are not confirmed yet.
-    told: BTreeMap<RequestId, (Debt, Option<Lsn>)>,
-    tell_at: Option<Instant>,
+    /// Notices to send, each with the lsn after which writes were missed, or `None` if both nodes must compare
+    /// the partition.
+    unsent: BTreeMap<MissedWritesNotice, Option<Lsn>>,
+    /// Notices that were sent and are not confirmed yet.
+    unconfirmed: BTreeMap<RequestId, (MissedWritesNotice, Option<Lsn>)>,
+    notify_at: Option<Instant>,
 }
 
 impl HandoffCalls {
-    fn note_debt(&mut self, debt: Debt, after: Option<Lsn>) {
-        // Without room for the debt, a comparison of the two nodes finds the missed writes.
-        if self.owing.len() < DEBTS_COUNT_MAX || self.owing.contains_key(&debt) {
-            let known = self.owing.entry(debt).or_insert(after);
+    fn queue_notice(&mut self, notice: MissedWritesNotice, after: Option<Lsn>) {
+        // Without room for the notice, a comparison of the two nodes finds the missed writes.
+        if self.unsent.len() < NOTICES_COUNT_MAX || self.unsent.contains_key(&notice) {
+            let known = self.unsent.entry(notice).or_insert(after);
             // `None` is the smallest: a comparison finds every missed write.
             *known = after.min(*known);
         }
@@ -67,75 +75,67 @@ impl HandoffCalls {
 }
 
 impl Node {
-    /// Notes the debt from a write that a primary did not acknowledge. If another node has to pay it, that
-    /// node is told later.
-    pub(super) fn owe(&mut self, now: Now, owing: MissedWrite, work: &mut VecDeque<Work>) {
-        let MissedWrite { target, partition, by, lsn } = owing;
-        if !self.rings.as_ref().is_some_and(|rings| rings.is_owner(target, partition)) {
+    /// Notes a write that a primary did not acknowledge. If another node has to deliver it, that node is
+    /// notified later.
+    pub(super) fn write_missed(&mut self, turn: &mut Turn<'_>, missed: MissedWrite) {
+        let MissedWrite { target, partition, by, lsn } = missed;
+        if !self.cluster.rings.as_ref().is_some_and(|rings| rings.is_owner(target, partition)) {
             return;
         }
         let after = lsn.map(|lsn| Lsn(lsn.0.saturating_sub(1)));
         if by == self.config.node {
-            self.note_missed_writes(now, (target, partition), after, work);
+            self.note_missed_writes(turn, target, partition, after);
         } else {
-            self.handoff_calls.note_debt((by, target, partition), after);
-            self.handoff_calls.tell_at.get_or_insert(now.instant + TELL_AFTER);
+            self.repairs.handoff_calls.queue_notice(MissedWritesNotice { by, target, partition }, after);
+            self.repairs.handoff_calls.notify_at.get_or_insert(turn.now.instant + NOTIFY_AFTER);
         }
     }
 
     /// Notes that `target` may miss writes of a partition that this node holds, too.
-    fn note_missed_writes(
-        &mut self,
-        now: Now,
-        (target, partition): (NodeId, Partition),
-        after: Option<Lsn>,
-        work: &mut VecDeque<Work>,
-    ) {
+    fn note_missed_writes(&mut self, turn: &mut Turn<'_>, target: NodeId, partition: Partition, after: Option<Lsn>) {
         if let Some(after) = after {
-            self.handoff.note_missed_write(now.instant, target, partition, after);
+            self.repairs.handoff.note_missed_write(turn.now.instant, target, partition, after);
         } else {
             let partitions = BTreeSet::from([partition]);
-            self.tell_repair(now, RepairInput::Lost { peer: target, partitions }, work);
+            self.notify_repair(turn, RepairInput::Lost { peer: target, partitions });
         }
     }
 
-    /// Returns the number of debts that other nodes have to pay and have not confirmed.
-    pub(super) fn untold_debts_count(&self) -> usize {
-        self.handoff_calls.owing.len() + self.handoff_calls.told.len()
+    /// Returns the number of notices of missed writes that other nodes have not confirmed.
+    pub(super) fn unconfirmed_notices_count(&self) -> usize {
+        self.repairs.handoff_calls.unsent.len() + self.repairs.handoff_calls.unconfirmed.len()
     }
 
-    /// Drops the debts to nodes that no longer hold the partition.
-    pub(super) fn forget_debts(&mut self) {
-        let Some(rings) = &self.rings else { return };
-        // A debt stays if this node no longer holds the partition itself: it may be the only one that has the
-        // write.
-        self.handoff.retain_missed_writes(|target, partition| rings.is_owner(target, partition));
+    /// Forgets the missed writes of nodes that no longer hold the partition.
+    pub(super) fn forget_missed_writes(&mut self) {
+        let Some(rings) = &self.cluster.rings else { return };
+        // They stay noted if this node no longer holds the partition itself: it may be the only one that has them.
+        self.repairs.handoff.retain_missed_writes(|target, partition| rings.is_owner(target, partition));
     }
 
-    /// Notes a debt of this node, as another node asks.
-    pub(super) fn asked_to_owe(
+    /// Handles another node's notice that this node has writes which `target` missed.
+    pub(super) fn missed_writes_reported(
         &mut self,
-        now: Now,
-        (target, partition, after): (NodeId, Partition, Option<Lsn>),
-        out: &mut Vec<Effect>,
+        turn: &mut Turn<'_>,
+        target: NodeId,
+        partition: Partition,
+        after: Option<Lsn>,
     ) -> PeerResponse {
-        let holds = |node| self.rings.as_ref().is_some_and(|rings| rings.is_owner(node, partition));
+        let holds = |node| self.cluster.rings.as_ref().is_some_and(|rings| rings.is_owner(node, partition));
         if !holds(self.config.node) || !holds(target) {
             return PeerResponse::Refused(Refusal::NotReplica);
         }
-        let mut work = self.queue();
-        self.note_missed_writes(now, (target, partition), after, &mut work);
-        self.route(now, work, out);
+        self.note_missed_writes(turn, target, partition, after);
         PeerResponse::Owed
     }
 
     /// Returns the partition in which to store a hint, if it may be stored.
     pub(super) fn check_hold(
         &mut self,
-        now: Now,
+        turn: &mut Turn<'_>,
         target: NodeId,
-        (place, delta): (&Place, &Bytes),
-        work: &mut VecDeque<Work>,
+        place: &Place,
+        delta: &Bytes,
     ) -> Result<Partition, Refusal> {
         let class = self.class_of(place.keyspace)?;
         if !self.leases.is_proven() {
@@ -156,62 +156,61 @@ impl Node {
         // limit here, a hint could become too large for a message, and could never be delivered.
         let mut is_large = false;
         let key = RowKey::new(partition, &hint_place(target, place));
-        self.run_cell(cell, work, |replica, effects| is_large = replica.is_large(&key, effects));
+        self.run_cell(turn, cell, |replica, effects| is_large = replica.is_large(&key, effects));
         if is_large {
             return Err(Refusal::Full);
         }
         let bytes = HINT_BYTES + place.collection.len() + place.key.len() + delta.len();
-        if self.handoff.admit(now.instant, target, partition, bytes) { Ok(partition) } else { Err(Refusal::Full) }
+        if self.repairs.handoff.admit(turn.now.instant, target, partition, bytes) {
+            Ok(partition)
+        } else {
+            Err(Refusal::Full)
+        }
     }
 
     /// Searches a store for the hints that it contains, page by page.
     pub(super) fn search_hints(&mut self, cell: CellId, after: Option<&RowKey>, out: &mut Vec<Effect>) {
         let mut effects = Vec::new();
         let id = self.cells.get_mut(cell).store_mut().scan_hints(after, &mut effects);
-        self.handoff_calls.searches.insert(cell, id);
+        self.repairs.handoff_calls.searches.insert(cell, id);
         out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
     }
 
     /// Ends the jobs of a store that was reopened, and searches it for hints again.
     pub(super) fn handoff_reopened(&mut self, now: Now, cell: CellId, out: &mut Vec<Effect>) {
-        let calls = &mut self.handoff_calls;
+        let calls = &mut self.repairs.handoff_calls;
         calls.feeds.retain(|(of, _), _| *of != cell);
         calls.scans.retain(|(of, _), _| *of != cell);
         calls.drops.retain(|(of, _), _| *of != cell);
         let count = self.cells.count();
-        self.handoff.reopened(now.instant, |partition| CellPlace::of(partition, count) == cell);
+        self.repairs.handoff.reopened(now.instant, |partition| CellPlace::of(partition, count) == cell);
         self.search_hints(cell, None, out);
     }
 
     /// Handles the result of a store's work.
-    pub(super) fn handoff_stored(
-        &mut self,
-        now: Now,
-        (cell, event): (CellId, RepairEvent),
-        (work, out): (&mut VecDeque<Work>, &mut Vec<Effect>),
-    ) {
+    pub(super) fn handoff_stored(&mut self, turn: &mut Turn<'_>, cell: CellId, event: RepairEvent) {
         let mut effects = Vec::new();
         match event {
             RepairEvent::Feed { id, page } => {
-                if let Some(job) = self.handoff_calls.feeds.remove(&(cell, id)) {
-                    self.handoff.feed_read(now.instant, job, page, &mut effects);
+                if let Some(job) = self.repairs.handoff_calls.feeds.remove(&(cell, id)) {
+                    self.repairs.handoff.feed_read(turn.now.instant, job, page, &mut effects);
                 }
             }
-            RepairEvent::Scanned { id, page } if self.handoff_calls.searches.get(&cell) == Some(&id) => {
-                self.found_hints(now, cell, &page, out);
+            RepairEvent::Scanned { id, page } if self.repairs.handoff_calls.searches.get(&cell) == Some(&id) => {
+                self.found_hints(turn.now, cell, &page, turn.out);
             }
             RepairEvent::Scanned { id, page } => {
-                if let Some((job, at)) = self.handoff_calls.scans.remove(&(cell, id)) {
+                if let Some((job, at)) = self.repairs.handoff_calls.scans.remove(&(cell, id)) {
                     let page = self.hints_page(page, at);
-                    self.handoff.hints_read(now.instant, job, page, &mut effects);
+                    self.repairs.handoff.hints_read(turn.now.instant, job, page, &mut effects);
                 }
             }
             RepairEvent::Dropped { id, partition } => {
-                if let Some(job) = self.handoff_calls.drops.remove(&(cell, id)) {
-                    self.handoff.dropped(now.instant, job);
-                    self.depart(now, out);
+                if let Some(job) = self.repairs.handoff_calls.drops.remove(&(cell, id)) {
+                    self.repairs.handoff.dropped(turn.now.instant, job);
+                    self.depart(turn.now, turn.out);
                 }
-                self.repair_stored(now, cell, RepairEvent::Dropped { id, partition }, work);
+                self.repair_stored(turn, cell, RepairEvent::Dropped { id, partition });
             }
             RepairEvent::Digests { .. }
             | RepairEvent::Partitions { .. }
@@ -220,44 +219,35 @@ impl Node {
             | RepairEvent::Ingested { .. }
             | RepairEvent::Verified { .. } => {}
         }
-        self.run_errands(now, effects, (work, out));
+        self.perform_handoff(turn, effects);
     }
 
     /// Handles the answer to a question of handoff.
-    pub(super) fn handoff_answered(
-        &mut self,
-        now: Now,
-        from: NodeId,
-        (request, response): (RequestId, &PeerResponse),
-        out: &mut Vec<Effect>,
-    ) {
-        if let Some(((by, ..), _)) = self.handoff_calls.told.get(&request)
-            && *by == from
+    pub(super) fn handoff_answered(&mut self, now: Now, answer: PeerAnswer, out: &mut Vec<Effect>) {
+        let PeerAnswer { from, request, response } = answer;
+        if let Some((notice, _)) = self.repairs.handoff_calls.unconfirmed.get(&request)
+            && notice.by == from
         {
-            let told = self.handoff_calls.told.remove(&request);
+            let sent = self.repairs.handoff_calls.unconfirmed.remove(&request);
             let is_settled = matches!(response, PeerResponse::Owed | PeerResponse::Refused(Refusal::NotReplica));
-            if let Some((debt, after)) = told.filter(|_| !is_settled) {
-                self.handoff_calls.note_debt(debt, after);
-                self.handoff_calls.tell_at.get_or_insert(now.instant + TELL_AGAIN_AFTER);
+            if let Some((notice, after)) = sent.filter(|_| !is_settled) {
+                self.repairs.handoff_calls.queue_notice(notice, after);
+                self.repairs.handoff_calls.notify_at.get_or_insert(now.instant + NOTIFY_AGAIN_AFTER);
             }
             return;
         }
-        let Some((id, _)) = self.handoff_calls.gives.get(&request).filter(|(_, to)| *to == from).copied() else {
+        let Some((id, _)) = self.repairs.handoff_calls.deliveries.get(&request).filter(|(_, to)| *to == from).copied()
+        else {
             return;
         };
-        self.handoff_calls.gives.remove(&request);
-        let mut work = self.queue();
-        self.handoff_given(now, (id, response), (&mut work, out));
-        self.route(now, work, out);
+        self.repairs.handoff_calls.deliveries.remove(&request);
+        let mut turn = self.begin_turn(now, out);
+        self.handoff_delivered(&mut turn, id, &response);
+        self.route(turn);
     }
 
     /// Handles the answer to a delivered object. It can come from this node's own replica.
-    pub(super) fn handoff_given(
-        &mut self,
-        now: Now,
-        (id, response): (DeliveryId, &PeerResponse),
-        to: (&mut VecDeque<Work>, &mut Vec<Effect>),
-    ) {
+    pub(super) fn handoff_delivered(&mut self, turn: &mut Turn<'_>, id: DeliveryId, response: &PeerResponse) {
         let gone = |why: &Refusal| matches!(why, Refusal::Request(RequestError::KeyspaceGone { .. }));
         let outcome = if matches!(response, PeerResponse::Applied(_)) {
             DeliveryOutcome::Taken
@@ -267,69 +257,65 @@ impl Node {
             DeliveryOutcome::Failed
         };
         let mut effects = Vec::new();
-        self.handoff.given(now.instant, id, outcome, &mut effects);
-        self.run_errands(now, effects, to);
+        self.repairs.handoff.given(turn.now.instant, id, outcome, &mut effects);
+        self.perform_handoff(turn, effects);
     }
 
     /// Gives up the questions to a node that cannot be reached any more.
     pub(super) fn handoff_lost(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
-        let calls = &mut self.handoff_calls;
-        calls.gives.retain(|_, (_, to)| *to != node);
-        let unheard: Vec<_> = calls.told.extract_if(.., |_, ((by, ..), _)| *by == node).collect();
-        unheard.into_iter().for_each(|(_, (debt, after))| calls.note_debt(debt, after));
+        let calls = &mut self.repairs.handoff_calls;
+        calls.deliveries.retain(|_, (_, to)| *to != node);
+        let unheard: Vec<_> = calls.unconfirmed.extract_if(.., |_, (notice, _)| notice.by == node).collect();
+        unheard.into_iter().for_each(|(_, (notice, after))| calls.queue_notice(notice, after));
         self.advance_handoff(now, out);
     }
 
     /// Updates which nodes can be reached, and starts the work that is due.
     pub(super) fn advance_handoff(&mut self, now: Now, out: &mut Vec<Effect>) {
-        let mut reachable = self.alive.clone();
-        if let Some(rings) = &self.rings {
+        let mut reachable = self.cluster.peers.alive.clone();
+        if let Some(rings) = &self.cluster.rings {
             // A node that is in no layout will not return for its hints. Counting it as reachable starts
             // their delivery, and they go to the present holders.
-            reachable.extend(self.handoff.hint_targets().into_iter().filter(|node| !rings.lists(*node)));
+            reachable.extend(self.repairs.handoff.hint_targets().into_iter().filter(|node| !rings.lists(*node)));
         }
-        self.handoff.reach(now.instant, reachable);
+        self.repairs.handoff.reach(now.instant, reachable);
         let mut effects = Vec::new();
-        self.handoff.tick(now.instant, &mut effects);
-        if self.handoff_calls.tell_at.take_if(|at| *at <= now.instant).is_some() {
-            self.tell_owing(now.instant, out);
+        self.repairs.handoff.tick(now.instant, &mut effects);
+        if self.repairs.handoff_calls.notify_at.take_if(|at| *at <= now.instant).is_some() {
+            self.send_notices(now.instant, out);
         }
-        let mut work = self.queue();
-        self.run_errands(now, effects, (&mut work, out));
-        self.route(now, work, out);
+        let mut turn = self.begin_turn(now, out);
+        self.perform_handoff(&mut turn, effects);
+        self.route(turn);
     }
 
     pub(super) fn handoff_deadline(&self) -> Option<Instant> {
-        self.handoff.next_deadline().into_iter().chain(self.handoff_calls.tell_at).min()
+        self.repairs.handoff.next_deadline().into_iter().chain(self.repairs.handoff_calls.notify_at).min()
     }
 
-    /// Tells other nodes their debts. Debts that they have not confirmed are sent again.
-    fn tell_owing(&mut self, now: Instant, out: &mut Vec<Effect>) {
-        let can_hear = |(by, ..): &Debt| self.alive.contains(by);
-        let due: Vec<_> = self.handoff_calls.owing.extract_if(.., |debt, _| can_hear(debt)).collect();
-        for ((by, target, partition), after) in due {
-            let id = self.calls.fresh(Owner::Handoff);
+    /// Sends the notices of missed writes. Those that are not confirmed are sent again.
+    fn send_notices(&mut self, now: Instant, out: &mut Vec<Effect>) {
+        let can_hear = |notice: &MissedWritesNotice| self.cluster.peers.alive.contains(&notice.by);
+        let due: Vec<_> = self.repairs.handoff_calls.unsent.extract_if(.., |notice, _| can_hear(notice)).collect();
+        for (notice, after) in due {
+            let MissedWritesNotice { by, target, partition } = notice;
+            let id = self.routing.calls.fresh(Owner::Handoff);
             let ask = NodeRequest::Owe { target, partition, after };
             out.push(repair_call(by, id, PeerRequest::Node(ask)));
-            self.handoff_calls.told.insert(id, ((by, target, partition), after));
+            self.repairs.handoff_calls.unconfirmed.insert(id, (notice, after));
         }
-        if !self.handoff_calls.owing.is_empty() {
-            self.handoff_calls.tell_at = Some(now + TELL_AGAIN_AFTER);
+        if !self.repairs.handoff_calls.unsent.is_empty() {
+            self.repairs.handoff_calls.notify_at = Some(now + NOTIFY_AGAIN_AFTER);
         }
     }
 
     /// Performs the effects of `Handoff`.
-    fn run_errands(
-        &mut self,
-        now: Now,
-        effects: Vec<HandoffEffect>,
-        (work, out): (&mut VecDeque<Work>, &mut Vec<Effect>),
-    ) {
+    fn perform_handoff(&mut self, turn: &mut Turn<'_>, effects: Vec<HandoffEffect>) {
         for effect in effects {
             match effect {
-                HandoffEffect::ReadFeed { job, partition, after } => self.read_feed(job, (partition, after), out),
+                HandoffEffect::ReadFeed { job, partition, after } => self.read_feed(job, partition, after, turn.out),
                 HandoffEffect::ReadHints { job, target, partition, after } => {
-                    self.read_hints(job, (target, partition, after), out);
+                    self.read_hints(job, (target, partition, after), turn.out);
                 }
                 HandoffEffect::DropHints { job, target, partition, through } => {
                     let (cell, replica) = self.cells.of(partition);
@@ -337,28 +323,30 @@ impl Node {
                     let extent = hints_for(target, partition);
                     // If the store has failed, the job ends when the store is reopened.
                     if let Some(id) = replica.store_mut().drop_rows(extent, through, &mut effects) {
-                        self.handoff_calls.drops.insert((cell, id), job);
+                        self.repairs.handoff_calls.drops.insert((cell, id), job);
                     }
-                    out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
+                    turn.out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
                 }
-                HandoffEffect::Give { id, to, hold_for, row } => self.give(now, (id, to), (hold_for, row), (work, out)),
+                HandoffEffect::Give { id, to, hold_for, row } => {
+                    self.deliver(turn, id, to, delivery_request(row, hold_for))
+                }
                 HandoffEffect::Lost { peer, partition } => {
                     tracing::warn!(node = %peer, ?partition, "cannot list its missed writes: comparing the partition");
                     let partitions = BTreeSet::from([partition]);
-                    self.tell_repair(now, RepairInput::Lost { peer, partitions }, work);
+                    self.notify_repair(turn, RepairInput::Lost { peer, partitions });
                 }
             }
         }
-        self.tell_given_to(now, work);
+        self.tell_given_to(turn);
     }
 
-    fn read_feed(&mut self, job: JobId, (partition, after): (Partition, Lsn), out: &mut Vec<Effect>) {
+    fn read_feed(&mut self, job: JobId, partition: Partition, after: Lsn, out: &mut Vec<Effect>) {
         let (cell, replica) = self.cells.of(partition);
         let mut effects = Vec::new();
         let (rows_max, bytes_max) = (PAGE_ROWS, PAGE_BYTES);
         let request = FeedRequest { id: FeedId(0), partition, after, rows_max, bytes_max };
         let id = replica.store_mut().feed(request, &mut effects);
-        self.handoff_calls.feeds.insert((cell, id), job);
+        self.repairs.handoff_calls.feeds.insert((cell, id), job);
         out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
     }
 
@@ -382,7 +370,7 @@ impl Node {
         let mut effects = Vec::new();
         let at = replica.store().last();
         let id = replica.store_mut().scan(&scan, &mut effects);
-        self.handoff_calls.scans.insert((cell, id), (job, at));
+        self.repairs.handoff_calls.scans.insert((cell, id), (job, at));
         out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
     }
 
@@ -397,7 +385,7 @@ impl Node {
             let (_, place) = hinted(&row.key.place())?;
             Some(HandoffRow { place, delta: row.object.clone() })
         });
-        let rows = rows.filter(|row| !self.system.state().is_dropped(row.place.keyspace));
+        let rows = rows.filter(|row| !self.cluster.system.state().is_dropped(row.place.keyspace));
         let is_damaged = !page.damaged.is_empty() || page.nameless_count > 0;
         let receivers = target.zip(partition).map(|(to, of)| self.receivers(to, of));
         let Receivers { nodes: receivers, hold_for } = receivers.unwrap_or_default();
@@ -405,11 +393,11 @@ impl Node {
     }
 
     fn found_hints(&mut self, now: Now, cell: CellId, page: &ScanPage, out: &mut Vec<Effect>) {
-        self.handoff_calls.searches.remove(&cell);
+        self.repairs.handoff_calls.searches.remove(&cell);
         for row in &page.rows {
             let target = NodeId(row.key.keyspace().0);
             let bytes = HINT_BYTES + row.key.as_bytes().len() + row.object.len();
-            self.handoff.found(now.instant, target, row.key.partition(), bytes);
+            self.repairs.handoff.found(now.instant, target, row.key.partition(), bytes);
         }
         if let Some(last) = page.rows.last().filter(|_| !page.finished) {
             self.search_hints(cell, Some(&last.key), out);
@@ -417,32 +405,30 @@ impl Node {
         self.depart(now, out);
     }
 
-    fn give(
-        &mut self,
-        now: Now,
-        (id, to): (DeliveryId, NodeId),
-        (hold_for, row): (Option<NodeId>, HandoffRow),
-        (work, out): (&mut VecDeque<Work>, &mut Vec<Effect>),
-    ) {
-        let HandoffRow { place, delta } = row;
-        let request = match hold_for {
-            Some(target) => ReplicaRequest::Hold { target, place, delta },
-            None => ReplicaRequest::Apply { place, delta, cause: ApplyCause::Handoff },
-        };
+    fn deliver(&mut self, turn: &mut Turn<'_>, id: DeliveryId, to: NodeId, request: ReplicaRequest) {
         if to == self.config.node {
-            let deadline = now.instant + GIVE_DEADLINE;
-            self.serve(now, Asker::Handoff(id), (deadline, request, true), work);
+            let deadline = turn.now.instant + DELIVERY_DEADLINE;
+            self.serve(turn, Asker::Handoff(id), ReplicaCall { deadline, request, is_repair: true });
             return;
         }
-        let request_id = self.calls.fresh(Owner::Handoff);
-        self.handoff_calls.gives.insert(request_id, (id, to));
-        out.push(repair_call(to, request_id, PeerRequest::Replica(request)));
+        let request_id = self.routing.calls.fresh(Owner::Handoff);
+        self.repairs.handoff_calls.deliveries.insert(request_id, (id, to));
+        turn.out.push(repair_call(to, request_id, PeerRequest::Replica(request)));
+    }
+}
+
+/// Returns the request to apply a row, or to keep it as a hint for `hold_for`.
+fn delivery_request(row: HandoffRow, hold_for: Option<NodeId>) -> ReplicaRequest {
+    let HandoffRow { place, delta } = row;
+    match hold_for {
+        Some(target) => ReplicaRequest::Hold { target, place, delta },
+        None => ReplicaRequest::Apply { place, delta, cause: ApplyCause::Handoff },
     }
 }
 
 /// Creates a request for repair. It names no view, so it is served under any.
 fn repair_call(to: NodeId, request: RequestId, ask: PeerRequest) -> Effect {
-    Effect::Call { to, request, call: PeerCall::new(GIVE_DEADLINE, None, ask) }
+    Effect::Call { to, request, call: PeerCall::new(DELIVERY_DEADLINE, None, ask) }
 }
 
 /// Rows of one page to deliver: as many as the receiver can easily write to its log at once.
@@ -452,11 +438,11 @@ const PAGE_BYTES: usize = 1 << 20;
 /// Bytes that a hint takes in addition to its names and its delta, for its row, digest and feed entry.
 const HINT_BYTES: usize = 128;
 /// How long a node may take to store a delivered object. Shorter than the time after which a job is given up.
-const GIVE_DEADLINE: Duration = Duration::from_secs(10);
-/// Delay before other nodes are told their debts, so that many debts are sent together.
-const TELL_AFTER: Duration = Duration::from_millis(200);
-/// Delay before a debt is sent again that its node did not hear of or did not accept. Guess: long enough for
+const DELIVERY_DEADLINE: Duration = Duration::from_secs(10);
+/// Delay before notices are sent, so that many are sent together.
+const NOTIFY_AFTER: Duration = Duration::from_millis(200);
+/// Delay before a notice is sent again that its node did not hear of or did not accept. Guess: long enough for
 /// a node to return.
-const TELL_AGAIN_AFTER: Duration = Duration::from_secs(2);
-/// Most debts that are kept until their nodes can be told. Guess: all partitions of some classes and nodes.
-const DEBTS_COUNT_MAX: usize = 16_384;
+const NOTIFY_AGAIN_AFTER: Duration = Duration::from_secs(2);
+/// Most notices that are kept until their nodes can be reached. Guess: all partitions of some classes and nodes.
+const NOTICES_COUNT_MAX: usize = 16_384;

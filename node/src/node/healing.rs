@@ -22,8 +22,8 @@ impl Node {
         let pulls = room.pulls();
         RepairReport {
             compared: compared.collect(),
-            owed: self.handoff.undelivered(now),
-            unsettled_count: (self.coordinator.lingering_count() + self.untold_debts_count()) as u64,
+            owed: self.repairs.handoff.undelivered(now),
+            unsettled_count: (self.clients.coordinator.lingering_count() + self.unconfirmed_notices_count()) as u64,
             repaired: vec![
                 (RepairCause::ReadRepair, amount(joined.read_repair)),
                 (RepairCause::Handoff, amount(joined.handoff)),

@@ -5,7 +5,7 @@ use shoal_protocol::client::ClientCall;
 use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::peer::{PeerCall, PeerHello, PeerResponse};
 
-use super::access::Caller;
+use super::Caller;
 use crate::storage::{CellId, StoreDone};
 
 /// Identifies a client's connection within this process.

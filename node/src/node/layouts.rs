@@ -14,10 +14,11 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Class, NodeId, PARTITIONS_COUNT, Partition};
 use shoal_protocol::layout::{Intent, Layout};
 use shoal_protocol::member::Liveness;
-use shoal_protocol::time::{Instant, Now};
+use shoal_protocol::time::Now;
 
 use super::calls::Owner;
-use super::{ClientTag, Effect, Node, clients};
+use super::clients::{self, WaitingClient};
+use super::{Effect, Node};
 use crate::ring::{Ring, TransitionStep};
 use crate::system::{IntentCall, IntentCommand, SystemInput};
 
@@ -26,7 +27,7 @@ impl Node {
     pub(super) fn change_layout(
         &mut self,
         now: Now,
-        (tag, deadline): (ClientTag, Instant),
+        client: WaitingClient,
         change: LayoutChange,
         out: &mut Vec<Effect>,
     ) {
@@ -36,29 +37,24 @@ impl Node {
             LayoutChange::Remove { node, accept_data_loss } => self.removal(node, accept_data_loss),
         };
         match command {
-            Err(error) => clients::answer(tag, Err(error), out),
-            Ok(command) => self.intend(now, (tag, deadline), command, out),
+            Err(error) => clients::answer(client.tag, Err(error), out),
+            Ok(command) => self.intend(now, client, command, out),
         }
     }
 
     /// Passes a command to the system state. The client is answered when the state has accepted or refused
     /// it.
-    pub(super) fn intend(
-        &mut self,
-        now: Now,
-        (tag, deadline): (ClientTag, Instant),
-        command: IntentCommand,
-        out: &mut Vec<Effect>,
-    ) {
-        let request = self.calls.fresh(Owner::System);
+    pub(super) fn intend(&mut self, now: Now, client: WaitingClient, command: IntentCommand, out: &mut Vec<Effect>) {
+        let WaitingClient { tag, deadline } = client;
+        let request = self.routing.calls.fresh(Owner::System);
         let is_about_access = matches!(command, IntentCommand::Register(_) | IntentCommand::Revoke(_));
         let report = if is_about_access {
             Self::credentials_report
         } else {
             |node: &Self| ClientResponse::Layouts(node.layouts_report())
         };
-        self.system_calls.intents.insert(request, (tag, report));
-        self.tell_system(now, SystemInput::Intend(IntentCall { request, deadline, command }), out);
+        self.routing.system_calls.intents.insert(request, (tag, report));
+        self.notify_system(now, SystemInput::Intend(IntentCall { request, deadline, command }), out);
     }
 
     /// Returns the command that removes a node. If enough replicas are left, the node is treated like one
@@ -86,9 +82,9 @@ impl Node {
 
     fn is_there(&self, node: NodeId) -> bool {
         node == self.config.node
-            || self.alive.contains(&node)
-            || matches!(self.gossip.liveness(node), Liveness::Alive | Liveness::Suspect)
-                && self.gossip.member(node).is_some()
+            || self.cluster.peers.alive.contains(&node)
+            || matches!(self.cluster.peers.gossip.liveness(node), Liveness::Alive | Liveness::Suspect)
+                && self.cluster.peers.gossip.member(node).is_some()
     }
 
     /// Returns the partitions that would have too few reachable replicas without `node`.
@@ -99,8 +95,8 @@ impl Node {
             let left = ring.preference(partition).primaries.iter().filter(is_left).count();
             left < numbers.fences()
         };
-        let rings = || self.rings.iter().flat_map(|rings| rings.iter());
-        let classes = self.system.state().classes();
+        let rings = || self.cluster.rings.iter().flat_map(|rings| rings.iter());
+        let classes = self.cluster.system.state().classes();
         let all = classes.into_iter().flat_map(partitions);
         all.filter(|partition| rings().any(|ring| is_short(ring, *partition))).collect()
     }
@@ -114,18 +110,18 @@ impl Node {
     /// Returns this node's report on the layouts. If `sizes` is given, it includes the bytes that each node
     /// holds and that move.
     pub(super) fn layouts_weighed(&self, sizes: Option<&Sizes>) -> Layouts {
-        let Some(rings) = &self.rings else {
+        let Some(rings) = &self.cluster.rings else {
             let (active, nodes, moves, waits, parting) = Default::default();
             return Layouts { active, nodes, moves, waits, pulls: (0, 0), parting };
         };
         let target = rings.target();
-        let staged = self.system.state().staged();
+        let staged = self.cluster.system.state().staged();
         let planned = target.layout().intent().join(&Intent { nodes: staged.clone() });
         let after = Ring::new(Layout::new(planned, target.layout().stores().clone()));
         let before = rings.older().last().unwrap_or(target);
-        let classes = self.system.state().classes();
+        let classes = self.cluster.system.state().classes();
         let shares = |ring: &Ring| {
-            let mut shares: BTreeMap<NodeId, Share> = BTreeMap::new();
+            let mut shares: BTreeMap<NodeId, DataShare> = BTreeMap::new();
             for partition in classes.iter().flat_map(|class| partitions(*class)) {
                 for node in &ring.preference(partition).primaries {
                     let share = shares.entry(*node).or_default();
@@ -142,7 +138,7 @@ impl Node {
             classes.iter().map(|class| after.placement(*class).unusable().get(&node).copied().unwrap_or(0)).sum()
         };
         let node = |node: NodeId| {
-            let share = |shares: &BTreeMap<NodeId, Share>| shares.get(&node).copied().unwrap_or_default();
+            let share = |shares: &BTreeMap<NodeId, DataShare>| shares.get(&node).copied().unwrap_or_default();
             let (now, then) = (share(&now), share(&then));
             LayoutNode {
                 node,
@@ -157,7 +153,7 @@ impl Node {
         Layouts {
             active: rings.ids().collect(),
             nodes: nodes.into_iter().map(node).collect(),
-            moves: classes.iter().map(|&class| moves(class, (before, &after), sizes)).collect(),
+            moves: classes.iter().map(|&class| moves(class, before, &after, sizes)).collect(),
             waits: rings.older().iter().map(|from| self.wait(TransitionStep { from, to: target })).collect(),
             pulls: self.transition.counts(),
             parting: self.parting(),
@@ -168,7 +164,7 @@ impl Node {
     fn wait(&self, step: TransitionStep<'_>) -> LayoutWait {
         let evidence = self.evidence(step);
         let has_all = |node: &NodeId| {
-            self.system.state().classes().into_iter().all(|class| evidence.synced.contains(&(*node, class)))
+            self.cluster.system.state().classes().into_iter().all(|class| evidence.synced.contains(&(*node, class)))
         };
         let lacking = |nodes: &[NodeId], has: &dyn Fn(&NodeId) -> bool| {
             nodes.iter().copied().filter(|node| !has(node) && !evidence.gone.contains(node)).collect()
@@ -184,13 +180,13 @@ impl Node {
         if node == self.config.node {
             return self.config.name.clone();
         }
-        self.gossip.member(node).map(|member| member.name.clone()).unwrap_or_default()
+        self.cluster.peers.gossip.member(node).map(|member| member.name.clone()).unwrap_or_default()
     }
 }
 
 /// A node's share of the data under a layout.
 #[derive(Clone, Copy, Debug, Default)]
-struct Share {
+struct DataShare {
     partitions: u32,
     bytes: u64,
 }
@@ -206,7 +202,7 @@ fn partitions(class: Class) -> impl Iterator<Item = Partition> {
     (0..PARTITIONS_COUNT).map(move |index| Partition { class, index })
 }
 
-fn moves(class: Class, (before, after): (&Ring, &Ring), sizes: Option<&Sizes>) -> ClassMoves {
+fn moves(class: Class, before: &Ring, after: &Ring, sizes: Option<&Sizes>) -> ClassMoves {
     let mut moves = ClassMoves { class, partitions: 0, bytes: sizes.map(|_| 0) };
     for partition in partitions(class) {
         let (old, new) = (before.preference(partition), after.preference(partition));

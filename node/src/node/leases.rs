@@ -191,7 +191,7 @@ impl Node {
     /// Remembers an ack of a peer, to compare it with later claims.
     pub(super) fn note_ack(&mut self, from: NodeId, response: &PeerResponse) {
         if let PeerResponse::Applied(applied) | PeerResponse::Minted { applied, .. } = response
-            && let Some(process) = self.linked.get(&from)
+            && let Some(process) = self.cluster.peers.linked.get(&from)
         {
             self.leases.acked.note(*process, applied);
         }
@@ -280,12 +280,12 @@ impl Node {
     /// Asks all reachable nodes to confirm this node's leases, except those that were asked about the same
     /// leases already. Only the layout's members count, but any node may know of a later lease.
     pub(super) fn confirm_leases(&mut self, now: Now, out: &mut Vec<Effect>) {
-        if self.rings.is_none() {
+        if self.cluster.rings.is_none() {
             return;
         }
         let cells = self.cells.iter().filter_map(|(cell, replica)| Some((cell, replica.store().lease_to_confirm()?)));
         let stores: BTreeMap<CellId, StoreLease> = cells.collect();
-        if stores.is_empty() || !self.renewing.is_empty() || !self.leases.is_listed {
+        if stores.is_empty() || self.cells.is_renewing() || !self.leases.is_listed {
             // When a new lease is durable, the question is asked again.
             self.leases.question = None;
             return;
@@ -301,17 +301,17 @@ impl Node {
             is_taken: false,
         });
         question.again_at = now.instant + ANSWER_WITHIN;
-        for &to in self.alive.iter().filter(|node| **node != me) {
+        for &to in self.cluster.peers.alive.iter().filter(|node| **node != me) {
             let is_asked = question.confirmed_by.contains(&to) || question.asked.values().any(|asked| *asked == to);
             if !is_asked {
-                let id = self.calls.fresh(Owner::Leases);
+                let id = self.routing.calls.fresh(Owner::Leases);
                 let stores = question.stores.values().copied().collect();
                 let (boot_nonce, mut earlier) = (self.config.boot_nonce, self.leases.processes.clone());
                 earlier.pop();
                 let held = self.cells.iter().map(|(_, replica)| replica.store().synced()).collect();
                 let ask = PeerRequest::Node(NodeRequest::ConfirmLeases { stores, boot_nonce, earlier, held });
                 question.asked.insert(id, to);
-                out.push(self.call(to, id, (ANSWER_WITHIN, ask)));
+                out.push(self.call(to, id, ANSWER_WITHIN, ask));
             }
         }
         self.leases.question = Some(question);
@@ -387,7 +387,7 @@ impl Node {
         if self.doubles.is_refused(now.instant) && !self.leases.is_proven {
             return;
         }
-        let Some(layout) = self.rings.as_ref().map(|rings| rings.target().layout()) else { return };
+        let Some(layout) = self.cluster.rings.as_ref().map(|rings| rings.target().layout()) else { return };
         let Some(question) = &mut self.leases.question else { return };
         let confirmed = question.confirmed_by.iter().filter(|node| layout.lists(**node)).count();
         // The node that knows better need not be among the first to answer. So after a start all members must
@@ -400,13 +400,13 @@ impl Node {
         }
         question.is_answered = true;
         for (cell, store) in question.stores.clone() {
-            let mut work = self.queue();
-            self.run_cell(cell, &mut work, |replica, effects| replica.lease_confirmed(now, store, effects));
-            self.route(now, work, out);
+            let mut turn = self.begin_turn(now, out);
+            self.run_cell(&mut turn, cell, |replica, effects| replica.lease_confirmed(now, store, effects));
+            self.route(turn);
         }
         if !std::mem::replace(&mut self.leases.is_proven, true) {
             self.leases.rivals.forget_own();
-            self.tell_system(now, SystemInput::Proven, out);
+            self.notify_system(now, SystemInput::Proven, out);
         }
     }
 }

@@ -21,7 +21,7 @@ use shoal_protocol::id::{KeyspaceId, NodeId, RequestId};
 use shoal_protocol::peer::{NodeRequest, PeerRequest, PeerResponse};
 use shoal_protocol::time::{Instant, Now};
 
-use super::calls::Owner;
+use super::calls::{Owner, PeerAnswer};
 use super::{ClientTag, Effect, Node, clients};
 use crate::coordinator::Call;
 use crate::ring::Ring;
@@ -29,12 +29,12 @@ use crate::system::SystemInput;
 
 /// A client's request that waits.
 #[derive(Debug)]
-struct Asked {
+struct Lookup {
     tag: ClientTag,
     call: Call<ClientRequest>,
 }
 
-impl Asked {
+impl Lookup {
     /// Returns whether the request has a keyspace's name, not its id.
     fn is_for_name(&self) -> bool {
         matches!(self.call.request, ClientRequest::Keyspace(_))
@@ -44,16 +44,16 @@ impl Asked {
 #[derive(Debug, Default)]
 pub(super) struct Lookups {
     /// Requests that the current round serves.
-    open: Vec<Asked>,
+    open: Vec<Lookup>,
     /// Requests that came after the current round had begun.
-    next: Vec<Asked>,
+    next: Vec<Lookup>,
     /// The current round, as long as requests wait for it.
-    round: Option<Round>,
+    round: Option<LookupRound>,
 }
 
 /// The questions that were sent to all nodes at one time.
 #[derive(Debug)]
-struct Round {
+struct LookupRound {
     /// Questions that are not answered yet.
     waiting: BTreeMap<RequestId, NodeId>,
     /// Nodes that had the same system state as this node, or have sent theirs.
@@ -66,7 +66,7 @@ struct Round {
 
 /// The answers of a round, compared with those that are needed.
 #[derive(Clone, Copy, Debug)]
-struct Heard {
+struct AnswerCount {
     replied: u8,
     needed: u8,
 }
@@ -116,7 +116,7 @@ impl Node {
             ClientRequest::Cluster(ClusterRequest::Explain { place }) => !self.knows(place.keyspace),
             ClientRequest::Keyspace(
                 KeyspaceRequest::Show { name } | KeyspaceRequest::Set { name, .. } | KeyspaceRequest::Drop { name },
-            ) => self.system.keyspace_by_name(name).is_none(),
+            ) => self.cluster.system.keyspace_by_name(name).is_none(),
             ClientRequest::Keyspace(KeyspaceRequest::Create { .. } | KeyspaceRequest::List)
             | ClientRequest::Cluster(_)
             | ClientRequest::Access(_) => false,
@@ -125,14 +125,14 @@ impl Node {
 
     /// Returns whether this node knows the keyspace, or knows that it was dropped.
     fn knows(&self, id: KeyspaceId) -> bool {
-        self.system.keyspace_by_id(id).is_some() || self.system.state().is_dropped(id)
+        self.cluster.system.keyspace_by_id(id).is_some() || self.cluster.system.state().is_dropped(id)
     }
 
     /// Lets a request wait until other nodes were asked about the keyspaces that it names.
     pub(super) fn look_up(&mut self, now: Now, tag: ClientTag, call: Call<ClientRequest>, out: &mut Vec<Effect>) {
         let deadline = call.deadline;
-        self.lookups.next.push(Asked { tag, call });
-        match &mut self.lookups.round {
+        self.clients.lookups.next.push(Lookup { tag, call });
+        match &mut self.clients.lookups.round {
             Some(round) => round.look_at = round.look_at.min(deadline),
             None => self.advance_lookups(now, out),
         }
@@ -140,40 +140,37 @@ impl Node {
 
     /// Asks all reachable nodes for the requests that wait for the next round.
     fn begin_round(&mut self, now: Now, out: &mut Vec<Effect>) {
-        self.lookups.open = std::mem::take(&mut self.lookups.next);
-        let fingerprint = self.system.state().fingerprint();
-        let peers: Vec<NodeId> = self.alive.iter().copied().filter(|node| *node != self.config.node).collect();
+        self.clients.lookups.open = std::mem::take(&mut self.clients.lookups.next);
+        let fingerprint = self.cluster.system.state().fingerprint();
+        let peers: Vec<NodeId> =
+            self.cluster.peers.alive.iter().copied().filter(|node| *node != self.config.node).collect();
         let mut waiting = BTreeMap::new();
         for to in peers {
-            let id = self.calls.fresh(Owner::Lookups);
+            let id = self.routing.calls.fresh(Owner::Lookups);
             waiting.insert(id, to);
-            let request = PeerRequest::Node(NodeRequest::CompareSystem { fingerprint, wall: self.clocks.last() });
-            out.push(self.call(to, id, (ROUND_MAX, request)));
+            let request =
+                PeerRequest::Node(NodeRequest::CompareSystem { fingerprint, wall: self.cluster.peers.clocks.last() });
+            out.push(self.call(to, id, ROUND_MAX, request));
         }
         let (heard, until) = (BTreeSet::from([self.config.node]), now.instant + ROUND_MAX);
-        self.lookups.round = Some(Round { waiting, heard, until, look_at: until });
+        self.clients.lookups.round = Some(LookupRound { waiting, heard, until, look_at: until });
     }
 
     /// Continues without a node that cannot be reached any more.
     pub(super) fn lookups_lost(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
-        self.lookups.lose(node);
+        self.clients.lookups.lose(node);
         self.advance_lookups(now, out);
     }
 
     /// Handles the answer to a question of a lookup.
-    pub(super) fn look_up_answered(
-        &mut self,
-        now: Now,
-        from: NodeId,
-        (question, response): (RequestId, PeerResponse),
-        out: &mut Vec<Effect>,
-    ) {
+    pub(super) fn look_up_answered(&mut self, now: Now, answer: PeerAnswer, out: &mut Vec<Effect>) {
+        let PeerAnswer { from, request, response } = answer;
         let is_heard = matches!(response, PeerResponse::System { .. } | PeerResponse::Same);
-        if !self.lookups.answered(from, question, is_heard) {
+        if !self.clients.lookups.answered(from, request, is_heard) {
             return;
         }
         if let PeerResponse::System { state } = response {
-            self.tell_system(now, SystemInput::Heard { from, state }, out);
+            self.notify_system(now, SystemInput::Heard { from, state }, out);
         }
         self.advance_lookups(now, out);
     }
@@ -182,65 +179,66 @@ impl Node {
     /// cannot. Begins the next round if the current one is over, or serves no more requests.
     pub(super) fn advance_lookups(&mut self, now: Now, out: &mut Vec<Effect>) {
         loop {
-            self.judge_lookups(now, out);
-            let is_over = |round: &Round| round.waiting.is_empty() || round.until <= now.instant;
-            if !self.lookups.open.is_empty() && !self.lookups.round.as_ref().is_none_or(is_over) {
+            self.resolve_lookups(now, out);
+            let is_over = |round: &LookupRound| round.waiting.is_empty() || round.until <= now.instant;
+            if !self.clients.lookups.open.is_empty() && !self.clients.lookups.round.as_ref().is_none_or(is_over) {
                 return;
             }
             // The last answers of a round may still have to become durable.
-            if !self.lookups.open.is_empty() && !self.system.is_settled() {
+            if !self.clients.lookups.open.is_empty() && !self.cluster.system.is_settled() {
                 return;
             }
-            self.lookups.round = None;
-            if self.lookups.next.is_empty() {
+            self.clients.lookups.round = None;
+            if self.clients.lookups.next.is_empty() {
                 return;
             }
             self.begin_round(now, out);
         }
     }
 
-    fn judge_lookups(&mut self, now: Now, out: &mut Vec<Effect>) {
-        let Some(round) = &self.lookups.round else { return };
+    fn resolve_lookups(&mut self, now: Now, out: &mut Vec<Effect>) {
+        let Some(round) = &self.clients.lookups.round else { return };
         let (is_over, until) = (round.waiting.is_empty() || round.until <= now.instant, round.until);
         let (for_name, for_id) = (
             self.heard(round, |ring| ring.layout().majority()),
             self.heard(round, |ring| ring.layout().members().len()),
         );
-        let is_settled = self.system.is_settled();
+        let is_settled = self.cluster.system.is_settled();
         let mut look_at = until;
-        for asked in std::mem::take(&mut self.lookups.open) {
-            let Heard { replied, needed } = if asked.is_for_name() { for_name } else { for_id };
+        for asked in std::mem::take(&mut self.clients.lookups.open) {
+            let AnswerCount { replied, needed } = if asked.is_for_name() { for_name } else { for_id };
             if !self.names_unknown(&asked.call.request) || (is_settled && replied >= needed) {
                 self.begin(now, asked.tag, asked.call, out);
             } else if (is_settled && is_over) || asked.call.deadline <= now.instant {
                 clients::answer(asked.tag, Err(RequestError::Unavailable { replied, needed }), out);
             } else {
                 look_at = look_at.min(asked.call.deadline);
-                self.lookups.open.push(asked);
+                self.clients.lookups.open.push(asked);
             }
         }
-        for asked in self.lookups.next.extract_if(.., |asked| asked.call.deadline <= now.instant) {
-            let Heard { needed, .. } = if asked.is_for_name() { for_name } else { for_id };
+        for asked in self.clients.lookups.next.extract_if(.., |asked| asked.call.deadline <= now.instant) {
+            let AnswerCount { needed, .. } = if asked.is_for_name() { for_name } else { for_id };
             clients::answer(asked.tag, Err(RequestError::Unavailable { replied: 0, needed }), out);
         }
-        if let Some(round) = &mut self.lookups.round {
-            round.look_at = self.lookups.next.iter().map(|asked| asked.call.deadline).fold(look_at, Instant::min);
+        if let Some(round) = &mut self.clients.lookups.round {
+            round.look_at =
+                self.clients.lookups.next.iter().map(|asked| asked.call.deadline).fold(look_at, Instant::min);
         }
     }
 
     /// Returns how many members have answered and how many must. Members that are catching up do not count,
     /// because they may have lost the keyspace.
-    fn heard(&self, round: &Round, needed: impl Fn(&Ring) -> usize) -> Heard {
-        let small = |count: usize| u8::try_from(count).unwrap_or(u8::MAX);
+    fn heard(&self, round: &LookupRound, needed: impl Fn(&Ring) -> usize) -> AnswerCount {
+        let saturating_u8 = |count: usize| u8::try_from(count).unwrap_or(u8::MAX);
         let count = |ring: &Ring| {
-            let counts = |node: &&NodeId| ring.layout().lists(**node) && !self.replaced.contains_key(*node);
+            let counts = |node: &&NodeId| ring.layout().lists(**node) && !self.cluster.replaced.contains_key(*node);
             (round.heard.iter().filter(counts).count(), needed(ring))
         };
         let missing = |(heard, needed): &(usize, usize)| needed.saturating_sub(*heard);
-        let furthest = self.rings.iter().flat_map(|rings| rings.iter()).map(count).max_by_key(missing);
-        furthest.map_or(Heard { replied: 0, needed: u8::MAX }, |(heard, needed)| Heard {
-            replied: small(heard),
-            needed: small(needed),
+        let furthest = self.cluster.rings.iter().flat_map(|rings| rings.iter()).map(count).max_by_key(missing);
+        furthest.map_or(AnswerCount { replied: 0, needed: u8::MAX }, |(heard, needed)| AnswerCount {
+            replied: saturating_u8(heard),
+            needed: saturating_u8(needed),
         })
     }
 }

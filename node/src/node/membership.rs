@@ -19,35 +19,35 @@ impl Node {
     /// Handles a new connection to another node.
     pub(super) fn peer_up(&mut self, now: Now, hello: PeerHello, out: &mut Vec<Effect>) {
         let node = hello.member.node;
-        self.linked.insert(node, hello.member.boot_nonce);
-        self.clocks.heard(node, hello.wall, now.instant);
+        self.cluster.peers.linked.insert(node, hello.member.boot_nonce);
+        self.cluster.peers.clocks.heard(node, hello.wall, now.instant);
         self.gossip(now, GossipInput::Met(hello.member), out);
-        self.judge(now, node, out);
+        self.update_reachability(now, node, out);
     }
 
     /// Handles the end of the connection to another node.
     pub(super) fn peer_down(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
-        self.linked.remove(&node);
-        self.clocks.forget(node);
-        self.judge(now, node, out);
+        self.cluster.peers.linked.remove(&node);
+        self.cluster.peers.clocks.forget(node);
+        self.update_reachability(now, node, out);
         self.gossip(now, GossipInput::Lost(node), out);
     }
 
     /// Passes an input to gossip, and handles the outputs.
     pub(super) fn gossip(&mut self, now: Now, input: GossipInput, out: &mut Vec<Effect>) {
         let mut outputs = Vec::new();
-        self.gossip.handle(now.instant, input, &mut outputs);
+        self.cluster.peers.gossip.handle(now.instant, input, &mut outputs);
         for output in outputs {
             match output {
                 Output::Packet { to, bytes } => out.push(Effect::Gossip { to, parcel: Parcel::Packet(bytes) }),
                 Output::Message { to, bytes } => out.push(Effect::Gossip { to, parcel: Parcel::Message(bytes) }),
                 Output::Changed(node) => self.member_changed(now, node, out),
                 Output::Up(node) | Output::Suspect(node) | Output::Down(node) | Output::Left(node) => {
-                    let liveness = self.gossip.liveness(node);
+                    let liveness = self.cluster.peers.gossip.liveness(node);
                     tracing::info!(%node, ?liveness, "gossip");
-                    self.judge(now, node, out);
+                    self.update_reachability(now, node, out);
                 }
-                Output::Forgotten(node) => self.judge(now, node, out),
+                Output::Forgotten(node) => self.update_reachability(now, node, out),
                 Output::Cloned { boot_nonce } => {
                     tracing::error!(
                         boot_nonce,
@@ -57,7 +57,7 @@ impl Node {
                     // The nodes that have noted leases of the other process will tell this one.
                     self.confirm_leases_anew(now, out);
                 }
-                Output::LeaveSpread => self.has_left = true,
+                Output::LeaveSpread => self.cluster.peers.has_left = true,
             }
         }
     }
@@ -65,58 +65,58 @@ impl Node {
     /// Spreads this node's own description, if it has changed.
     pub(super) fn describe(&mut self, now: Now, out: &mut Vec<Effect>) {
         let own = self.own_member();
-        if *self.gossip.own() != own {
+        if *self.cluster.peers.gossip.own() != own {
             self.gossip(now, GossipInput::Describe(own), out);
         }
     }
 
     /// Returns this node's own description.
     pub(super) fn own_member(&self) -> Member {
-        let layouts = self.system.layouts().iter().map(|layout| layout.id());
+        let layouts = self.cluster.system.layouts().iter().map(|layout| layout.id());
         Member { presence: self.presence(), ..self.config.member(self.cells.leases(), layouts.collect()) }
     }
 
     pub(super) fn is_suspect(&self, node: NodeId) -> bool {
-        self.gossip.liveness(node) == Liveness::Suspect
+        self.cluster.peers.gossip.liveness(node) == Liveness::Suspect
     }
 
     fn member_changed(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
-        let Some(member) = self.gossip.member(node) else { return };
+        let Some(member) = self.cluster.peers.gossip.member(node) else { return };
         out.push(Effect::Learn { member: member.clone() });
-        if self.alive.contains(&node) {
-            self.tell_system_of(now, node, out);
+        if self.cluster.peers.alive.contains(&node) {
+            self.notify_system_of(now, node, out);
         }
     }
 
     /// Updates whether a node can be reached, and tells the rooms if that has changed.
-    fn judge(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
-        let is_alive = match self.gossip.liveness(node) {
-            Liveness::Alive | Liveness::Suspect => self.linked.contains_key(&node),
+    fn update_reachability(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
+        let is_alive = match self.cluster.peers.gossip.liveness(node) {
+            Liveness::Alive | Liveness::Suspect => self.cluster.peers.linked.contains_key(&node),
             Liveness::Down | Liveness::Left => false,
         };
         if self.is_suspect(node) {
-            self.suspects.insert(node);
+            self.cluster.peers.suspects.insert(node);
         } else {
-            self.suspects.remove(&node);
+            self.cluster.peers.suspects.remove(&node);
         }
-        if is_alive && self.alive.insert(node) {
-            self.tell_system_of(now, node, out);
+        if is_alive && self.cluster.peers.alive.insert(node) {
+            self.notify_system_of(now, node, out);
             self.confirm_leases(now, out);
             self.came(now, node);
             self.advance_handoff(now, out);
             self.repair(now, RepairInput::PeerUp(node), out);
             self.advance_transition(now, out);
-        } else if !is_alive && self.alive.remove(&node) {
+        } else if !is_alive && self.cluster.peers.alive.remove(&node) {
             self.went(node);
             self.lose(now, node, out);
             self.advance_transition(now, out);
         }
     }
 
-    fn tell_system_of(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
-        let Some(member) = self.gossip.member(node) else { return };
+    fn notify_system_of(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
+        let Some(member) = self.cluster.peers.gossip.member(node) else { return };
         let Some(incarnation) = member.incarnation() else { return };
         let role = role(member.zone.clone(), member.weight);
-        self.tell_system(now, SystemInput::PeerUp { node, role, incarnation }, out);
+        self.notify_system(now, SystemInput::PeerUp { node, role, incarnation }, out);
     }
 }

@@ -4,12 +4,11 @@
 //! Invariant: a request for data is served only if this node and the sender have the same view. Otherwise it
 //! is refused with `UnknownView`, and both nodes exchange their system state (docs/design/layouts.md#views).
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use shoal_protocol::client::PROTOCOL_VERSIONS;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{Class, KeyspaceId, NodeId, Partition, RequestId, ViewId};
+use shoal_protocol::id::{Class, KeyspaceId, Partition, ViewId};
 use shoal_protocol::layout::Layout;
 use shoal_protocol::peer::{
     COMPACT_EPOCH, NodeRequest, PeerCall, PeerHello, PeerRequest, PeerResponse, Refusal, ReplicaRequest,
@@ -17,11 +16,20 @@ use shoal_protocol::peer::{
 use shoal_protocol::time::{Instant, Now};
 
 use super::leases::Claim;
-use super::work::refused;
-use super::{Asker, Effect, LinkId, Node, Work};
+use super::work::{Turn, refused};
+use super::{Asker, Effect, Node, PeerTag};
 use crate::replica::Question;
 use crate::storage::hint_partition;
 use crate::system::{SystemAsk, SystemInput};
+
+/// A request to this node's replica that was not checked yet.
+#[derive(Debug)]
+pub(super) struct ReplicaCall {
+    pub(super) deadline: Instant,
+    pub(super) request: ReplicaRequest,
+    /// Whether the request names no view, as those of repair and handoff do.
+    pub(super) is_repair: bool,
+}
 
 impl Node {
     /// Returns this node's description of itself, which it sends when it connects to another node.
@@ -31,9 +39,9 @@ impl Node {
             versions: PROTOCOL_VERSIONS,
             cluster: self.config.cluster,
             member: self.own_member(),
-            view: self.system.view(),
-            founded: self.system.state().formed().map(Layout::id),
-            wall: self.clocks.last(),
+            view: self.cluster.system.view(),
+            founded: self.cluster.system.state().formed().map(Layout::id),
+            wall: self.cluster.peers.clocks.last(),
         }
     }
 
@@ -58,7 +66,7 @@ impl Node {
                 RequestError::NotServing { reason: "another process of this node is starting, too".into() }
             });
         }
-        let founded = self.system.state().formed().map(Layout::id);
+        let founded = self.cluster.system.state().formed().map(Layout::id);
         if founded.is_some() && hello.founded.is_some() && founded != hello.founded {
             return incompatible("this is another cluster, which was formed with the same name and secret".into());
         }
@@ -66,62 +74,60 @@ impl Node {
     }
 
     /// Handles a request of another node.
-    pub(super) fn peer_call(
-        &mut self,
-        now: Now,
-        (link, from, request): (LinkId, NodeId, RequestId),
-        call: PeerCall,
-        out: &mut Vec<Effect>,
-    ) {
+    pub(super) fn peer_call(&mut self, now: Now, peer: PeerTag, call: PeerCall, out: &mut Vec<Effect>) {
         if call.compact_epoch != COMPACT_EPOCH {
             let response = PeerResponse::Refused(Refusal::OtherEpoch);
-            return out.push(Effect::AnswerPeer { link, request, response });
+            return out.push(peer.answer(response));
         }
-        let (asker, peer) = (Asker::Peer(link, request), (link, from, request));
+        let asker = Asker::Peer(peer.link, peer.request);
         match call.request {
             PeerRequest::Node(ask) => self.node_asked(now, peer, ask, out),
             PeerRequest::Replica(ask) => {
                 if self.admits(now, peer, call.view, out) {
                     let deadline = now.instant + Duration::from_millis(u64::from(call.deadline_ms));
-                    let mut work = self.queue();
-                    self.serve(now, asker, (deadline, ask, call.view.is_none()), &mut work);
-                    self.route(now, work, out);
+                    let mut turn = self.begin_turn(now, out);
+                    self.serve(
+                        &mut turn,
+                        asker,
+                        ReplicaCall { deadline, request: ask, is_repair: call.view.is_none() },
+                    );
+                    self.route(turn);
                 }
             }
             PeerRequest::Repair(ask) => {
                 if self.admits(now, peer, call.view, out) {
-                    let mut work = self.queue();
-                    if self.is_put_off(now, from, &ask) {
-                        work.push_back(refused(asker, Refusal::Overloaded));
+                    let mut turn = self.begin_turn(now, out);
+                    if self.is_put_off(now, peer.from, &ask) {
+                        turn.work.push_back(refused(asker, Refusal::Overloaded));
                     } else {
-                        self.compare_asked(asker, ask, &mut work);
+                        self.compare_asked(&mut turn, asker, ask);
                     }
-                    self.route(now, work, out);
+                    self.route(turn);
                 }
             }
         }
     }
 
     /// Answers a peer without asking a replica.
-    fn node_asked(
-        &mut self,
-        now: Now,
-        (link, from, request): (LinkId, NodeId, RequestId),
-        ask: NodeRequest,
-        out: &mut Vec<Effect>,
-    ) {
+    fn node_asked(&mut self, now: Now, peer: PeerTag, ask: NodeRequest, out: &mut Vec<Effect>) {
         let response = match ask {
             NodeRequest::CompareSystem { fingerprint, wall } => {
-                self.clocks.heard(from, wall, now.instant);
-                return self.system_asked(now, (link, from, request), SystemAsk::Compare(fingerprint), out);
+                self.cluster.peers.clocks.heard(peer.from, wall, now.instant);
+                return self.system_asked(now, peer, SystemAsk::Compare(fingerprint), out);
             }
             NodeRequest::JoinSystem { state } => {
-                return self.system_asked(now, (link, from, request), SystemAsk::Join(state), out);
+                return self.system_asked(now, peer, SystemAsk::Join(state), out);
             }
             NodeRequest::ConfirmLeases { stores, boot_nonce, earlier, held } => {
+                let PeerTag { link, from, request } = peer;
                 return self.leases_asked(now, Claim { link, request, from, stores, boot_nonce, earlier, held }, out);
             }
-            NodeRequest::Owe { target, partition, after } => self.asked_to_owe(now, (target, partition, after), out),
+            NodeRequest::Owe { target, partition, after } => {
+                let mut turn = self.begin_turn(now, out);
+                let response = self.missed_writes_reported(&mut turn, target, partition, after);
+                self.route(turn);
+                response
+            }
             NodeRequest::Members => PeerResponse::Members(self.members_status()),
             NodeRequest::Report => PeerResponse::Report(Box::new(self.repair_report(now.instant))),
             NodeRequest::Drain => {
@@ -129,21 +135,15 @@ impl Node {
                 PeerResponse::Members(self.members_status())
             }
         };
-        out.push(Effect::AnswerPeer { link, request, response });
+        out.push(peer.answer(response));
     }
 
     /// Checks whether the replicas may answer a peer now. If not, refuses its request.
-    fn admits(
-        &mut self,
-        now: Now,
-        (link, from, request): (LinkId, NodeId, RequestId),
-        view: Option<ViewId>,
-        out: &mut Vec<Effect>,
-    ) -> bool {
-        let refused = |why: Refusal| Effect::AnswerPeer { link, request, response: PeerResponse::Refused(why) };
-        if view.is_some_and(|view| view != self.system.view()) {
+    fn admits(&mut self, now: Now, peer: PeerTag, view: Option<ViewId>, out: &mut Vec<Effect>) -> bool {
+        let refused = |why: Refusal| peer.answer(PeerResponse::Refused(why));
+        if view.is_some_and(|view| view != self.cluster.system.view()) {
             out.push(refused(Refusal::UnknownView));
-            self.tell_system(now, SystemInput::Differs(from), out);
+            self.notify_system(now, SystemInput::Differs(peer.from), out);
             return false;
         }
         let is_overloaded = self.cells.waiting_count() >= self.config.limits.replica_requests_max;
@@ -154,29 +154,19 @@ impl Node {
     }
 
     /// Passes a request to the cell of its partition, if this node holds that partition.
-    pub(super) fn serve(
-        &mut self,
-        now: Now,
-        asker: Asker,
-        (deadline, request, is_repair): (Instant, ReplicaRequest, bool),
-        work: &mut VecDeque<Work>,
-    ) {
-        match self.owned(now, (&request, is_repair), work) {
-            Ok(partition) => self.ask_cell(now, Question { from: asker, deadline, partition, request }, work),
-            Err(why) => work.push_back(refused(asker, why)),
+    pub(super) fn serve(&mut self, turn: &mut Turn<'_>, asker: Asker, call: ReplicaCall) {
+        let ReplicaCall { deadline, request, is_repair } = call;
+        match self.owned(turn, &request, is_repair) {
+            Ok(partition) => self.ask_cell(turn, Question { from: asker, deadline, partition, request }),
+            Err(why) => turn.work.push_back(refused(asker, why)),
         }
     }
 
     /// Returns the partition of a request for data, if the keyspace exists and this node may serve the
     /// partition. Hints have partitions of their own.
-    fn owned(
-        &mut self,
-        now: Now,
-        (request, is_repair): (&ReplicaRequest, bool),
-        work: &mut VecDeque<Work>,
-    ) -> Result<Partition, Refusal> {
+    fn owned(&mut self, turn: &mut Turn<'_>, request: &ReplicaRequest, is_repair: bool) -> Result<Partition, Refusal> {
         if let ReplicaRequest::Hold { target, place, delta } = request {
-            return self.check_hold(now, *target, (place, delta), work);
+            return self.check_hold(turn, *target, place, delta);
         }
         let class = self.class_of(request.keyspace())?;
         let partition = request.partition(class);
@@ -187,18 +177,18 @@ impl Node {
         if partition.class != class {
             return Err(Refusal::Malformed);
         }
-        let rings = self.rings.as_ref().ok_or(Refusal::UnknownView)?;
+        let rings = self.cluster.rings.as_ref().ok_or(Refusal::UnknownView)?;
         if !rings.is_owner(self.config.node, partition) {
             return Err(Refusal::NotReplica);
         }
-        self.check_may_serve(partition, (request, is_repair)).map(|()| partition)
+        self.check_may_serve(partition, request, is_repair).map(|()| partition)
     }
 
     /// Returns the class of a keyspace.
     pub(super) fn class_of(&self, keyspace: KeyspaceId) -> Result<Class, Refusal> {
-        match self.system.keyspace_by_id(keyspace) {
+        match self.cluster.system.keyspace_by_id(keyspace) {
             Some(info) => Ok(info.spec.class),
-            None if self.system.state().is_dropped(keyspace) => {
+            None if self.cluster.system.state().is_dropped(keyspace) => {
                 Err(Refusal::Request(RequestError::KeyspaceGone { id: keyspace }))
             }
             // The keyspace may have been created a moment ago, and this node has not heard of it yet.

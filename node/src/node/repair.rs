@@ -6,7 +6,7 @@
 //! Invariants: a request of repair names no view. A loss of rows is noted durably, with the dot floor, before
 //! the rows are healed.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use shoal_protocol::id::{
@@ -17,17 +17,21 @@ use shoal_protocol::repair::RepairAsk;
 use shoal_protocol::time::{Instant, Now};
 
 use super::calls::{CallId, Owner};
-use super::{Asker, Effect, Node, NodeConfig, Work};
+use super::handoff::HandoffCalls;
+use super::work::{Turn, Work};
+use super::{Asker, Effect, Node, NodeConfig};
 use crate::repair::{
-    HeldData, Holding, KEYS_BYTES_MAX, QuestionId, Repair, RepairEffect, RepairInput, RowServer, ServeEffect,
+    Handoff, HeldData, Holding, KEYS_BYTES_MAX, QuestionId, Repair, RepairEffect, RepairInput, RowServer, ServeEffect,
 };
 use crate::replica::{DotFloor, Question, ReplicaEffect};
 use crate::storage::{CellId, IngestId, KeysId, KeysRequest, RepairEvent, RowKey, StoreEffect};
 
-/// The repair room, and its pending work in the cells.
+/// The parts of the repair room, and their pending work in the cells.
 #[derive(Debug)]
 pub(super) struct Repairs {
     pub(super) room: Repair,
+    pub(super) handoff: Handoff,
+    pub(super) handoff_calls: HandoffCalls,
     server: RowServer<Asker>,
     /// Questions that wait for flushes, each with the lsn up to which the cells must flush.
     flushes: BTreeMap<QuestionId, BTreeMap<CellId, Lsn>>,
@@ -40,17 +44,19 @@ pub(super) struct Repairs {
 #[derive(Debug, PartialEq, Eq)]
 struct HeldBy {
     layouts: Vec<LayoutId>,
-    keyspaces: Keyspaces,
+    keyspaces: KeyspacesByClass,
     /// Partitions that were given away and still have rows here.
     leftovers: BTreeSet<Partition>,
 }
 
-type Keyspaces = BTreeMap<Class, BTreeSet<KeyspaceId>>;
+type KeyspacesByClass = BTreeMap<Class, BTreeSet<KeyspaceId>>;
 
 impl Repairs {
     pub(super) fn new(config: &NodeConfig, cells_count: usize, seed: [u8; 32]) -> Self {
         Self {
             room: Repair::new(config.node, config.limits.repair, seed),
+            handoff: Handoff::new(config.limits.handoff),
+            handoff_calls: HandoffCalls::default(),
             server: RowServer::new(u8::try_from(cells_count).unwrap_or(u8::MAX)),
             flushes: BTreeMap::new(),
             ingests: BTreeMap::new(),
@@ -66,16 +72,16 @@ impl Repairs {
 impl Node {
     /// Passes an input to repair, and carries out the effects.
     pub(super) fn repair(&mut self, now: Now, input: RepairInput, out: &mut Vec<Effect>) {
-        let mut work = self.queue();
-        self.tell_repair(now, input, &mut work);
-        self.route(now, work, out);
+        let mut turn = self.begin_turn(now, out);
+        self.notify_repair(&mut turn, input);
+        self.route(turn);
     }
 
-    /// Passes an input to repair, and adds the effects to `work`.
-    pub(super) fn tell_repair(&mut self, now: Now, input: RepairInput, work: &mut VecDeque<Work>) {
+    /// Passes an input to repair, and adds the effects to the turn's queue.
+    pub(super) fn notify_repair(&mut self, turn: &mut Turn<'_>, input: RepairInput) {
         let mut effects = Vec::new();
-        self.repairs.room.handle(now.instant, input, &mut effects);
-        work.extend(effects.into_iter().map(Work::Repair));
+        self.repairs.room.handle(turn.now.instant, input, &mut effects);
+        turn.work.extend(effects.into_iter().map(Work::Repair));
     }
 
     /// Tells repair what this node holds, if that has changed.
@@ -87,9 +93,9 @@ impl Node {
 
     /// Returns what this node holds, if that has changed since the last call.
     pub(super) fn newly_held(&mut self) -> Option<HeldData> {
-        let rings = self.rings.as_ref()?;
-        let mut keyspaces = Keyspaces::new();
-        for info in self.system.keyspaces().values() {
+        let rings = self.cluster.rings.as_ref()?;
+        let mut keyspaces = KeyspacesByClass::new();
+        for info in self.cluster.system.keyspaces().values() {
             keyspaces.entry(info.spec.class).or_default().insert(info.id);
         }
         let held_by = HeldBy { layouts: rings.ids().collect(), keyspaces, leftovers: self.former.leftovers().clone() };
@@ -121,7 +127,7 @@ impl Node {
     }
 
     /// Answers a question of a comparison, from another node or from this node's own repair.
-    pub(super) fn compare_asked(&mut self, from: Asker, ask: RepairAsk, work: &mut VecDeque<Work>) {
+    pub(super) fn compare_asked(&mut self, turn: &mut Turn<'_>, from: Asker, ask: RepairAsk) {
         let is_own = matches!(from, Asker::Repair(_));
         let is_shown = |partition: &Partition| is_own || self.may_compare(*partition);
         let shown = if ask == RepairAsk::Sizes {
@@ -131,20 +137,14 @@ impl Node {
         };
         let mut effects = Vec::new();
         self.repairs.server.ask(from, ask, &shown, &mut effects);
-        work.extend(effects.into_iter().map(Work::Serve));
+        turn.work.extend(effects.into_iter().map(Work::Serve));
     }
 
-    pub(super) fn route_serve(
-        &mut self,
-        now: Now,
-        effect: ServeEffect<Asker>,
-        work: &mut VecDeque<Work>,
-        out: &mut Vec<Effect>,
-    ) {
+    pub(super) fn route_serve(&mut self, turn: &mut Turn<'_>, effect: ServeEffect<Asker>) {
         let mut effects = Vec::new();
         let cell = match effect {
-            ServeEffect::Answer { to, response } => return self.answer_asker(now, to, response, (work, out)),
-            ServeEffect::Flush { question, partitions } => return self.flush_for(question, &partitions, work),
+            ServeEffect::Answer { to, response } => return self.answer_asker(turn, to, response),
+            ServeEffect::Flush { question, partitions } => return self.flush_for(turn, question, &partitions),
             ServeEffect::List(cell) => {
                 self.cells.get(cell).store().list_partitions(&mut effects);
                 if !effects.is_empty() {
@@ -165,23 +165,23 @@ impl Node {
                 cell
             }
         };
-        self.perform_stores(cell, effects, work);
+        self.perform_stores(turn, cell, effects);
     }
 
     /// Passes effects to the store of a cell. If the store has failed, refuses the questions that wait for
     /// it.
-    fn perform_stores(&mut self, cell: CellId, effects: Vec<StoreEffect>, work: &mut VecDeque<Work>) {
+    fn perform_stores(&mut self, turn: &mut Turn<'_>, cell: CellId, effects: Vec<StoreEffect>) {
         if self.cells.get(cell).store().is_serving() {
-            work.extend(effects.into_iter().map(|effect| Work::Replica(cell, ReplicaEffect::Store(effect))));
+            turn.work.extend(effects.into_iter().map(|effect| Work::Replica(cell, ReplicaEffect::Store(effect))));
         } else {
             let mut refusals = Vec::new();
             self.repairs.server.failed(cell, &mut refusals);
-            work.extend(refusals.into_iter().map(Work::Serve));
+            turn.work.extend(refusals.into_iter().map(Work::Serve));
         }
     }
 
     /// Flushes these partitions, because the answer to a question is read from the rows.
-    fn flush_for(&mut self, question: QuestionId, partitions: &[Partition], work: &mut VecDeque<Work>) {
+    fn flush_for(&mut self, turn: &mut Turn<'_>, question: QuestionId, partitions: &[Partition]) {
         let mut waits = BTreeMap::new();
         for partition in partitions {
             let (cell, replica) = self.cells.of(*partition);
@@ -190,14 +190,14 @@ impl Node {
             }
             let mut effects = Vec::new();
             waits.insert(cell, replica.store_mut().flush_all(&mut effects));
-            self.perform_stores(cell, effects, work);
+            self.perform_stores(turn, cell, effects);
         }
         self.repairs.flushes.insert(question, waits);
-        self.finish_flushes(work);
+        self.finish_flushes(turn);
     }
 
     /// Continues the questions that have got all their flushes.
-    fn finish_flushes(&mut self, work: &mut VecDeque<Work>) {
+    fn finish_flushes(&mut self, turn: &mut Turn<'_>) {
         let cells = &self.cells;
         let is_done = |waits: &BTreeMap<CellId, Lsn>| {
             waits.iter().all(|(cell, lsn)| *lsn <= cells.get(*cell).store().flushed_through())
@@ -208,16 +208,16 @@ impl Node {
         for question in done {
             self.repairs.server.flushed(question, &mut effects);
         }
-        work.extend(effects.into_iter().map(Work::Serve));
+        turn.work.extend(effects.into_iter().map(Work::Serve));
     }
 
     /// Handles the result of a store's work.
-    pub(super) fn repair_stored(&mut self, now: Now, cell: CellId, event: RepairEvent, work: &mut VecDeque<Work>) {
+    pub(super) fn repair_stored(&mut self, turn: &mut Turn<'_>, cell: CellId, event: RepairEvent) {
         let (server, mut effects) = (&mut self.repairs.server, Vec::new());
         match event {
             RepairEvent::Digests { partition, digests } => server.digests_read(partition, &digests, &mut effects),
             RepairEvent::Partitions { partitions } if self.former.listed(cell) => {
-                self.found_partitions(now, partitions.into_keys().collect(), work);
+                self.found_partitions(turn, partitions.into_keys().collect());
             }
             RepairEvent::Partitions { partitions } => server.listed(cell, partitions, &mut effects),
             RepairEvent::Keys { id, keys } => server.keys_read(id.0, keys, &mut effects),
@@ -227,12 +227,12 @@ impl Node {
             }
             RepairEvent::Flushed => {
                 server.changed(cell, None);
-                self.finish_flushes(work);
+                self.finish_flushes(turn);
             }
             RepairEvent::Ingested { id, partitions } => {
                 partitions.into_iter().for_each(|partition| server.changed(cell, Some(partition)));
                 if let Some(ask) = self.repairs.ingests.remove(&(cell, id)) {
-                    self.tell_repair(now, RepairInput::Ingested { ask }, work);
+                    self.notify_repair(turn, RepairInput::Ingested { ask });
                 }
             }
             RepairEvent::Verified { partition, report } => {
@@ -242,44 +242,38 @@ impl Node {
                 if let Some(damage) = &report.first_damage {
                     tracing::error!(?partition, damage, "the scrub found damage");
                 }
-                self.tell_repair(now, RepairInput::Verified { partition, report }, work);
+                self.notify_repair(turn, RepairInput::Verified { partition, report });
             }
             RepairEvent::Scanned { .. } | RepairEvent::Feed { .. } => {}
         }
-        work.extend(effects.into_iter().map(Work::Serve));
+        turn.work.extend(effects.into_iter().map(Work::Serve));
     }
 
     /// Ends the pending work in a cell after its storage has failed.
-    pub(super) fn repair_failed(&mut self, now: Now, cell: CellId, work: &mut VecDeque<Work>) {
+    pub(super) fn repair_failed(&mut self, turn: &mut Turn<'_>, cell: CellId) {
         let mut effects = Vec::new();
         self.repairs.server.failed(cell, &mut effects);
         self.former.failed(cell);
-        work.extend(effects.into_iter().map(Work::Serve));
+        turn.work.extend(effects.into_iter().map(Work::Serve));
         self.repairs.flushes.retain(|_, waits| !waits.contains_key(&cell));
         self.repairs.ingests.retain(|(of, _), _| *of != cell);
-        self.tell_repair(now, RepairInput::Failed, work);
+        self.notify_repair(turn, RepairInput::Failed);
     }
 
-    pub(super) fn route_repair(
-        &mut self,
-        now: Now,
-        effect: RepairEffect,
-        work: &mut VecDeque<Work>,
-        out: &mut Vec<Effect>,
-    ) {
+    pub(super) fn route_repair(&mut self, turn: &mut Turn<'_>, effect: RepairEffect) {
         match effect {
             RepairEffect::Ask { to, ask, deadline, request } if to == self.config.node => {
-                self.ask_own(now, ask, (deadline, request), work);
+                self.ask_own(turn, ask, deadline, request);
             }
             RepairEffect::Ask { to, ask, deadline, request } => {
-                let call = PeerCall::new(deadline.since(now.instant), None, request);
+                let call = PeerCall::new(deadline.since(turn.now.instant), None, request);
                 let request = CallId { owner: Owner::Repair, number: ask.0 }.into();
-                out.push(Effect::Call { to, request, call });
+                turn.out.push(Effect::Call { to, request, call });
             }
-            RepairEffect::Ingest { ask, partition, rows } => self.ingest(now, (ask, partition), rows, work),
+            RepairEffect::Ingest { ask, partition, rows } => self.ingest(turn, ask, partition, rows),
             RepairEffect::Heal { ask, key, object } => {
                 let (cell, _) = self.cells.of(key.partition());
-                self.run_cell(cell, work, |replica, effects| {
+                self.run_cell(turn, cell, |replica, effects| {
                     replica.heal(Asker::Repair(ask), &key, &object, effects);
                 });
             }
@@ -287,70 +281,58 @@ impl Node {
                 let mut effects = Vec::new();
                 let (cell, replica) = self.cells.of(partition);
                 replica.store().verify(partition, &mut effects);
-                work.extend(effects.into_iter().map(|effect| Work::Replica(cell, ReplicaEffect::Store(effect))));
+                turn.work.extend(effects.into_iter().map(|effect| Work::Replica(cell, ReplicaEffect::Store(effect))));
             }
-            RepairEffect::Refill(partitions) => self.refill(&partitions, work),
+            RepairEffect::Refill(partitions) => self.refill(turn, &partitions),
             RepairEffect::Pulled { partition, from } => {
                 tracing::debug!(?partition, %from, "a partition was pulled");
                 self.pulled((partition, from));
             }
             RepairEffect::Equal { partition, with } => {
-                self.handed_over(now, (partition, with), (work, out));
+                self.handed_over(turn, partition, with);
             }
-            RepairEffect::NotPulled { partition, from } => self.not_pulled(now, (partition, from)),
+            RepairEffect::NotPulled { partition, from } => self.not_pulled(turn.now, (partition, from)),
         }
     }
 
     /// Passes a question of repair to this node's own replica. It is answered even if the replica is
     /// incomplete, because repair looks for what is missing.
-    fn ask_own(
-        &mut self,
-        now: Now,
-        ask: RequestId,
-        (deadline, request): (Instant, PeerRequest),
-        work: &mut VecDeque<Work>,
-    ) {
+    fn ask_own(&mut self, turn: &mut Turn<'_>, ask: RequestId, deadline: Instant, request: PeerRequest) {
         let from = Asker::Repair(ask);
         let request = match request {
             PeerRequest::Replica(request) => request,
-            PeerRequest::Repair(request) => return self.compare_asked(from, request, work),
+            PeerRequest::Repair(request) => return self.compare_asked(turn, from, request),
             // Repair asks about data only.
             PeerRequest::Node(_) => return,
         };
         match self.class_of(request.keyspace()) {
             Ok(class) => {
                 let partition = request.partition(class);
-                self.ask_cell(now, Question { from, deadline, partition, request }, work);
+                self.ask_cell(turn, Question { from, deadline, partition, request });
             }
             Err(why) => {
                 let response = PeerResponse::Refused(why);
-                self.tell_repair(now, RepairInput::Answered { ask, response }, work);
+                self.notify_repair(turn, RepairInput::Answered { ask, response });
             }
         }
     }
 
-    fn ingest(
-        &mut self,
-        now: Now,
-        (ask, partition): (RequestId, Partition),
-        rows: Vec<(RowKey, Bytes)>,
-        work: &mut VecDeque<Work>,
-    ) {
+    fn ingest(&mut self, turn: &mut Turn<'_>, ask: RequestId, partition: Partition, rows: Vec<(RowKey, Bytes)>) {
         let mut effects = Vec::new();
         let (cell, replica) = self.cells.of(partition);
         let Some(id) = replica.store_mut().ingest(rows, &mut effects) else {
-            return self.tell_repair(now, RepairInput::Failed, work);
+            return self.notify_repair(turn, RepairInput::Failed);
         };
         self.repairs.ingests.insert((cell, id), ask);
-        work.extend(effects.into_iter().map(|effect| Work::Replica(cell, ReplicaEffect::Store(effect))));
+        turn.work.extend(effects.into_iter().map(|effect| Work::Replica(cell, ReplicaEffect::Store(effect))));
     }
 
     /// Notes that rows of these partitions are lost. A higher refill count makes earlier acks void, and a dot
     /// floor keeps the store from continuing dots from before the loss.
-    pub(super) fn refill(&mut self, partitions: &BTreeSet<Partition>, work: &mut VecDeque<Work>) {
+    pub(super) fn refill(&mut self, turn: &mut Turn<'_>, partitions: &BTreeSet<Partition>) {
         let me = self.config.node;
-        let incarnation = self.cells.home().store().leases().incarnation;
-        let generation = self.system.store_generation().map_or(0, |store| store.generation);
+        let incarnation = self.cells.incarnation();
+        let generation = self.cluster.system.store_generation().map_or(0, |store| store.generation);
         let mut effects = Vec::new();
         for partition in partitions {
             let (cell, replica) = self.cells.of(*partition);
@@ -365,7 +347,7 @@ impl Node {
             let store = StoreGeneration { generation, incarnation, refill: RefillCount(count + 1) };
             home.note_store_generation(me, *partition, store, &mut effects);
         }
-        work.extend(effects.into_iter().map(|effect| Work::Replica(CellId::HOME, effect)));
+        turn.work.extend(effects.into_iter().map(|effect| Work::Replica(CellId::HOME, effect)));
     }
 
     pub(super) fn repair_figures(&self) -> Vec<(String, u64)> {

@@ -31,15 +31,15 @@ impl Node {
     /// Returns this node's figures.
     #[must_use]
     pub fn measures(&self, now: Instant) -> Measures {
-        let name = |keyspace: KeyspaceId| self.system.keyspace_by_id(keyspace).map(|info| info.name.clone());
-        let hottest = self.coordinator.hottest().into_iter().filter_map(|hot| Some((name(hot.keyspace)?, hot)));
+        let name = |keyspace: KeyspaceId| self.cluster.system.keyspace_by_id(keyspace).map(|info| info.name.clone());
+        let hottest = self.clients.coordinator.hottest().into_iter().filter_map(|hot| Some((name(hot.keyspace)?, hot)));
         // Each collection is in one partition, so none is listed twice.
         let mut largest: Vec<_> = self.repairs.room.censuses().filter_map(Census::largest).collect();
         largest.sort_by_key(|one| Reverse(one.bytes));
         let largest = largest.into_iter().filter_map(|one| Some((name(one.keyspace)?, one.clone())));
         Measures {
             status: self.status(now),
-            requests: self.coordinator.figures().clone(),
+            requests: self.clients.coordinator.figures().clone(),
             hottest: hottest.collect(),
             largest: largest.take(LARGEST_COUNT).collect(),
         }
@@ -53,8 +53,8 @@ impl Node {
             name: self.config.name.clone(),
             cluster: self.config.cluster,
             version: self.config.version.clone(),
-            incarnation: self.cells.home().store().leases().incarnation,
-            layout: self.system.target().map(|layout| layout.id()),
+            incarnation: self.cells.incarnation(),
+            layout: self.cluster.system.target().map(|layout| layout.id()),
             serving: self.serving(now),
             members: self.members_status(),
             warnings: self.warnings(),
@@ -64,7 +64,7 @@ impl Node {
 
     /// Returns the state of each member as this node sees it, this node first.
     pub(super) fn members_status(&self) -> Vec<MemberStatus> {
-        let layout = self.system.target();
+        let layout = self.cluster.system.target();
         let lists = |node: NodeId| layout.is_some_and(|layout| layout.lists(node));
         // Gossip tells of a new store seconds before the system state does. Until the layout names it, it lacks data.
         let is_other_store = |member: &Member| {
@@ -72,16 +72,18 @@ impl Node {
             let is_other = |(mark, incarnation): (&StoreMark, Actor)| mark.incarnation != incarnation;
             lists(member.node) && named.zip(member.incarnation()).is_some_and(is_other)
         };
-        let others = self.gossip.members().map(|(member, liveness)| MemberStatus {
+        let others = self.cluster.peers.gossip.members().map(|(member, liveness)| MemberStatus {
             endpoint: self.endpoint(member.node),
             liveness,
-            linked: self.linked.contains_key(&member.node),
+            linked: self.cluster.peers.linked.contains_key(&member.node),
             version: member.version.clone(),
             incarnation: member.incarnation(),
             in_layout: lists(member.node),
-            catching_up: self.replaced.contains_key(&member.node) || is_other_store(member),
+            catching_up: self.cluster.replaced.contains_key(&member.node) || is_other_store(member),
             presence: member.presence,
             round_trip_us: self
+                .cluster
+                .peers
                 .gossip
                 .round_trip(member.node)
                 .map(|time| u32::try_from(time.as_micros()).unwrap_or(u32::MAX)),
@@ -91,7 +93,7 @@ impl Node {
             liveness: Liveness::Alive,
             linked: self.cells.any_serves(),
             version: self.config.version.clone(),
-            incarnation: Some(self.cells.home().store().leases().incarnation),
+            incarnation: Some(self.cells.incarnation()),
             in_layout: lists(self.config.node),
             catching_up: lists(self.config.node) && !self.is_synced(),
             presence: self.presence(),
@@ -103,21 +105,27 @@ impl Node {
     /// Returns the id of the layout that founded the cluster.
     #[must_use]
     pub fn founding(&self) -> Option<LayoutId> {
-        self.system.state().formed().map(|layout| layout.id())
+        self.cluster.system.state().formed().map(|layout| layout.id())
     }
 
     fn figures(&self, now: Instant) -> Vec<(String, u64)> {
         let allocations = self.config.allocations.map(|read| ("allocations".to_owned(), read()));
         let mut figures = vec![
-            ("requests_in_flight".into(), self.coordinator.in_flight() as u64),
-            ("client_held_bytes".into(), self.budget.held() as u64),
+            ("requests_in_flight".into(), self.clients.coordinator.in_flight() as u64),
+            ("client_held_bytes".into(), self.clients.budget.held() as u64),
             ("replica_requests_waiting".into(), self.cells.waiting_count() as u64),
-            ("keyspaces".into(), self.system.keyspaces().len() as u64),
+            ("keyspaces".into(), self.cluster.system.keyspaces().len() as u64),
             ("stores".into(), u64::from(self.cells.count())),
-            ("layouts".into(), self.system.layouts().len() as u64),
-            ("gossip_health".into(), u64::from(self.gossip.health())),
-            ("gossip_malformed".into(), self.gossip.dropped().malformed + self.gossip.dropped().foreign_version),
-            ("gossip_over_limits".into(), self.gossip.dropped().members + self.gossip.dropped().relays),
+            ("layouts".into(), self.cluster.system.layouts().len() as u64),
+            ("gossip_health".into(), u64::from(self.cluster.peers.gossip.health())),
+            (
+                "gossip_malformed".into(),
+                self.cluster.peers.gossip.dropped().malformed + self.cluster.peers.gossip.dropped().foreign_version,
+            ),
+            (
+                "gossip_over_limits".into(),
+                self.cluster.peers.gossip.dropped().members + self.cluster.peers.gossip.dropped().relays,
+            ),
             ("storage_pressure_percent".into(), (self.cells.pressure() * 100.0) as u64),
             ("writes_near_limits".into(), self.cells.writes_near_limits()),
             ("disk_low".into(), u64::from(self.cells.room() >= DiskSpace::Low)),
@@ -141,7 +149,7 @@ impl Node {
     }
 
     fn handoff_figures(&self, now: Instant) -> [(&'static str, u64); 8] {
-        let figures = self.handoff.figures(now);
+        let figures = self.repairs.handoff.figures(now);
         [
             ("hints_pending", figures.hints_pending),
             ("hints_bytes", figures.hints_bytes),
@@ -156,7 +164,7 @@ impl Node {
 
     /// Returns the holders of each partition of a class.
     pub(super) fn routes(&self, class: Class) -> Result<Routes, RequestError> {
-        let ring = self.rings.as_ref().ok_or_else(|| self.not_serving())?.target();
+        let ring = self.cluster.rings.as_ref().ok_or_else(|| self.not_serving())?.target();
         let nodes = ring.layout().members();
         let index = |node: &NodeId| nodes.binary_search(node).ok().and_then(|at| u16::try_from(at).ok());
         let list = |index_of: u16| {
@@ -164,7 +172,7 @@ impl Node {
             preference.primaries.iter().filter_map(index).collect()
         };
         Ok(Routes {
-            view: self.system.view(),
+            view: self.cluster.system.view(),
             preference: (0..PARTITIONS_COUNT).map(list).collect(),
             nodes: nodes.iter().map(|&node| self.endpoint(node)).collect(),
         })
@@ -179,13 +187,13 @@ impl Node {
         if self.doubles.is_refused(now) && !self.leases.is_proven() {
             return Err("another process runs as this node: this one waits until that one has ended".into());
         }
-        if self.rings.is_none() {
+        if self.cluster.rings.is_none() {
             return Err(self.standing());
         }
         if self.is_draining {
             return Err(clients::DRAINING.into());
         }
-        if self.system.is_superseded() {
+        if self.cluster.system.is_superseded() {
             return Err("another store goes on as this node".into());
         }
         if !self.leases.is_proven() {
@@ -196,8 +204,8 @@ impl Node {
 
     /// Returns what the formation of the cluster waits for.
     pub(super) fn standing(&self) -> String {
-        let failed = self.failed_seeds.iter().map(|(seed, reason)| format!("; seed {seed}: {reason}"));
-        std::iter::once(self.system.standing().to_string()).chain(failed).collect()
+        let failed = self.cluster.peers.failed_seeds.iter().map(|(seed, reason)| format!("; seed {seed}: {reason}"));
+        std::iter::once(self.cluster.system.standing().to_string()).chain(failed).collect()
     }
 
     /// Returns warnings about limits that are near, and about data that this version does not limit
@@ -219,7 +227,7 @@ impl Node {
             }
             DiskSpace::None => warnings.push("the disk is full: the ballast file was deleted; free some space".into()),
         }
-        if self.handoff.is_half_full() {
+        if self.repairs.handoff.is_half_full() {
             warnings.push(
                 "hints use more than half of their space: when that is full, sloppy writes will be refused".into(),
             );
@@ -233,7 +241,7 @@ impl Node {
                     .into(),
             );
         }
-        if let Some(ahead_ms) = self.clocks.is_off_by_ms() {
+        if let Some(ahead_ms) = self.cluster.peers.clocks.is_off_by_ms() {
             let (seconds, side) = (ahead_ms.unsigned_abs() / 1_000, if ahead_ms > 0 { "ahead of" } else { "behind" });
             warnings.push(format!(
                 "this node's clock is {seconds} s {side} those of most nodes: it uses their time; correct the clock"
@@ -244,13 +252,14 @@ impl Node {
                 "another process runs under this node's id: stop one, and give each a data directory of its own".into(),
             );
         }
-        warnings.extend(self.failed_seeds.iter().map(|(seed, reason)| format!("seed {seed}: {reason}")));
+        warnings.extend(self.cluster.peers.failed_seeds.iter().map(|(seed, reason)| format!("seed {seed}: {reason}")));
         warnings
     }
 
     /// Returns the address and placement of a node, as far as this one knows them.
     fn endpoint(&self, node: NodeId) -> NodeEndpoint {
-        let listed = self.system.target().and_then(|layout| layout.intent().nodes.get(&node)).map(|role| role.weight);
+        let listed =
+            self.cluster.system.target().and_then(|layout| layout.intent().nodes.get(&node)).map(|role| role.weight);
         if node == self.config.node {
             return NodeEndpoint {
                 node,
@@ -260,7 +269,7 @@ impl Node {
                 addresses: self.config.advertise_client.clone(),
             };
         }
-        match self.gossip.member(node) {
+        match self.cluster.peers.gossip.member(node) {
             Some(member) => NodeEndpoint {
                 node,
                 name: member.name.clone(),

@@ -7,14 +7,15 @@
 //! its data. No node is put off for longer than `PUT_OFF_MAX`, even if the delivery of missed writes never
 //! ends.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use shoal_protocol::id::NodeId;
 use shoal_protocol::repair::RepairAsk;
 use shoal_protocol::time::{Instant, Now};
 
-use super::{Node, Work};
+use super::Node;
+use super::work::Turn;
 use crate::repair::RepairInput;
 
 /// When each peer returned, and which peers repair was last told to leave alone.
@@ -57,18 +58,19 @@ impl Node {
     }
 
     /// Tells repair which peers are getting missed writes, if that has changed.
-    pub(super) fn tell_given_to(&mut self, now: Now, work: &mut VecDeque<Work>) {
-        let given_to = self.given_to(now);
+    pub(super) fn tell_given_to(&mut self, turn: &mut Turn<'_>) {
+        let given_to = self.given_to(turn.now);
         if given_to != self.returning.told {
             self.returning.told = given_to.clone();
-            self.tell_repair(now, RepairInput::GivenTo(given_to), work);
+            self.notify_repair(turn, RepairInput::GivenTo(given_to));
         }
     }
 
     fn given_to(&self, now: Now) -> BTreeSet<NodeId> {
-        let is_settled = self.rings.as_ref().is_some_and(|rings| rings.older().is_empty()) && self.is_synced();
-        let is_back = |node: &NodeId| !self.replaced.contains_key(node) && self.returning.is_back(now.instant, *node);
-        self.handoff.missed_write_targets().into_iter().filter(|node| is_settled && is_back(node)).collect()
+        let is_settled = self.cluster.rings.as_ref().is_some_and(|rings| rings.older().is_empty()) && self.is_synced();
+        let is_back =
+            |node: &NodeId| !self.cluster.replaced.contains_key(node) && self.returning.is_back(now.instant, *node);
+        self.repairs.handoff.missed_write_targets().into_iter().filter(|node| is_settled && is_back(node)).collect()
     }
 }
 

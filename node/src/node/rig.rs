@@ -141,7 +141,7 @@ pub(super) fn spec() -> KeyspaceSpec {
 }
 
 /// Returns a place whose partition is in number `cell` of `cells`.
-pub(super) fn place_in(keyspace: KeyspaceId, (cell, cells): (u8, u8)) -> Place {
+pub(super) fn place_in(keyspace: KeyspaceId, cell: u8, cells: u8) -> Place {
     let places =
         (0..).map(|number: u32| Place { keyspace, collection: "".into(), key: number.to_string().into_bytes().into() });
     let is_there = |place: &Place| place.partition(CLASS).index % u16::from(cells) == u16::from(cell);

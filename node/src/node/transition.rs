@@ -65,9 +65,9 @@ impl Transition {
 impl Node {
     /// Takes every step that the durable system state and the completed pulls allow.
     pub(super) fn advance_transition(&mut self, now: Now, out: &mut Vec<Effect>) {
-        let Some(rings) = self.rings.clone() else { return };
-        let Some(store) = self.system.store_generation().map(|store| store.mark()) else { return };
-        if !self.renewing.is_empty() {
+        let Some(rings) = self.cluster.rings.clone() else { return };
+        let Some(store) = self.cluster.system.store_generation().map(|store| store.mark()) else { return };
+        if self.cells.is_renewing() {
             return;
         }
         self.aim(now, (store, rings.target().layout().id()), out);
@@ -79,7 +79,7 @@ impl Node {
         let is_behind =
             rings.target().layout().lists(self.config.node) && !rings.target().layout().names(self.config.node, store);
         if wanted.is_empty() && is_behind && self.is_synced() {
-            self.tell_system(now, SystemInput::CaughtUp, out);
+            self.notify_system(now, SystemInput::CaughtUp, out);
         }
         for from in rings.older() {
             self.take_in(now, (TransitionStep { from, to: rings.target() }, &mut wanted), out);
@@ -109,14 +109,15 @@ impl Node {
     /// Requests another check if this store has met a further peer. That changes no state, so nothing else
     /// requests one.
     pub(super) fn met(&mut self) {
-        let met_count = self.system.met_count();
+        let met_count = self.cluster.system.met_count();
         self.transition.is_due |= std::mem::replace(&mut self.transition.met_count, met_count) != met_count;
     }
 
     /// Notes the newest store of each member, and restarts the pulls from stores that were replaced.
     fn know_stores(&mut self, now: Now, rings: &Rings, out: &mut Vec<Effect>) {
         let members = rings.iter().flat_map(|ring| ring.layout().members());
-        let stores = members.filter_map(|node| Some((*node, self.system.state().incarnation(*node)?))).collect();
+        let stores =
+            members.filter_map(|node| Some((*node, self.cluster.system.state().incarnation(*node)?))).collect();
         if self.transition.pulls.know(stores) {
             self.repair(now, RepairInput::Wanted { pulls: BTreeSet::new() }, out);
         }
@@ -136,7 +137,7 @@ impl Node {
     /// one must first meet enough other holders, to learn what the earlier store may have promised.
     fn attest_fences(&mut self, now: Now, rings: &Rings, mark: StoreMark, out: &mut Vec<Effect>) {
         let (me, store) = (self.config.node, mark.incarnation);
-        let fenced = self.system.state().fenced();
+        let fenced = self.cluster.system.state().fenced();
         let layouts: Vec<LayoutId> =
             rings.ids().filter(|&layout| !fenced.contains(&Fenced { store, layout })).collect();
         if rings.older().is_empty() || layouts.is_empty() || !rings.lists(me) {
@@ -145,11 +146,11 @@ impl Node {
         let has_met = |ring: &Ring| {
             let layout = ring.layout();
             let is_known = !layout.lists(me) || layout.names(me, mark);
-            let has_rejoined = self.system.state().has_rejoined(store);
+            let has_rejoined = self.cluster.system.state().has_rejoined(store);
             is_known || has_rejoined && self.held(ring).all(|partition| self.has_met_enough(ring, partition))
         };
         if rings.iter().all(has_met) {
-            self.tell_system(now, SystemInput::Fenced { layouts }, out);
+            self.notify_system(now, SystemInput::Fenced { layouts }, out);
         }
     }
 
@@ -158,7 +159,7 @@ impl Node {
     fn recover(&mut self, rings: &Rings, store: StoreMark, wanted: &mut BTreeSet<Source>) {
         let me = self.config.node;
         // Before it has rejoined, this store may not know all keyspaces.
-        if !self.system.state().has_rejoined(store.incarnation) {
+        if !self.cluster.system.state().has_rejoined(store.incarnation) {
             return;
         }
         for ring in rings.iter() {
@@ -187,7 +188,9 @@ impl Node {
             Pull {
                 partition,
                 needed: ring.numbers(partition.class).pulls_of_others().min(self.others_left(ring, partition)),
-                sources: holders.filter(|node| *node != self.config.node && self.system.has_met(*node)).collect(),
+                sources: holders
+                    .filter(|node| *node != self.config.node && self.cluster.system.has_met(*node))
+                    .collect(),
             }
         })
     }
@@ -205,14 +208,14 @@ impl Node {
         if !step.to.layout().lists(me) {
             return;
         }
-        let stores = self.system.state().stores_of(step.from.layout());
+        let stores = self.cluster.system.state().stores_of(step.from.layout());
         for class in self.classes() {
-            if self.system.state().synced().contains(&Synced { store, from, to, class, stores }) {
+            if self.cluster.system.state().synced().contains(&Synced { store, from, to, class, stores }) {
                 continue;
             }
             let pulls = step.incoming(class, me).map(|partition| self.incoming(step, partition)).collect();
             if self.need((Purpose::Incoming, pulls), wanted) {
-                self.tell_system(now, SystemInput::Synced { from, to, class, stores }, out);
+                self.notify_system(now, SystemInput::Synced { from, to, class, stores }, out);
             }
         }
     }
@@ -238,25 +241,27 @@ impl Node {
     /// Returns the number of other holders that were not given up as lost.
     pub(super) fn others_left(&self, ring: &Ring, partition: Partition) -> usize {
         let holders = ring.preference(partition).primaries.iter();
-        let state = self.system.state();
+        let state = self.cluster.system.state();
         holders.filter(|node| **node != self.config.node && !state.is_given_up(**node)).count()
     }
 
     /// Returns whether this node has all data that a layout assigns to it.
     fn has_all_of(&self, layout: &Layout) -> bool {
-        let named = self.system.store_generation().is_some_and(|store| layout.names(self.config.node, store.mark()));
+        let named =
+            self.cluster.system.store_generation().is_some_and(|store| layout.names(self.config.node, store.mark()));
         named || self.transition.has_caught_up(layout.id())
     }
 
     /// Returns whether this store may pull from `source`. If it replaced another store, the source must have
     /// met it first.
     fn knows_this_store(&self, source: NodeId) -> bool {
-        !self.replaced.contains_key(&self.config.node) || self.system.has_met(source)
+        !self.cluster.replaced.contains_key(&self.config.node) || self.cluster.system.has_met(source)
     }
 
     /// Adds the missing ones of these pulls to `wanted`. Returns whether none is missing.
     fn need(&mut self, pulls: (Purpose, Vec<Pull>), wanted: &mut BTreeSet<Source>) -> bool {
-        let (alive, replaced, suspects) = (&self.alive, &self.replaced, &self.suspects);
+        let (alive, replaced, suspects) =
+            (&self.cluster.peers.alive, &self.cluster.replaced, &self.cluster.peers.suspects);
         let against = |node: NodeId| Against {
             is_away: !alive.contains(&node),
             is_doubtful: (replaced.contains_key(&node), suspects.contains(&node)),
@@ -266,7 +271,7 @@ impl Node {
 
     /// Returns whether the newest store of a node knows a layout durably.
     fn is_fenced(&self, node: NodeId, layout: LayoutId) -> bool {
-        let state = self.system.state();
+        let state = self.cluster.system.state();
         let fenced = |store| state.fenced().contains(&Fenced { store, layout });
         state.incarnation(node).is_some_and(fenced)
     }
@@ -277,14 +282,14 @@ impl Node {
             if step.is_over(self.classes(), &self.evidence(step)) {
                 let (layout, successor) = (from.layout().id(), rings.target().layout().id());
                 tracing::info!(%layout, %successor, "nothing depends on the older layout any more");
-                self.tell_system(now, SystemInput::Retire { layout }, out);
+                self.notify_system(now, SystemInput::Retire { layout }, out);
             }
         }
     }
 
     /// Returns what the system state tells of the stores of both layouts' members.
     pub(super) fn evidence(&self, step: TransitionStep<'_>) -> Evidence {
-        let state = self.system.state();
+        let state = self.cluster.system.state();
         let (from, to) = (step.from.layout().id(), step.to.layout().id());
         let members = || step.from.layout().members().iter().chain(step.to.layout().members()).copied();
         let stores = state.stores_of(step.from.layout());
@@ -304,7 +309,7 @@ impl Node {
 
     /// Returns the classes of all keyspaces, also of those that are only proposed.
     fn classes(&self) -> BTreeSet<Class> {
-        self.system.state().classes()
+        self.cluster.system.state().classes()
     }
 
     /// Returns all partitions that this node holds under a layout.
@@ -324,6 +329,8 @@ impl Node {
             is_leaving && !rings.lists(*node)
         };
         let gone: Vec<NodeId> = self
+            .cluster
+            .peers
             .gossip
             .members()
             .filter(|(_, liveness)| matches!(liveness, Liveness::Down | Liveness::Left))

@@ -6,7 +6,7 @@
 //! client gets the answers when all have arrived, or those that there are at the deadline. Invariant: a node
 //! that did not answer is listed without an answer, never left out.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientResponse, MemberView};
@@ -17,7 +17,10 @@ use shoal_protocol::repair::{RepairAnswer, RepairAsk};
 use shoal_protocol::time::{Instant, Now};
 
 use super::calls::Owner;
-use super::{Asker, ClientTag, Effect, Node, Work};
+use super::clients::WaitingClient;
+use super::peers::ReplicaCall;
+use super::work::Turn;
+use super::{Asker, ClientTag, Effect, Node};
 use crate::budget::Hold;
 
 /// Requests that wait for the answers of nodes.
@@ -117,18 +120,19 @@ impl Node {
     pub(super) fn gather_views(
         &mut self,
         now: Now,
-        (tag, deadline): (ClientTag, Instant),
+        client: WaitingClient,
         (subject, held): (Subject, Option<Hold>),
         out: &mut Vec<Effect>,
     ) {
+        let WaitingClient { tag, deadline } = client;
         // The answer must reach the client before the deadline.
         let until = now.instant + deadline.since(now.instant) / 2;
         let (mut waiting, mut own) = (BTreeMap::new(), Vec::new());
         for source in self.sources(&subject) {
-            let id = self.calls.fresh(Owner::Views);
+            let id = self.routing.calls.fresh(Owner::Views);
             if source.node == self.config.node {
                 own.push((id, source));
-            } else if self.alive.contains(&source.node) {
+            } else if self.cluster.peers.alive.contains(&source.node) {
                 let call = PeerCall::new(until.since(now.instant), None, subject.request(source));
                 out.push(Effect::Call { to: source.node, request: id, call });
             } else {
@@ -144,28 +148,31 @@ impl Node {
             waiting,
             answers: Answers::new(),
         });
-        let mut work = self.queue();
+        let mut turn = self.begin_turn(now, out);
         for (id, source) in own {
-            self.ask_own_view(now, (id, until), (&subject, source), &mut work);
+            self.ask_own_view(&mut turn, (id, until), (&subject, source));
         }
-        self.route(now, work, out);
+        self.route(turn);
         self.advance_views(now, out);
     }
 
     /// Asks this node what the others are asked.
     fn ask_own_view(
         &mut self,
-        now: Now,
+        turn: &mut Turn<'_>,
         (id, until): (RequestId, Instant),
         (subject, source): (&Subject, Source),
-        work: &mut VecDeque<Work>,
     ) {
         let response = match subject {
             Subject::Members => PeerResponse::Members(self.members_status()),
-            Subject::Repair => PeerResponse::Report(Box::new(self.repair_report(now.instant))),
-            Subject::Sizes => return self.compare_asked(Asker::View(id), RepairAsk::Sizes, work),
+            Subject::Repair => PeerResponse::Report(Box::new(self.repair_report(turn.now.instant))),
+            Subject::Sizes => return self.compare_asked(turn, Asker::View(id), RepairAsk::Sizes),
             Subject::Key(place, _) => {
-                return self.serve(now, Asker::View(id), (until, source.request(place), true), work);
+                return self.serve(
+                    turn,
+                    Asker::View(id),
+                    ReplicaCall { deadline: until, request: source.request(place), is_repair: true },
+                );
             }
         };
         self.views.answered(self.config.node, (id, response));
@@ -244,7 +251,7 @@ impl Node {
 
     /// Returns the names of all known nodes, including this one.
     pub(super) fn known_nodes(&self) -> BTreeMap<NodeId, String> {
-        let others = self.gossip.members().map(|(member, _)| (member.node, member.name.clone()));
+        let others = self.cluster.peers.gossip.members().map(|(member, _)| (member.node, member.name.clone()));
         others.chain([(self.config.node, self.config.name.clone())]).collect()
     }
 }

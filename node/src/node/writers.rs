@@ -20,8 +20,8 @@ use crate::storage::DiskSpace;
 /// The bytes that principals have written recently.
 #[derive(Debug)]
 pub(super) struct Writers {
-    to_memory: Sums,
-    to_disk: Sums,
+    to_memory: DecayingSums,
+    to_disk: DecayingSums,
 }
 
 /// The memory and disk space that are left for writes.
@@ -35,7 +35,7 @@ pub(super) struct Left {
 
 impl Writers {
     pub(super) const fn new() -> Self {
-        Self { to_memory: Sums::new(MEMORY_HALF_LIFE), to_disk: Sums::new(DISK_HALF_LIFE) }
+        Self { to_memory: DecayingSums::new(MEMORY_HALF_LIFE), to_disk: DecayingSums::new(DISK_HALF_LIFE) }
     }
 
     /// Checks whether a principal may write now, and counts the bytes if so.
@@ -46,7 +46,8 @@ impl Writers {
     pub(super) fn admit(
         &mut self,
         now: Instant,
-        (name, request): (&Arc<str>, &ClientRequest),
+        name: &Arc<str>,
+        request: &ClientRequest,
         Left { pressure, room }: Left,
     ) -> Result<(), RequestError> {
         let bytes = OPERATION_BYTES + request.written_bytes();
@@ -71,14 +72,14 @@ impl Writers {
 
 /// Bytes by principal, halved every `half_life`.
 #[derive(Debug)]
-struct Sums {
+struct DecayingSums {
     half_life: Duration,
     bytes: BTreeMap<Arc<str>, usize>,
     total: usize,
     halved_at: Instant,
 }
 
-impl Sums {
+impl DecayingSums {
     const fn new(half_life: Duration) -> Self {
         Self { half_life, bytes: BTreeMap::new(), total: 0, halved_at: Instant(0) }
     }
@@ -170,7 +171,7 @@ mod tests {
     fn a_principal_that_fills_the_memory_is_refused_and_others_go_on() {
         let (mut writers, now) = (Writers::new(), Instant(0));
         let mut admits = |name: &str, request: &ClientRequest, pressure: f32| {
-            writers.admit(now, (&name.into(), request), Left { pressure, room: DiskSpace::Enough }).is_ok()
+            writers.admit(now, &name.into(), request, Left { pressure, room: DiskSpace::Enough }).is_ok()
         };
         let (large, small) = (write(1 << 20), write(10));
         assert!((0..10).all(|_| admits("hog", &large, 0.9)));
@@ -184,7 +185,7 @@ mod tests {
     fn a_principal_that_fills_the_disk_may_only_remove_and_others_go_on() {
         let (mut writers, now) = (Writers::new(), Instant(0));
         let mut admit = |name: &str, request: &ClientRequest, room: DiskSpace| {
-            writers.admit(now, (&name.into(), request), Left { pressure: 0.0, room })
+            writers.admit(now, &name.into(), request, Left { pressure: 0.0, room })
         };
         let large = operate(Operation::Put { value: Value::json("x".repeat(1 << 20)) });
         assert!((0..200).all(|_| admit("hog", &large, DiskSpace::Enough).is_ok()));

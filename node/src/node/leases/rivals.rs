@@ -66,10 +66,10 @@ impl Rivals {
 impl Node {
     /// Returns the claim if no other process of its node is connected. Otherwise asks that process first.
     pub(super) fn ask_rival(&mut self, now: Now, claim: Claim, out: &mut Vec<Effect>) -> Option<Claim> {
-        if self.linked.get(&claim.from).is_none_or(|process| *process == claim.boot_nonce) {
+        if self.cluster.peers.linked.get(&claim.from).is_none_or(|process| *process == claim.boot_nonce) {
             return Some(claim);
         }
-        let id = self.calls.fresh(Owner::Rivals);
+        let id = self.routing.calls.fresh(Owner::Rivals);
         // Without stores, this only asks whether the process still runs.
         let ask = PeerRequest::Node(NodeRequest::ConfirmLeases {
             stores: Vec::new(),
@@ -77,14 +77,14 @@ impl Node {
             earlier: Vec::new(),
             held: Vec::new(),
         });
-        out.push(self.call(claim.from, id, (GONE_AFTER, ask)));
+        out.push(self.call(claim.from, id, GONE_AFTER, ask));
         self.leases.rivals.disputed.insert(id, (claim, now.instant + GONE_AFTER));
         None
     }
 
     /// Answers another node that asks whether this process still runs.
     pub(super) fn answer_rival(&self, claim: &Claim) -> Effect {
-        if !self.leases.is_proven() || self.system.is_superseded() {
+        if !self.leases.is_proven() || self.cluster.system.is_superseded() {
             return claim.refuse(Refusal::NotSynced);
         }
         let response = PeerResponse::Leases { seen: Vec::new() };

@@ -1,12 +1,11 @@
 //! Connects the system state with other nodes, with the home store and with clients.
 //!
-//! Shape: `tell_system` passes an input to the system state and performs the effects: questions to other
-//! nodes, writes to the home store, answers to clients. `peer_answer` takes the answers of other nodes to
-//! questions of all kinds; the id of the question tells which part of this node has asked.
+//! Shape: `notify_system` passes an input to the system state and performs the effects: questions to other
+//! nodes, writes to the home store, answers to clients.
 //! Invariant: when the durable system state changes, everything that follows from it changes at once (the
 //! rings, the digest key, the `lww` keyspaces).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,8 +15,9 @@ use shoal_protocol::object::Conflict;
 use shoal_protocol::peer::{NodeRequest, PeerRequest, PeerResponse, Refusal};
 use shoal_protocol::time::Now;
 
-use super::calls::Owner;
-use super::{ClientTag, Effect, LinkId, Node, SYSTEM_BLOB, Work, clients};
+use super::calls::{Owner, PeerAnswer};
+use super::work::Turn;
+use super::{ClientTag, Effect, Node, PeerTag, SYSTEM_BLOB, clients};
 use crate::ring::Rings;
 use crate::storage::{CellId, PersistTicket};
 use crate::system::{SystemAnswer, SystemAsk, SystemEffect, SystemInput};
@@ -28,7 +28,7 @@ pub(super) struct SystemCalls {
     /// Questions to other nodes, each with its round.
     asked: BTreeMap<RequestId, (NodeId, u64)>,
     /// Questions of other nodes, by the ids under which the system state knows them.
-    links: BTreeMap<RequestId, (LinkId, RequestId)>,
+    links: BTreeMap<RequestId, PeerTag>,
     /// Clients' changes of keyspaces, by the ids under which the system state knows them.
     pub(super) changes: BTreeMap<RequestId, ClientTag>,
     /// Operators' other changes, each with a function that creates the answer once the change is stored.
@@ -42,14 +42,9 @@ pub(super) type Report = fn(&Node) -> ClientResponse;
 
 impl Node {
     /// Handles the answer to a question of the system state.
-    pub(super) fn system_answered(
-        &mut self,
-        now: Now,
-        from: NodeId,
-        (request, response): (RequestId, PeerResponse),
-        out: &mut Vec<Effect>,
-    ) {
-        let asked = self.system_calls.asked.remove(&request).filter(|(to, _)| *to == from);
+    pub(super) fn system_answered(&mut self, now: Now, answer: PeerAnswer, out: &mut Vec<Effect>) {
+        let PeerAnswer { from, request, response } = answer;
+        let asked = self.routing.system_calls.asked.remove(&request).filter(|(to, _)| *to == from);
         let Some((_, round)) = asked else { return };
         let answer = if let PeerResponse::System { state } = response {
             SystemAnswer::State(state)
@@ -58,64 +53,59 @@ impl Node {
         } else {
             SystemAnswer::Malformed
         };
-        self.tell_system(now, SystemInput::Answered { from, round, answer }, out);
+        self.notify_system(now, SystemInput::Answered { from, round, answer }, out);
     }
 
     /// Tells the system state that a node cannot be reached any more.
     pub(super) fn system_lost(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
-        self.system_calls.asked.retain(|_, (to, _)| *to != node);
-        self.tell_system(now, SystemInput::PeerDown(node), out);
+        self.routing.system_calls.asked.retain(|_, (to, _)| *to != node);
+        self.notify_system(now, SystemInput::PeerDown(node), out);
     }
 
     /// Passes another node's question to the system state.
-    pub(super) fn system_asked(
-        &mut self,
-        now: Now,
-        (link, from, request): (LinkId, NodeId, RequestId),
-        ask: SystemAsk,
-        out: &mut Vec<Effect>,
-    ) {
-        let id = self.calls.fresh(Owner::System);
-        self.system_calls.links.insert(id, (link, request));
-        self.tell_system(now, SystemInput::Asked { from, request: id, ask }, out);
+    pub(super) fn system_asked(&mut self, now: Now, peer: PeerTag, ask: SystemAsk, out: &mut Vec<Effect>) {
+        let id = self.routing.calls.fresh(Owner::System);
+        self.routing.system_calls.links.insert(id, peer);
+        self.notify_system(now, SystemInput::Asked { from: peer.from, request: id, ask }, out);
     }
 
     /// Passes an input to the system state, and performs its effects.
-    pub(super) fn tell_system(&mut self, now: Now, input: SystemInput, out: &mut Vec<Effect>) {
+    pub(super) fn notify_system(&mut self, now: Now, input: SystemInput, out: &mut Vec<Effect>) {
         let mut effects = Vec::new();
-        self.system.handle(now, input, &mut effects);
+        self.cluster.system.handle(now, input, &mut effects);
         for effect in effects {
             match effect {
                 SystemEffect::Persist { version, state } => self.persist(version, state, out),
                 SystemEffect::Ask { to, round, ask } => {
-                    let id = self.calls.fresh(Owner::System);
-                    self.system_calls.asked.insert(id, (to, round));
+                    let id = self.routing.calls.fresh(Owner::System);
+                    self.routing.system_calls.asked.insert(id, (to, round));
                     let request = match ask {
-                        SystemAsk::Compare(fingerprint) => {
-                            PeerRequest::Node(NodeRequest::CompareSystem { fingerprint, wall: self.clocks.last() })
-                        }
+                        SystemAsk::Compare(fingerprint) => PeerRequest::Node(NodeRequest::CompareSystem {
+                            fingerprint,
+                            wall: self.cluster.peers.clocks.last(),
+                        }),
                         SystemAsk::Join(state) => PeerRequest::Node(NodeRequest::JoinSystem { state }),
                     };
-                    out.push(self.call(to, id, (SYSTEM_DEADLINE, request)));
+                    out.push(self.call(to, id, SYSTEM_DEADLINE, request));
                 }
                 SystemEffect::Answer { request, answer, .. } => {
-                    let Some((link, request)) = self.system_calls.links.remove(&request) else { continue };
+                    let Some(peer) = self.routing.system_calls.links.remove(&request) else { continue };
                     let response = match answer {
                         SystemAnswer::Same => PeerResponse::Same,
                         SystemAnswer::State(state) => PeerResponse::System { state },
                         SystemAnswer::Malformed => PeerResponse::Refused(Refusal::Malformed),
                         SystemAnswer::NotYet => PeerResponse::Refused(Refusal::NotSynced),
                     };
-                    out.push(Effect::AnswerPeer { link, request, response });
+                    out.push(peer.answer(response));
                 }
                 SystemEffect::Changed => self.system_changed(now, out),
                 SystemEffect::Verdict { request, verdict } => {
-                    if let Some(tag) = self.system_calls.changes.remove(&request) {
+                    if let Some(tag) = self.routing.system_calls.changes.remove(&request) {
                         clients::answer(tag, verdict.map(ClientResponse::Keyspace), out);
                     }
                 }
                 SystemEffect::Intended { request, result } => {
-                    if let Some((tag, report)) = self.system_calls.intents.remove(&request) {
+                    if let Some((tag, report)) = self.routing.system_calls.intents.remove(&request) {
                         clients::answer(tag, result.map(|()| report(self)), out);
                     }
                 }
@@ -130,52 +120,52 @@ impl Node {
     fn persist(&mut self, version: u64, state: bytes::Bytes, out: &mut Vec<Effect>) {
         let mut effects = Vec::new();
         let ticket = self.cells.home_store().persist(SYSTEM_BLOB, state.clone(), &mut effects);
-        self.system_calls.persisting = Some((ticket, version, state));
+        self.routing.system_calls.persisting = Some((ticket, version, state));
         out.extend(effects.into_iter().map(|effect| Effect::Store { cell: CellId::HOME, effect }));
     }
 
     /// Repeats the pending write after the home store was reopened, because the write may be lost.
     pub(super) fn persist_again(&mut self, out: &mut Vec<Effect>) {
-        if let Some((_, version, state)) = self.system_calls.persisting.take() {
+        if let Some((_, version, state)) = self.routing.system_calls.persisting.take() {
             self.persist(version, state, out);
         }
     }
 
     /// Handles a blob that has become durable, if it is the one with the system state.
     pub(super) fn system_persisted(&mut self, now: Now, ticket: PersistTicket, out: &mut Vec<Effect>) {
-        if let Some((_, version, _)) = self.system_calls.persisting.take_if(|(open, _, _)| *open == ticket) {
-            self.tell_system(now, SystemInput::Persisted { version }, out);
+        if let Some((_, version, _)) = self.routing.system_calls.persisting.take_if(|(open, _, _)| *open == ticket) {
+            self.notify_system(now, SystemInput::Persisted { version }, out);
             self.advance_lookups(now, out);
         }
     }
 
     /// Updates everything that follows from the durable system state.
     pub(super) fn system_changed(&mut self, now: Now, out: &mut Vec<Effect>) {
-        self.replaced = self.system.state().replaced();
-        let mut refusals = Vec::new();
-        self.cells.serve_under(self.system.view(), &mut refusals);
-        self.route(now, refusals.into_iter().map(Work::from).collect(), out);
-        let layouts = self.system.layouts();
-        if self.rings.as_ref().is_none_or(|rings| !rings.are_of(layouts))
-            && let Some(rings) = Rings::new(layouts, self.rings.as_deref())
+        self.cluster.replaced = self.cluster.system.state().replaced();
+        let mut refusals = VecDeque::new();
+        self.cells.serve_under(self.cluster.system.view(), &mut refusals);
+        self.route(Turn { now, work: refusals, out });
+        let layouts = self.cluster.system.layouts();
+        if self.cluster.rings.as_ref().is_none_or(|rings| !rings.are_of(layouts))
+            && let Some(rings) = Rings::new(layouts, self.cluster.rings.as_deref())
         {
             let target = rings.target().layout().id();
             tracing::info!(layout = %target, older = rings.older().len(), "serving under these layouts");
-            self.rings = Some(Arc::new(rings));
-            self.coordinate(now, out, |coordinator, around, effects| coordinator.view_changed(around, effects));
+            self.cluster.rings = Some(Arc::new(rings));
+            self.coordinate(now, out, |coordinator, view, effects| coordinator.view_changed(view, effects));
             self.depart(now, out);
             self.confirm_leases(now, out);
             self.look_for_former(out);
-            self.forget_debts();
+            self.forget_missed_writes();
         }
-        let keyspaces = self.system.keyspaces().values();
+        let keyspaces = self.cluster.system.keyspaces().values();
         let lww: BTreeSet<_> =
             keyspaces.filter(|info| info.spec.conflict == Conflict::Lww).map(|info| info.id).collect();
         for (cell, replica) in self.cells.iter_mut() {
             let mut effects = Vec::new();
             let store = replica.store_mut();
             store.set_lww(lww.clone());
-            if let Some(keys) = self.system.keys() {
+            if let Some(keys) = self.cluster.system.keys() {
                 store.set_digest_key(keys.digest.clone(), &mut effects);
             }
             out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
@@ -183,10 +173,10 @@ impl Node {
         self.hold(now, out);
         // An operator has given up this node's data as lost, and other nodes have taken its place since. So
         // this node must not continue from its old data.
-        if self.system.state().is_given_up(self.config.node) && self.renewing.is_empty() {
+        if self.cluster.system.state().is_given_up(self.config.node) && !self.cells.is_renewing() {
             tracing::error!("an operator gave up this node's data as lost: continuing as a new node");
             self.begin_incarnations([], out);
-        } else if self.system.is_superseded() && self.renewing.is_empty() {
+        } else if self.cluster.system.is_superseded() && !self.cells.is_renewing() {
             self.found_superseded(out);
         }
         self.advance_transition(now, out);
