@@ -10,6 +10,7 @@ pub mod coordinator;
 mod documents;
 #[cfg(feature = "host")]
 pub mod host;
+mod leases;
 pub mod node;
 pub mod repair;
 pub mod replica;

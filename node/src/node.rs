@@ -17,7 +17,6 @@ mod clocks;
 mod cluster;
 mod config;
 mod departure;
-mod doubles;
 mod effect;
 mod explain;
 mod former;
@@ -60,11 +59,10 @@ use self::cells::Cells;
 use self::clients::ClientRequests;
 use self::cluster::ClusterState;
 pub use self::config::{NodeConfig, NodeLimits};
-use self::doubles::Doubles;
 pub use self::effect::Effect;
 use self::former::Former;
 pub use self::input::{ConnectionId, Input, LinkId, Parcel};
-use self::leases::{LEASES_BLOB, Leases, LeasesError};
+use self::leases::LEASES_BLOB;
 use self::repair::Repairs;
 pub use self::report::Measures;
 use self::returning::Returning;
@@ -74,6 +72,8 @@ use self::views::Views;
 use self::work::{Routing, Turn};
 use crate::budget::Budget;
 use crate::coordinator::{self, ClusterView, Coordinator};
+use crate::leases::Leases;
+pub use crate::leases::LeasesError;
 use crate::repair::{DeliveryId, RepairInput};
 use crate::replica::{REFILLS_BLOB, RefillsError};
 use crate::storage::{CellId, Recovered, Store};
@@ -148,10 +148,7 @@ pub struct Node {
     cells: Cells,
     clients: ClientRequests,
     repairs: Repairs,
-    leases: Leases,
-    doubles: Doubles,
-    has_double: bool,
-    was_superseded: bool,
+    leases: Leases<PeerTag>,
     transition: Transition,
     former: Former,
     is_draining: bool,
@@ -210,9 +207,6 @@ impl Node {
             clients: ClientRequests::new(first_request, config.limits.client_bytes_max),
             repairs: Repairs::new(&config, damaged.len(), repair_seed),
             leases,
-            doubles: Doubles::default(),
-            has_double: false,
-            was_superseded: false,
             transition: Transition::default(),
             former: Former::default(),
             is_draining: false,
@@ -227,7 +221,7 @@ impl Node {
         }
         let cells: Vec<CellId> = node.cells.iter().map(|(cell, _)| cell).collect();
         cells.into_iter().for_each(|cell| node.search_hints(cell, None, out));
-        node.write_leases(out);
+        node.notify_leases(now, crate::leases::Input::Started, out);
         node.system_changed(now, out);
         node.describe(now, out);
         node.notify_system(now, SystemInput::Tick, out);
@@ -271,7 +265,7 @@ impl Node {
                 self.cluster.peers.failed_seeds.remove(&seed);
                 self.notify_system(now, SystemInput::SeedFound { seed, node }, out);
             }
-            Input::Doubled => self.refused_as_double(now),
+            Input::Doubled => self.notify_leases(now, crate::leases::Input::RefusedAsDouble, out),
             Input::SeedFailed { seed, reason } => {
                 self.cluster.peers.failed_seeds.insert(seed, reason);
             }
@@ -344,7 +338,7 @@ impl Node {
         self.route(Turn { now, work, out });
         self.advance_lookups(now, out);
         self.advance_views(now, out);
-        self.confirm_leases_again(now, out);
+        self.notify_leases(now, crate::leases::Input::Tick, out);
         self.advance_handoff(now, out);
         self.repair(now, RepairInput::Tick, out);
         self.gossip(now, GossipInput::Tick, out);

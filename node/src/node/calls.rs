@@ -8,6 +8,7 @@ use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::time::Now;
 
 use super::{Effect, Node};
+use crate::leases::{self, LeaseAnswer, LeaseCheck};
 use crate::repair::RepairInput;
 
 /// The part of this node that sent a request.
@@ -18,6 +19,7 @@ pub(super) enum Owner {
     /// The room `repair`. It numbers its requests itself.
     Repair,
     System,
+    /// The room `leases` numbers the requests of this owner and of the next two.
     Leases,
     Rivals,
     Doubles,
@@ -75,10 +77,14 @@ impl Node {
     pub(super) fn peer_answer(&mut self, now: Now, answer: PeerAnswer, out: &mut Vec<Effect>) {
         let PeerAnswer { from, request, .. } = answer;
         let Some(CallId { owner, number }) = CallId::read(request) else { return };
+        let about_leases =
+            |check| leases::Input::Answered(check, LeaseAnswer { from, number, response: &answer.response });
         match owner {
             Owner::Coordinator => {
                 self.trace_answer(request, &answer.response, out);
-                self.note_ack(from, &answer.response);
+                if let PeerResponse::Applied(applied) | PeerResponse::Minted { applied, .. } = &answer.response {
+                    self.notify_leases(now, leases::Input::Acked { from, applied }, out);
+                }
                 self.coordinate(now, out, |coordinator, view, effects| {
                     coordinator.answered(view, request, answer.response, effects);
                 });
@@ -87,9 +93,9 @@ impl Node {
                 self.repair(now, RepairInput::Answered { ask: RequestId(number), response: answer.response }, out)
             }
             Owner::System => self.system_answered(now, answer, out),
-            Owner::Leases => self.leases_answered(now, from, (request, &answer.response), out),
-            Owner::Rivals => self.rival_answered(from, (request, &answer.response), out),
-            Owner::Doubles => self.double_answered(from, request, &answer.response),
+            Owner::Leases => self.notify_leases(now, about_leases(LeaseCheck::Confirmation), out),
+            Owner::Rivals => self.notify_leases(now, about_leases(LeaseCheck::Rival), out),
+            Owner::Doubles => self.notify_leases(now, about_leases(LeaseCheck::Double), out),
             Owner::Lookups => self.look_up_answered(now, answer, out),
             Owner::Views => self.view_answered(now, from, (request, answer.response), out),
             Owner::Handoff => self.handoff_answered(now, answer, out),
@@ -108,13 +114,12 @@ impl Node {
                 }
                 Owner::Repair => self.repair(now, RepairInput::PeerDown(node), out),
                 Owner::System => self.system_lost(now, node, out),
-                Owner::Leases => self.leases.lose(node),
-                Owner::Rivals => self.leases.rivals.lose(node),
+                Owner::Leases => self.notify_leases(now, leases::Input::PeerDown(node), out),
                 Owner::Lookups => self.lookups_lost(now, node, out),
                 Owner::Views => self.views_lost(now, node, out),
                 Owner::Handoff => self.handoff_lost(now, node, out),
-                // A process that does not answer within a second counts as gone.
-                Owner::Doubles | Owner::Operator => {}
+                // The leases were told above, and the answer to a drain is ignored.
+                Owner::Rivals | Owner::Doubles | Owner::Operator => {}
             }
         }
     }

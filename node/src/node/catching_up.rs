@@ -11,19 +11,14 @@
 //! Invariant: an ack names the replaced holders that are known when it is *sent*, so it includes news that
 //! came after the write.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
-use rand_core::Rng;
-use shoal_protocol::id::{Actor, Lsn, NodeId, Partition};
+use shoal_protocol::id::{Lsn, NodeId, Partition};
 use shoal_protocol::peer::{Applied, PeerResponse, Refusal, ReplicaRequest, StoreGeneration};
-use shoal_protocol::time::Now;
 
-use super::{Effect, Node};
+use super::Node;
 use crate::ring::Ring;
 use crate::rules::Rule;
 use crate::storage::{CellId, CellPlace, data_partition};
-use crate::system::SystemInput;
 
 impl Node {
     /// Returns whether this node has all its data: each active layout that lists the node names its home
@@ -133,71 +128,5 @@ impl Node {
     fn co_owners(&self, partition: Partition) -> impl Iterator<Item = NodeId> {
         let owners = self.cluster.rings.iter().flat_map(move |rings| rings.each_owner(partition));
         owners.filter(|node| *node != self.config.node)
-    }
-
-    /// Gives these cells new incarnations, because they have lost acknowledged writes and must not continue
-    /// their old dots (docs/design/data-model.md#actors).
-    ///
-    /// The home store always gets one, too, because acks and views name only its incarnation. So a loss in
-    /// any cell makes the whole node catch up. That is more than necessary, but the protocol needs only one
-    /// incarnation per node.
-    pub(super) fn begin_incarnations(&mut self, cells: impl IntoIterator<Item = CellId>, out: &mut Vec<Effect>) {
-        let cells: BTreeSet<CellId> = cells.into_iter().chain([CellId::HOME]).collect();
-        for cell in cells {
-            let incarnation = Actor::incarnation(self.rng.next_u64());
-            self.cells.renewing.insert(cell, incarnation);
-            self.renew_again(cell, out);
-        }
-    }
-
-    /// Handles the loss of acknowledged writes in a cell's log.
-    pub(super) fn found_damaged(&mut self, cell: CellId, damaged_records: usize, out: &mut Vec<Effect>) {
-        let store = self.place(cell);
-        tracing::error!(%store, damaged_records, "a log is damaged: this node lost acknowledged writes and is catching up");
-        self.begin_incarnations([cell], out);
-    }
-
-    /// Handles the news that another store has taken this node's place. It belongs to a second process, or
-    /// this directory was restored from an older copy. The stores here may lack writes that the other one has
-    /// acknowledged, so all get new incarnations. If it happens again, this process stops serving, because
-    /// two processes would replace each other for ever.
-    pub(super) fn found_superseded(&mut self, out: &mut Vec<Effect>) {
-        if !std::mem::replace(&mut self.was_superseded, true) {
-            tracing::error!("another store took over as this node: a second process, or this is an older directory");
-            let cells: Vec<CellId> = self.cells.iter().map(|(cell, _)| cell).collect();
-            self.begin_incarnations(cells, out);
-        } else if !std::mem::replace(&mut self.has_double, true) {
-            tracing::error!("another process runs as this node: this one serves nothing until it is started again");
-        }
-    }
-
-    /// Asks a store for its new incarnation, if it is to get one. This is repeated after a failure, which may
-    /// have lost it.
-    pub(super) fn renew_again(&mut self, cell: CellId, out: &mut Vec<Effect>) {
-        let Some(&incarnation) = self.cells.renewing.get(&cell) else { return };
-        let mut effects = Vec::new();
-        self.cells.get_mut(cell).store_mut().begin_incarnation(incarnation, &mut effects);
-        out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
-    }
-
-    /// Handles a lease that has become durable. If it belongs to a new incarnation of the home store, all
-    /// nodes are told.
-    pub(super) fn leased(&mut self, now: Now, cell: CellId, out: &mut Vec<Effect>) {
-        let durable = self.cells.get(cell).store().leases().incarnation;
-        if self.cells.renewing.get(&cell) == Some(&durable) {
-            self.cells.renewing.remove(&cell);
-            if cell.is_home() {
-                self.leases.doubt();
-                self.notify_system(now, SystemInput::Replaced { incarnation: durable }, out);
-            }
-        }
-        self.describe(now, out);
-        self.confirm_leases(now, out);
-        self.transition.is_due = true;
-    }
-
-    /// Returns the number of a cell together with the number of cells, for log messages.
-    pub(super) fn place(&self, cell: CellId) -> CellPlace {
-        CellPlace { cell, count: self.cells.count() }
     }
 }

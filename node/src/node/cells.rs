@@ -10,15 +10,16 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use bytes::Bytes;
 use shoal_protocol::id::{Actor, Partition, ViewId};
 use shoal_protocol::member::StoreLease;
 use shoal_protocol::object::Limits;
 use shoal_protocol::time::{Instant, Now};
 
-use super::Asker;
 use super::work::Work;
+use super::{Asker, Effect};
 use crate::replica::{RefillsError, Repaired, Replica};
-use crate::storage::{CellId, CellPlace, DiskSpace, Memory, Store, WriteVolume};
+use crate::storage::{CellId, CellPlace, DiskSpace, Memory, PersistTicket, Store, WriteVolume};
 
 #[derive(Debug)]
 pub(super) struct Cells {
@@ -81,8 +82,12 @@ impl Cells {
         self.get(CellId::HOME)
     }
 
-    pub(super) fn home_store(&mut self) -> &mut Store {
-        self.get_mut(CellId::HOME).store_mut()
+    /// Writes a blob to the home store. `ReplicaEffect::Persisted` follows with the ticket.
+    pub(super) fn persist(&mut self, name: &str, bytes: Bytes, out: &mut Vec<Effect>) -> PersistTicket {
+        let mut effects = Vec::new();
+        let ticket = self.get_mut(CellId::HOME).store_mut().persist(name, bytes, &mut effects);
+        out.extend(effects.into_iter().map(|effect| Effect::Store { cell: CellId::HOME, effect }));
+        ticket
     }
 
     /// Returns the durable incarnation of the home store.

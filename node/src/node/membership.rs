@@ -12,6 +12,7 @@ use shoal_protocol::peer::PeerHello;
 use shoal_protocol::time::Now;
 
 use super::{Effect, Node, Parcel, role};
+use crate::leases;
 use crate::repair::RepairInput;
 use crate::system::SystemInput;
 
@@ -53,9 +54,7 @@ impl Node {
                         boot_nonce,
                         "another process runs under this node's id: is its data directory a copy?"
                     );
-                    self.has_double = true;
-                    // The nodes that have noted leases of the other process will tell this one.
-                    self.confirm_leases_anew(now, out);
+                    self.notify_leases(now, leases::Input::DoubleSeen, out);
                 }
                 Output::LeaveSpread => self.cluster.peers.has_left = true,
             }
@@ -101,7 +100,7 @@ impl Node {
         }
         if is_alive && self.cluster.peers.alive.insert(node) {
             self.notify_system_of(now, node, out);
-            self.confirm_leases(now, out);
+            self.notify_leases(now, leases::Input::Changed, out);
             self.came(now, node);
             self.advance_handoff(now, out);
             self.repair(now, RepairInput::PeerUp(node), out);

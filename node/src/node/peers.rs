@@ -15,9 +15,9 @@ use shoal_protocol::peer::{
 };
 use shoal_protocol::time::{Instant, Now};
 
-use super::leases::Claim;
 use super::work::{Turn, refused};
 use super::{Asker, Effect, Node, PeerTag};
+use crate::leases::{self, Claim};
 use crate::replica::Question;
 use crate::storage::hint_partition;
 use crate::system::{SystemAsk, SystemInput};
@@ -119,8 +119,8 @@ impl Node {
                 return self.system_asked(now, peer, SystemAsk::Join(state), out);
             }
             NodeRequest::ConfirmLeases { stores, boot_nonce, earlier, held } => {
-                let PeerTag { link, from, request } = peer;
-                return self.leases_asked(now, Claim { link, request, from, stores, boot_nonce, earlier, held }, out);
+                let claim = Claim { tag: peer, from: peer.from, stores, boot_nonce, earlier, held };
+                return self.notify_leases(now, leases::Input::Claimed(claim), out);
             }
             NodeRequest::Owe { target, partition, after } => {
                 let mut turn = self.begin_turn(now, out);

@@ -184,7 +184,7 @@ impl Node {
             let count = self.cells.count();
             return Err(format!("storage failed and is being reopened ({} of {count} stores)", failed.len()));
         }
-        if self.doubles.is_refused(now) && !self.leases.is_proven() {
+        if self.leases.waits_for_double(now) {
             return Err("another process runs as this node: this one waits until that one has ended".into());
         }
         if self.cluster.rings.is_none() {
@@ -247,7 +247,7 @@ impl Node {
                 "this node's clock is {seconds} s {side} those of most nodes: it uses their time; correct the clock"
             ));
         }
-        if self.has_double {
+        if self.leases.has_double() {
             warnings.push(
                 "another process runs under this node's id: stop one, and give each a data directory of its own".into(),
             );

@@ -18,8 +18,9 @@ use shoal_protocol::time::Now;
 use super::calls::{Owner, PeerAnswer};
 use super::work::Turn;
 use super::{ClientTag, Effect, Node, PeerTag, SYSTEM_BLOB, clients};
+use crate::leases;
 use crate::ring::Rings;
-use crate::storage::{CellId, PersistTicket};
+use crate::storage::PersistTicket;
 use crate::system::{SystemAnswer, SystemAsk, SystemEffect, SystemInput};
 
 /// The requests of the system state that wait for an answer.
@@ -118,10 +119,8 @@ impl Node {
     }
 
     fn persist(&mut self, version: u64, state: bytes::Bytes, out: &mut Vec<Effect>) {
-        let mut effects = Vec::new();
-        let ticket = self.cells.home_store().persist(SYSTEM_BLOB, state.clone(), &mut effects);
+        let ticket = self.cells.persist(SYSTEM_BLOB, state.clone(), out);
         self.routing.system_calls.persisting = Some((ticket, version, state));
-        out.extend(effects.into_iter().map(|effect| Effect::Store { cell: CellId::HOME, effect }));
     }
 
     /// Repeats the pending write after the home store was reopened, because the write may be lost.
@@ -154,7 +153,7 @@ impl Node {
             self.cluster.rings = Some(Arc::new(rings));
             self.coordinate(now, out, |coordinator, view, effects| coordinator.view_changed(view, effects));
             self.depart(now, out);
-            self.confirm_leases(now, out);
+            self.notify_leases(now, leases::Input::Changed, out);
             self.look_for_former(out);
             self.forget_missed_writes();
         }
@@ -171,14 +170,7 @@ impl Node {
             out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
         }
         self.hold(now, out);
-        // An operator has given up this node's data as lost, and other nodes have taken its place since. So
-        // this node must not continue from its old data.
-        if self.cluster.system.state().is_given_up(self.config.node) && !self.cells.is_renewing() {
-            tracing::error!("an operator gave up this node's data as lost: continuing as a new node");
-            self.begin_incarnations([], out);
-        } else if self.cluster.system.is_superseded() && !self.cells.is_renewing() {
-            self.found_superseded(out);
-        }
+        self.notify_leases(now, leases::Input::SystemChanged, out);
         self.advance_transition(now, out);
     }
 }

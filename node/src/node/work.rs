@@ -16,9 +16,10 @@ use super::peers::ReplicaCall;
 use super::system::SystemCalls;
 use super::{Asker, ClientTag, Effect, Node, Traced, traced};
 use crate::coordinator::{self, Ask, ClusterView, Coordinator};
+use crate::leases;
 use crate::repair::{RepairEffect, RepairInput, ServeEffect};
 use crate::replica::{Question, Replica, ReplicaEffect};
-use crate::storage::{CellId, RepairEvent, is_hint_partition};
+use crate::storage::{CellId, PersistTicket, RepairEvent, is_hint_partition};
 use crate::system::SystemInput;
 
 /// The context in which effects of rooms are delivered. `Node::begin_turn` creates it, and `Node::route` ends it.
@@ -45,6 +46,8 @@ pub(super) enum Work {
 pub(super) struct Routing {
     pub(super) calls: CallNumbers,
     pub(super) system_calls: SystemCalls,
+    /// The pending write of the noted leases.
+    pub(super) leases_write: Option<PersistTicket>,
     queues: SpareQueues,
 }
 
@@ -179,7 +182,7 @@ impl Node {
                 self.handoff_reopened(turn.now, cell, turn.out);
                 if cell.is_home() {
                     self.persist_again(turn.out);
-                    self.write_leases_again(turn.out);
+                    self.notify_leases(turn.now, leases::Input::HomeReopened, turn.out);
                 }
                 if damaged_records > 0 {
                     self.found_damaged(cell, damaged_records, turn.out);

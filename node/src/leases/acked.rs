@@ -33,7 +33,7 @@ impl Acked {
     }
 
     /// Returns whether an earlier process has acknowledged a write that the claimant lacks.
-    pub(super) fn is_beyond(&self, claim: &Claim) -> bool {
+    pub(super) fn is_beyond<T>(&self, claim: &Claim<T>) -> bool {
         (0..).zip(&claim.held).any(|(cell, held)| {
             let acks = claim.stores.iter().filter_map(|home| self.last.get(&(home.incarnation, cell)));
             acks.into_iter().any(|(process, lsn)| *process != claim.boot_nonce && lsn > held)
@@ -47,12 +47,11 @@ const STORES_COUNT_MAX: usize = 65_536;
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::id::{NodeId, RefillCount, RequestId};
+    use shoal_protocol::id::{NodeId, RefillCount};
     use shoal_protocol::member::StoreLease;
     use shoal_protocol::peer::StoreGeneration;
 
     use super::*;
-    use crate::node::LinkId;
 
     const HOME: Actor = Actor(7);
 
@@ -61,10 +60,9 @@ mod tests {
         Applied { store, cell, lsn: Lsn(lsn), known: Vec::new() }
     }
 
-    fn claim(process: u64, held: [u64; 2]) -> Claim {
+    fn claim(process: u64, held: [u64; 2]) -> Claim<()> {
         Claim {
-            link: LinkId(1),
-            request: RequestId(1),
+            tag: (),
             from: NodeId(1),
             stores: vec![StoreLease { incarnation: HOME, lease_end: 10 }],
             boot_nonce: process,

@@ -1,0 +1,148 @@
+//! Two processes of one node: the process that the other nodes already work with stays.
+//!
+//! Shape: a node that is connected to one process refuses another process of the same node, as long as the
+//! first one answers and its data was confirmed. The refused process serves no requests, forms no cluster and
+//! connects to no node until it was not refused for `REFUSED_FOR`. So a second copy of a deployment, with
+//! empty or with copied disks, does not change the first one. (`rivals.rs` is for processes that get
+//! past this check and then claim the same leases.)
+//! Source: docs/decisions/0040. Invariant: a process whose data was confirmed once ignores refusals.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::NodeId;
+use shoal_protocol::member::Member;
+use shoal_protocol::peer::PeerResponse;
+use shoal_protocol::time::Instant;
+
+use super::{Effect, GONE_AFTER, LeaseAnswer, LeaseCheck, Leases, LeasesView};
+
+/// The checks of processes that share a node's id.
+#[derive(Debug, Default)]
+pub(super) struct Doubles {
+    /// Connected processes that were asked whether they still run, by node.
+    asked: BTreeMap<NodeId, Inquiry>,
+    /// Until this time, this process assumes that another process of its node is running.
+    refused_until: Option<Instant>,
+    /// Whether another process was seen to run under this node's id.
+    pub(super) has_own: bool,
+    /// Whether another store has taken the place of this node's store before.
+    was_superseded: bool,
+}
+
+/// The question to a connected process whether it still runs.
+#[derive(Debug)]
+struct Inquiry {
+    process: u64,
+    question: u64,
+    at: Instant,
+    /// Whether the process stays; `None` before it has answered.
+    stays: Option<bool>,
+}
+
+impl Doubles {
+    /// Returns whether this process must wait until another one of its node has ended.
+    pub(super) fn is_refused(&self, now: Instant) -> bool {
+        self.refused_until.is_some_and(|until| now < until)
+    }
+}
+
+impl<T: Copy> Leases<T> {
+    /// Checks whether a process may connect to this node.
+    ///
+    /// # Errors
+    /// `Doubled`: another process of its node is connected and stays. `NotServing`:
+    /// this is not known yet, and the process can try again.
+    pub(crate) fn admit_process(
+        &mut self,
+        now: Instant,
+        view: &LeasesView<'_>,
+        member: &Member,
+        out: &mut Vec<Effect<T>>,
+    ) -> Result<(), RequestError> {
+        let Member { node, boot_nonce: process, .. } = *member;
+        if self.waits_for_double(now) {
+            return Err(not_yet("this process waits until another process of its node has ended"));
+        }
+        let Some(linked) = view.linked.get(&node).copied().filter(|linked| *linked != process) else {
+            return Ok(());
+        };
+        let known = self.doubles.asked.get(&node).filter(|inquiry| inquiry.process == linked);
+        match known {
+            Some(Inquiry { stays: Some(false), .. }) => Ok(()),
+            Some(Inquiry { stays: None, at, .. }) if *at + GONE_AFTER <= now => Ok(()),
+            Some(Inquiry { stays: Some(true), at, .. }) if now < *at + ASK_AGAIN_AFTER => {
+                Err(RequestError::Doubled { name: member.name.clone() })
+            }
+            Some(Inquiry { stays: None, .. }) => Err(not_yet(ASKS)),
+            Some(Inquiry { stays: Some(true), .. }) | None => {
+                // If another process uses the address by now, this question ends the connection at once.
+                let question = self.ask_if_running(LeaseCheck::Double, node, out);
+                self.doubles.asked.insert(node, Inquiry { process: linked, question, at: now, stays: None });
+                Err(not_yet(ASKS))
+            }
+        }
+    }
+
+    /// Handles the answer to a question of `admit_process`.
+    pub(super) fn double_answered(&mut self, answer: LeaseAnswer<'_>) {
+        let LeaseAnswer { from, number, response } = answer;
+        let inquiry = self.doubles.asked.get_mut(&from).filter(|inquiry| inquiry.question == number);
+        if let Some(inquiry) = inquiry {
+            inquiry.stays = Some(matches!(response, PeerResponse::Leases { .. }));
+        }
+    }
+
+    /// Handles the refusal of another node, which is connected to another process of this node.
+    pub(super) fn refused_as_double(&mut self, now: Instant, view: &LeasesView<'_>) {
+        if self.is_proven() {
+            return;
+        }
+        if !self.doubles.is_refused(now) {
+            let name = view.name;
+            tracing::error!(
+                name,
+                "another process runs as this node: this one serves nothing until that one has ended"
+            );
+        }
+        self.doubles.refused_until = Some(now + REFUSED_FOR);
+    }
+
+    /// Gives up this node's stores if the system state says that their data no longer counts.
+    pub(super) fn check_own_store(&mut self, view: &LeasesView<'_>, out: &mut Vec<Effect<T>>) {
+        if view.is_renewing {
+            return;
+        }
+        if view.system.state().is_given_up(view.me) {
+            // Other nodes have taken this node's place since, so it must not continue from its old data.
+            tracing::error!("an operator gave up this node's data as lost: continuing as a new node");
+            out.push(Effect::Renew(Vec::new()));
+        } else if view.system.is_superseded() {
+            self.found_superseded(view, out);
+        }
+    }
+
+    /// Handles the news that another store has taken this node's place. It belongs to a second process, or
+    /// this directory was restored from an older copy. The stores here may lack writes that the other one has
+    /// acknowledged, so all get new incarnations. If it happens again, this process stops serving, because
+    /// two processes would replace each other for ever.
+    fn found_superseded(&mut self, view: &LeasesView<'_>, out: &mut Vec<Effect<T>>) {
+        if !std::mem::replace(&mut self.doubles.was_superseded, true) {
+            tracing::error!("another store took over as this node: a second process, or this is an older directory");
+            out.push(Effect::Renew(view.all_cells()));
+        } else if !std::mem::replace(&mut self.doubles.has_own, true) {
+            tracing::error!("another process runs as this node: this one serves nothing until it is started again");
+        }
+    }
+}
+
+fn not_yet(reason: &str) -> RequestError {
+    RequestError::NotServing { reason: reason.into() }
+}
+
+const ASKS: &str = "another process of that node is connected; this node is asking whether it still runs";
+/// Pause before a process that stays is asked again. Guess: a few attempts of the other process.
+const ASK_AGAIN_AFTER: Duration = Duration::from_secs(5);
+/// How long a refusal counts: longer than a process waits between two attempts to link.
+const REFUSED_FOR: Duration = Duration::from_secs(5);

@@ -1,0 +1,89 @@
+//! Notes the leases that other nodes claim, and answers each claim when its note is durable.
+//!
+//! Shape: at most one write of the notes is pending. A claim that adds a note meanwhile waits for the next one.
+
+use shoal_protocol::id::Actor;
+use shoal_protocol::peer::Refusal;
+
+use super::acked::Acked;
+use super::notes::{LeaseNotes, SEEN_COUNT_MAX};
+use super::{Claim, Effect};
+
+/// This node as the witness of other nodes' leases.
+#[derive(Debug)]
+pub(super) struct Witness<T> {
+    pub(super) notes: LeaseNotes,
+    pub(super) acked: Acked,
+    /// Whether the durable notes list this process.
+    pub(super) is_listed: bool,
+    is_writing: bool,
+    waiting: Vec<WaitingClaim<T>>,
+}
+
+/// A claim that is answered when the notes on its stores are durable.
+#[derive(Debug)]
+struct WaitingClaim<T> {
+    tag: T,
+    stores: Vec<Actor>,
+    /// Whether the pending write lacks the notes.
+    needs_next_write: bool,
+}
+
+impl<T: Copy> Witness<T> {
+    pub(super) fn new(notes: LeaseNotes) -> Self {
+        Self { notes, acked: Acked::default(), is_listed: false, is_writing: false, waiting: Vec::new() }
+    }
+
+    /// Notes the leases of a claim that no other process disputes. The answer follows when the note is
+    /// durable.
+    pub(super) fn note_leases(&mut self, claim: Claim<T>, out: &mut Vec<Effect<T>>) {
+        if self.acked.is_beyond(&claim) {
+            // The node's earlier process has acknowledged writes that this one lacks. A note under the
+            // earlier process tells the claimant that its directory is an outdated copy.
+            let process = claim.earlier.last().copied().unwrap_or_default();
+            self.notes.keep(&claim.stores, process);
+        } else if self.notes.note(&claim.stores, claim.boot_nonce, &claim.earlier).is_none() {
+            tracing::error!(limit = SEEN_COUNT_MAX, "the table of leases is full: refusing new stores");
+            return out.push(claim.refuse(Refusal::Overloaded));
+        }
+        let stores = claim.stores.into_iter().map(|store| store.incarnation).collect();
+        self.waiting.push(WaitingClaim { tag: claim.tag, stores, needs_next_write: self.notes.is_behind });
+        if !self.is_writing {
+            self.write_notes(out);
+        }
+    }
+
+    /// Writes the notes. If there is nothing new to write, answers all claims that wait.
+    pub(super) fn write_notes(&mut self, out: &mut Vec<Effect<T>>) {
+        self.waiting.iter_mut().for_each(|claim| claim.needs_next_write = false);
+        if std::mem::take(&mut self.notes.is_behind) {
+            self.is_writing = true;
+            out.push(Effect::Persist(self.notes.bytes()));
+        } else {
+            self.answer_waiting(out);
+        }
+    }
+
+    /// Handles the end of the pending write.
+    pub(super) fn persisted(&mut self, out: &mut Vec<Effect<T>>) {
+        self.is_writing = false;
+        self.answer_waiting(out);
+        if self.notes.is_behind {
+            self.write_notes(out);
+        }
+    }
+
+    /// Repeats the pending write after the home store was reopened, because the write may be lost.
+    pub(super) fn write_again(&mut self, out: &mut Vec<Effect<T>>) {
+        if std::mem::take(&mut self.is_writing) {
+            self.notes.is_behind = true;
+            self.write_notes(out);
+        }
+    }
+
+    fn answer_waiting(&mut self, out: &mut Vec<Effect<T>>) {
+        for claim in self.waiting.extract_if(.., |claim| !claim.needs_next_write) {
+            out.push(Effect::Answer { to: claim.tag, response: self.notes.seen(&claim.stores) });
+        }
+    }
+}
