@@ -15,6 +15,7 @@ mod losses;
 mod minting;
 mod refills;
 mod repaired;
+mod serving;
 mod slowed;
 mod waiting;
 mod watching;
@@ -27,23 +28,21 @@ use shoal_protocol::address::Place;
 use shoal_protocol::id::{Lsn, Partition};
 use shoal_protocol::member::StoreLease;
 use shoal_protocol::object::{Limits, Object, admit, floors_known};
-use shoal_protocol::peer::{ApplyCause, PeerResponse, PeerScan, Refusal, ReplicaRequest};
+use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::{Hlc, Instant, Now, WallTime};
-use shoal_protocol::watch::{WatchAnswer, WatchAsk};
 
 pub use self::refills::{DotFloor, RefillsError};
 pub use self::repaired::{RepairCount, Repaired};
 
 use self::authors::Authors;
-use self::minting::MintRequest;
 pub(crate) use self::refills::REFILLS_BLOB;
 use self::refills::Refills;
 use self::slowed::Slowed;
-use self::waiting::{Parked, Unsynced, Work, WorkKind};
+use self::waiting::{Parked, Unsynced};
 use self::watching::Watches;
 use crate::storage::{
     DiskSpace, PersistTicket, RepairEvent, RowKey, ScanId, ScanPage, ScanRow, Store, StoreDone, StoreEffect,
-    StoreEvent, StoreFailure, Visible, hint_place, is_hint_partition, slowdown,
+    StoreEvent, StoreFailure, Visible, slowdown,
 };
 
 /// Output of a replica. `T` is the caller's name for a request.
@@ -113,7 +112,7 @@ pub struct Replica<T> {
     scans: BTreeMap<ScanId, T>,
     watches: Watches<T>,
     /// Mints that wait for a lease of dots.
-    unleased: Vec<(RowKey, Work<T>)>,
+    unleased: Vec<Question<T>>,
     /// Reused buffer; empty between calls.
     store_effects: Vec<StoreEffect>,
 }
@@ -168,115 +167,33 @@ impl<T: Clone> Replica<T> {
     /// Returns when `tick` must be called next.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        let unleased = self.unleased.iter().map(|(_, work)| work.deadline + PAST);
+        let unleased = self.unleased.iter().map(|question| question.deadline + PAST);
         self.slowed.next_deadline().into_iter().chain(self.watches.next_deadline()).chain(unleased).min()
     }
 
     /// Sends the acks that were delayed to slow down writers, and ends watches and mints that have waited long
     /// enough.
     pub fn tick(&mut self, now: Now, out: &mut Vec<ReplicaEffect<T>>) {
-        self.unleased.retain(|(_, work)| work.deadline >= now.instant);
+        self.unleased.retain(|question| question.deadline >= now.instant);
         for (lsn, ack) in self.slowed.due(now.instant) {
             self.leave_at(lsn, ack, out);
         }
         self.end_watches(now.instant, out);
     }
 
-    /// Handles a request.
-    pub fn ask(&mut self, now: Now, question: Question<T>, out: &mut Vec<ReplicaEffect<T>>) {
-        let Question { from, deadline, partition, request } = question;
-        if !self.store.is_serving() {
-            out.push(refuse(from, Refusal::Storage));
-            return;
-        }
-        match request {
-            ReplicaRequest::Apply { place, delta, cause } => {
-                self.join(now, (from, partition), (&place, delta, cause), out);
-            }
-            ReplicaRequest::Hold { target, place, delta } => {
-                let place = hint_place(target, &place);
-                self.join(now, (from, partition), (&place, delta, ApplyCause::Handoff), out);
-            }
-            ReplicaRequest::Get { place, have } => {
-                let kind = WorkKind::Get { have };
-                self.work(now, &RowKey::new(partition, &place), Work { from, deadline, kind }, out);
-            }
-            ReplicaRequest::Admit { place, delta } => {
-                let kind = WorkKind::Admit { delta };
-                self.work(now, &RowKey::new(partition, &place), Work { from, deadline, kind }, out);
-            }
-            ReplicaRequest::Mint { place, operation, expires_at, observed } => {
-                let kind = WorkKind::Mint(Box::new(MintRequest::new(*operation, expires_at, observed)));
-                self.work(now, &RowKey::new(partition, &place), Work { from, deadline, kind }, out);
-            }
-            ReplicaRequest::Bind { place, operation, expires_at, observed } => {
-                let kind = WorkKind::Bind(Box::new(MintRequest::new(*operation, expires_at, observed)));
-                self.work(now, &RowKey::new(partition, &place), Work { from, deadline, kind }, out);
-            }
-            ReplicaRequest::Scan(scan) => self.scan(from, &scan, out),
-            ReplicaRequest::Watch(WatchAsk::Changes { place, after, wait_ms }) => {
-                self.watch(now, from, (partition, &place, after, wait_ms), out);
-            }
-            ReplicaRequest::Watch(WatchAsk::Show { place }) => {
-                self.work(now, &RowKey::new(partition, &place), Work { from, deadline, kind: WorkKind::Show }, out);
-            }
-            ReplicaRequest::Held { target, place } => {
-                let key = RowKey::new(partition, &hint_place(target, &place));
-                self.work(now, &key, Work { from, deadline, kind: WorkKind::Get { have: None } }, out);
-            }
-        }
-    }
-
-    /// Merges a delta into the stored object.
-    fn join(
-        &mut self,
-        now: Now,
-        (from, partition): (T, Partition),
-        (place, bytes, cause): (&Place, Bytes, ApplyCause),
-        out: &mut Vec<ReplicaEffect<T>>,
-    ) {
-        let Ok(delta) = Object::decode_shared(&bytes) else {
-            out.push(refuse(from, Refusal::Malformed));
-            return;
-        };
-        let is_write = cause == ApplyCause::Write;
-        // A hint is kept for another node, so it repairs nothing here.
-        if !is_hint_partition(partition) {
-            self.repaired.count(cause, bytes.len());
-        }
-        if is_write && !self.has_room_for(&delta) {
-            out.push(refuse(from, Refusal::Full));
-            return;
-        }
-        let key = RowKey::new(partition, place);
-        let lsn = self.apply(&key, &delta, bytes, out);
-        let ack = ReplicaEffect::Ack { to: from, partition, lsn, minted: None };
-        if is_write {
-            self.leave_slowed(now, lsn, ack, out);
-        } else {
-            self.leave_at(lsn, ack, out);
-        }
-        // Requests to bind an operation on this key may have waited for this delta; see `authors`.
-        if self.authors.covered(&key, delta.context()) {
-            self.parked.take(&key).into_iter().for_each(|work| self.work(now, &key, work, out));
-        }
-    }
-
     /// Continues the mints that waited, now that other members have confirmed the lease.
     pub fn lease_confirmed(&mut self, now: Now, store: StoreLease, out: &mut Vec<ReplicaEffect<T>>) {
         self.store.confirm_lease(store);
-        for (key, work) in std::mem::take(&mut self.unleased) {
-            self.work(now, &key, work, out);
-        }
+        self.resume_unleased(now, out);
     }
 
     /// Refuses the writes that wait, because the node's view has changed. They were accepted under the old
     /// view and are not applied yet, so the coordinator can safely send them again. Reads go on: they only
     /// had to arrive before the change.
     pub fn view_changed(&mut self, out: &mut Vec<ReplicaEffect<T>>) {
-        let unleased = std::mem::take(&mut self.unleased).into_iter().map(|(_, work)| work);
+        let unleased = std::mem::take(&mut self.unleased).into_iter();
         let writes = unleased.chain(self.parked.take_writes());
-        out.extend(writes.map(|work| refuse(work.from, Refusal::UnknownView)));
+        out.extend(writes.map(|question| refuse(question.from, Refusal::UnknownView)));
     }
 
     /// Handles a completion of the storage engine.
@@ -294,15 +211,13 @@ impl<T: Clone> Replica<T> {
             StoreEvent::Synced => self.unsynced.release(self.store.synced(), out),
             StoreEvent::Ready { keys } => {
                 for key in keys {
-                    for work in self.parked.take(&key) {
-                        self.work(now, &key, work, out);
-                    }
+                    self.resume_parked(now, &key, out);
                 }
             }
             StoreEvent::Damaged { keys } => {
                 for key in &keys {
-                    for work in self.parked.take(key) {
-                        out.push(refuse(work.from, Refusal::NotSynced));
+                    for question in self.parked.take(key) {
+                        out.push(refuse(question.from, Refusal::NotSynced));
                     }
                 }
                 out.push(ReplicaEffect::Damaged(keys));
@@ -323,9 +238,7 @@ impl<T: Clone> Replica<T> {
             }
             StoreEvent::Leased => {
                 out.push(ReplicaEffect::Leased);
-                for (key, work) in std::mem::take(&mut self.unleased) {
-                    self.work(now, &key, work, out);
-                }
+                self.resume_unleased(now, out);
             }
             StoreEvent::Failed(failure) => self.failed(failure, out),
             StoreEvent::Reopened { damaged_records } => {
@@ -343,64 +256,12 @@ impl<T: Clone> Replica<T> {
         self.unsynced.forget();
         self.slowed.forget();
         self.authors.replace();
-        let unleased = std::mem::take(&mut self.unleased).into_iter().map(|(_, work)| work.from);
+        let unleased = std::mem::take(&mut self.unleased).into_iter().map(|question| question.from);
         let scans = std::mem::take(&mut self.scans).into_values();
-        let parked = self.parked.take_all().into_iter().map(|work| work.from);
+        let parked = self.parked.take_all().into_iter().map(|question| question.from);
         let watches = self.watches.take_all();
         out.extend(unleased.chain(scans).chain(parked).chain(watches).map(|from| refuse(from, Refusal::Storage)));
         out.push(ReplicaEffect::Failed(failure));
-    }
-
-    /// Does `work` if the visible object is in memory. Otherwise the work waits until the row was read.
-    fn work(&mut self, now: Now, key: &RowKey, work: Work<T>, out: &mut Vec<ReplicaEffect<T>>) {
-        if work.deadline < now.instant {
-            return;
-        }
-        let mut effects = Vec::new();
-        match self.store.visible(key, &mut effects) {
-            Visible::Loading => self.parked.push(key, work),
-            Visible::Damaged => out.push(refuse(work.from, Refusal::NotSynced)),
-            Visible::Failed => out.push(refuse(work.from, Refusal::Storage)),
-            Visible::Ready(mut visible) => match work.kind {
-                WorkKind::Get { have } => {
-                    let response = match visible.digest() {
-                        None => PeerResponse::Refused(Refusal::NotSynced),
-                        Some(digest) if have == Some(digest) => PeerResponse::Same,
-                        Some(digest) => PeerResponse::State { object: visible.bytes(), digest },
-                    };
-                    let lsn = visible.lsn();
-                    self.leave_at(lsn, ReplicaEffect::Answer { to: work.from, response }, out);
-                }
-                WorkKind::Show => {
-                    let (lsn, object) = (visible.lsn(), visible.bytes());
-                    let shown = WatchAnswer::Shown { key: key.place().key, object, at: self.mark(lsn) };
-                    let answer = ReplicaEffect::Answer { to: work.from, response: PeerResponse::Watch(shown) };
-                    self.leave_at(lsn, answer, out);
-                }
-                WorkKind::Admit { delta: bytes } => {
-                    let object = visible.object();
-                    self.writes_near_limits += u64::from(is_near(object, &self.limits));
-                    let delta = Object::decode_shared(&bytes).map_err(|_| Refusal::Malformed);
-                    match delta.and_then(|delta| check(object, &delta, &self.limits, now.wall).map(|()| delta)) {
-                        Ok(delta) if self.has_room_for(&delta) => {
-                            self.admit((now, work.from), key, (&delta, bytes), out);
-                        }
-                        Ok(_) => out.push(refuse(work.from, Refusal::Full)),
-                        Err(refusal) => out.push(refuse(work.from, refusal)),
-                    }
-                }
-                WorkKind::Mint(request) => self.mint(now, key, (work.from, work.deadline, request), out),
-                WorkKind::Bind(request) => self.bind(now, key, (work.from, work.deadline, request), out),
-            },
-        }
-        out.extend(effects.into_iter().map(ReplicaEffect::Store));
-    }
-
-    fn admit(&mut self, (now, from): (Now, T), key: &RowKey, delta: (&Object, Bytes), out: &mut Vec<ReplicaEffect<T>>) {
-        let lsn = self.apply(key, delta.0, delta.1, out);
-        out.push(ReplicaEffect::Answer { to: from.clone(), response: PeerResponse::Admitted });
-        let ack = ReplicaEffect::Ack { to: from, partition: key.partition(), lsn, minted: None };
-        self.leave_slowed(now, lsn, ack, out);
     }
 
     /// Returns whether the object of `key` has reached the size limit of objects. If its row is not in
@@ -415,22 +276,15 @@ impl<T: Clone> Replica<T> {
         is_large
     }
 
-    /// Returns whether the disk has room for `delta`. A nearly full disk takes only small removals.
-    fn has_room_for(&self, delta: &Object) -> bool {
-        self.store.room() < DiskSpace::Low || delta.is_small_removal()
+    /// Checks that the disk has room for `delta`. A nearly full disk takes only small removals.
+    fn check_space(&self, delta: &Object) -> Result<(), Refusal> {
+        if self.store.room() < DiskSpace::Low || delta.is_small_removal() { Ok(()) } else { Err(Refusal::Full) }
     }
 
     fn apply(&mut self, key: &RowKey, delta: &Object, bytes: Bytes, out: &mut Vec<ReplicaEffect<T>>) -> Lsn {
         let lsn = self.store.apply(key, delta, bytes, &mut self.store_effects);
         out.extend(self.store_effects.drain(..).map(ReplicaEffect::Store));
         lsn
-    }
-
-    fn scan(&mut self, from: T, scan: &PeerScan, out: &mut Vec<ReplicaEffect<T>>) {
-        let mut effects = Vec::new();
-        let id = self.store.scan(scan, &mut effects);
-        self.scans.insert(id, from);
-        out.extend(effects.into_iter().map(ReplicaEffect::Store));
     }
 
     /// Sends an answer once everything up to `lsn` is synced.
@@ -462,7 +316,7 @@ fn check(current: &Object, delta: &Object, limits: &Limits, wall: WallTime) -> R
 
 /// Returns whether an object has used more than three quarters of its size limit, or of the sessions that may
 /// write to it.
-fn is_near(object: &Object, limits: &Limits) -> bool {
+fn is_near_limit(object: &Object, limits: &Limits) -> bool {
     let is_most = |part: usize, whole: usize| part > whole / 4 * 3;
     is_most(object.weight(), limits.object_bytes_max)
         || is_most(object.context().ranges_count(), limits.session_actors_max)

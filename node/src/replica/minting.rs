@@ -13,135 +13,110 @@ use shoal_protocol::causality::{Context, Dot};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Mint, Object, Operation, bind_seen, own_total};
 use shoal_protocol::peer::{PeerResponse, Refusal};
-use shoal_protocol::time::{Hlc, Instant, Now, WallTime};
 
-use super::{Replica, ReplicaEffect, Work, WorkKind, check, is_near, refuse};
-use crate::storage::{RowKey, Visible};
-
-/// An operation to bind, and the context that the client has seen.
-#[derive(Debug)]
-pub(crate) struct MintRequest {
-    operation: Operation,
-    observed: Option<Context>,
-}
-
-impl MintRequest {
-    /// Creates a request. `expires_at` is for register values that name no expiry of their own.
-    pub(crate) fn new(mut operation: Operation, expires_at: Option<WallTime>, observed: Option<Context>) -> Self {
-        operation.expire_by_default(expires_at);
-        Self { operation, observed }
-    }
-}
+use super::serving::{RequestContext, Unserved};
+use super::{Replica, ReplicaEffect, check, is_near_limit};
+use crate::storage::RowKey;
 
 impl<T: Clone> Replica<T> {
-    /// Binds an operation and applies it to the object of `key`, which must be in memory. If the store has no
-    /// dot left that it may use, the request waits for a lease.
-    pub(crate) fn mint(
+    /// Binds an operation and applies it to the object of `key`. If the store has no dot left that it may use, the
+    /// request waits for a lease.
+    pub(super) fn mint(
         &mut self,
-        now: Now,
+        mut cx: RequestContext<'_, T>,
         key: &RowKey,
-        (from, deadline, request): (T, Instant, Box<MintRequest>),
-        out: &mut Vec<ReplicaEffect<T>>,
-    ) {
+        operation: &Operation,
+        observed: Option<&Context>,
+    ) -> Result<(), Unserved> {
+        // A dot is taken only once the object is in memory.
+        cx.load(&mut self.store, key)?;
         let mut effects = Vec::new();
         let n = self.store.mint(&mut effects);
-        out.extend(effects.drain(..).map(ReplicaEffect::Store));
-        let Some(n) = n else {
-            self.unleased.push((key.clone(), Work { from, deadline, kind: WorkKind::Mint(request) }));
-            return;
-        };
-        let dot = Dot { actor: self.store.leases().incarnation, n };
-        let Visible::Ready(mut visible) = self.store.visible(key, &mut effects) else {
-            out.push(refuse(from, Refusal::NotSynced));
-            return;
-        };
+        cx.out.extend(effects.into_iter().map(ReplicaEffect::Store));
+        let dot = Dot { actor: self.store.leases().incarnation, n: n.ok_or(Unserved::Unleased)? };
+
+        let mut visible = cx.load(&mut self.store, key)?;
         let visible = visible.object();
-        self.writes_near_limits += u64::from(is_near(visible, &self.limits));
+        self.writes_near_limits += u64::from(is_near_limit(visible, &self.limits));
         // Only the replica's own clock goes on from write to write. A date in one object may be ahead of it, and must
         // not move the dates of other objects.
-        self.hlc = self.hlc.next_write(now.wall);
-        let hlc = self.hlc.max(visible.hlc_before(&request.operation).next_write(now.wall));
+        self.hlc = self.hlc.next_write(cx.now.wall);
+        let hlc = self.hlc.max(visible.hlc_before(operation).next_write(cx.now.wall));
+
         let prev = Dot { actor: dot.actor, n: visible.context().max(dot.actor) };
         let is_doubtful = self.refills.is_below_floor(key.partition(), prev);
-        if is_doubtful && request.operation.counter_path().is_some() {
+        if is_doubtful & operation.counter_path().is_some() {
             // The delta of a counter contains the store's new total. If an earlier total was lost, the new
             // one would be too small, and merges would ignore it. Another replica counts under an actor of
             // its own.
-            out.push(refuse(from, Refusal::NotSynced));
-            return;
+            return Err(Refusal::NotSynced.into());
         }
-        let prev = if is_doubtful { n.saturating_sub(1) } else { prev.n };
-        let bound = bound(&request, visible, (dot, prev), hlc)
-            .and_then(|delta| check(visible, &delta, &self.limits, now.wall).map(|()| delta));
-        match bound {
-            Ok(delta) if !self.has_room_for(&delta) => out.push(refuse(from, Refusal::Full)),
-            Ok(delta) => {
-                let bytes = delta.encode();
-                let lsn = self.apply(key, &delta, bytes.clone(), out);
-                let ack = ReplicaEffect::Ack { to: from, partition: key.partition(), lsn, minted: Some(bytes) };
-                self.leave_slowed(now, lsn, ack, out);
-            }
-            Err(refusal) => out.push(refuse(from, refusal)),
-        }
+        let prev = if is_doubtful { dot.n.saturating_sub(1) } else { prev.n };
+
+        let delta = bound(operation, observed, visible, Mint { dot, prev, hlc, total: None })?;
+        check(visible, &delta, &self.limits, cx.now.wall)?;
+        self.check_space(&delta)?;
+
+        let bytes = delta.encode();
+        let lsn = self.apply(key, &delta, bytes.clone(), cx.out);
+        let ack = ReplicaEffect::Ack { to: cx.from, partition: cx.partition, lsn, minted: Some(bytes) };
+        self.leave_slowed(cx.now, lsn, ack, cx.out);
+        Ok(())
     }
 
-    /// Binds an operation for a coordinator on another node, and applies nothing. The object of `key` must be
-    /// in memory. The request waits while all authors are away from the key.
+    /// Binds an operation for a coordinator on another node, and applies nothing. The request waits while all authors
+    /// are away from the key.
     pub(super) fn bind(
         &mut self,
-        now: Now,
+        mut cx: RequestContext<'_, T>,
         key: &RowKey,
-        (from, deadline, request): (T, Instant, Box<MintRequest>),
-        out: &mut Vec<ReplicaEffect<T>>,
-    ) {
-        let Some(dot) = self.authors.next(now.instant, key) else {
-            return self.parked.push(key, Work { from, deadline, kind: WorkKind::Bind(request) });
-        };
-        let mut effects = Vec::new();
-        let Visible::Ready(mut visible) = self.store.visible(key, &mut effects) else {
-            return out.push(refuse(from, Refusal::NotSynced));
-        };
+        operation: &Operation,
+        observed: Option<&Context>,
+    ) -> Result<(), Unserved> {
+        let mut visible = cx.load(&mut self.store, key)?;
+        let dot = self.authors.next(cx.now.instant, key).ok_or_else(|| Unserved::Parked(key.clone()))?;
+
         // The answer waits until the object is synced. Otherwise a reset could remove an addition that a
         // crash takes back, and the next addition of the same store would count as removed, too.
         let lsn = visible.lsn();
         let visible = visible.object();
-        self.writes_near_limits += u64::from(is_near(visible, &self.limits));
-        self.hlc = self.hlc.next_write(now.wall);
-        let hlc = self.hlc.max(visible.hlc_before(&request.operation).next_write(now.wall));
+        self.writes_near_limits += u64::from(is_near_limit(visible, &self.limits));
+        self.hlc = self.hlc.next_write(cx.now.wall);
+        let hlc = self.hlc.max(visible.hlc_before(operation).next_write(cx.now.wall));
+
         let prev = visible.context().max(dot.actor);
-        let delta = bound(&request, visible, (dot, prev), hlc)
-            .and_then(|delta| check(visible, &delta, &self.limits, now.wall).map(|()| delta));
-        match delta {
-            Ok(delta) if !self.has_room_for(&delta) => out.push(refuse(from, Refusal::Full)),
-            Ok(delta) => {
-                self.authors.leaves(now.instant, key, dot);
-                let response = PeerResponse::Bound { delta: delta.encode(), author: dot.actor };
-                self.leave_at(lsn, ReplicaEffect::Answer { to: from, response }, out);
-            }
-            Err(refusal) => out.push(refuse(from, refusal)),
-        }
+        let delta = bound(operation, observed, visible, Mint { dot, prev, hlc, total: None })?;
+        check(visible, &delta, &self.limits, cx.now.wall)?;
+        self.check_space(&delta)?;
+
+        self.authors.leaves(cx.now.instant, key, dot);
+        let response = PeerResponse::Bound { delta: delta.encode(), author: dot.actor };
+        self.leave_at(lsn, ReplicaEffect::Answer { to: cx.from, response }, cx.out);
+        Ok(())
     }
 }
 
-/// Returns the delta of an operation on the object `visible`.
-fn bound(request: &MintRequest, visible: &Object, (dot, prev): (Dot, u64), hlc: Hlc) -> Result<Object, Refusal> {
+/// Returns the delta of an operation on the object `visible`. For a counter, it computes the `total` of `mint`.
+fn bound(operation: &Operation, observed: Option<&Context>, visible: &Object, mint: Mint) -> Result<Object, Refusal> {
     // To remove a part of an object, the operation must find it here. If this replica lacks something that
     // the client has seen, another one may have it.
     let is_seen = |context: &Context| visible.context().covers_all(context);
-    if removes_part(&request.operation) && !request.observed.as_ref().is_none_or(is_seen) {
+    if removes_part(operation) && !observed.is_none_or(is_seen) {
         return Err(Refusal::Behind);
     }
+
     let bad = |reason: String| Refusal::Request(RequestError::BadRequest { reason });
-    let total = match (request.operation.counter_path(), request.operation.counter_by()) {
+    let total = match (operation.counter_path(), operation.counter_by()) {
         (Some(path), Some(by)) => {
-            let total = own_total(visible, dot.actor, &path).plus(by);
+            let total = own_total(visible, mint.dot.actor, &path).plus(by);
             Some(total.ok_or_else(|| bad("the counter's totals do not fit 64 bits".into()))?)
         }
         (None, _) | (_, None) => None,
     };
-    let mint = Mint { dot, prev, hlc, total };
-    let seen = request.observed.as_ref().unwrap_or(visible.context());
-    bind_seen(&request.operation, &mint, visible, seen).map_err(|error| bad(error.to_string()))
+
+    let mint = Mint { total, ..mint };
+    let seen = observed.unwrap_or(visible.context());
+    bind_seen(operation, &mint, visible, seen).map_err(|error| bad(error.to_string()))
 }
 
 /// Returns whether the operation removes a part of the object, which it must find there. (A replace or delete
@@ -170,6 +145,7 @@ fn removes_part(operation: &Operation) -> bool {
 mod tests {
     use shoal_protocol::id::Actor;
     use shoal_protocol::object::{Conflict, Element, View, merge};
+    use shoal_protocol::time::{Hlc, WallTime};
 
     use super::*;
 
@@ -177,8 +153,8 @@ mod tests {
 
     fn add(element: i64, (n, prev): (u64, u64), visible: &Object) -> Object {
         let operation = Operation::SetAdd { element: Element::Int(element) };
-        let request = MintRequest::new(operation, None, None);
-        bound(&request, visible, (Dot { actor: STORE, n }, prev), Hlc::default()).unwrap()
+        let mint = Mint { dot: Dot { actor: STORE, n }, prev, hlc: Hlc::default(), total: None };
+        bound(&operation, None, visible, mint).unwrap()
     }
 
     /// This store minted dots 5 and 9 for an object and lost its row. The other replica that was asked has only the first.

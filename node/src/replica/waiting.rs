@@ -5,50 +5,16 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use shoal_protocol::id::Lsn;
-use shoal_protocol::object::Digest;
-use shoal_protocol::time::Instant;
+use shoal_protocol::peer::ReplicaRequest;
 
-use super::ReplicaEffect;
-use super::minting::MintRequest;
+use super::{Question, ReplicaEffect};
 use crate::storage::RowKey;
-
-/// A request that needs the visible object.
-#[derive(Debug)]
-pub(crate) struct Work<T> {
-    pub(crate) from: T,
-    pub(crate) deadline: Instant,
-    pub(crate) kind: WorkKind,
-}
-
-#[derive(Debug)]
-pub(crate) enum WorkKind {
-    Get {
-        have: Option<Digest>,
-    },
-    Show,
-    /// Still encoded while it waits, because a decoded delta can take many times the memory.
-    Admit {
-        delta: Bytes,
-    },
-    Mint(Box<MintRequest>),
-    Bind(Box<MintRequest>),
-}
-
-impl WorkKind {
-    fn writes(&self) -> bool {
-        match self {
-            Self::Get { .. } | Self::Show | Self::Bind(_) => false,
-            Self::Admit { .. } | Self::Mint(_) => true,
-        }
-    }
-}
 
 /// Requests that wait until a row was read, and requests to bind an operation that wait for a free author.
 #[derive(Debug)]
 pub(crate) struct Parked<T> {
-    by_key: BTreeMap<RowKey, Vec<Work<T>>>,
+    by_key: BTreeMap<RowKey, Vec<Question<T>>>,
     count: usize,
 }
 
@@ -59,27 +25,30 @@ impl<T> Default for Parked<T> {
 }
 
 impl<T> Parked<T> {
-    pub(crate) fn push(&mut self, key: &RowKey, work: Work<T>) {
+    pub(crate) fn push(&mut self, key: RowKey, question: Question<T>) {
         self.count += 1;
-        self.by_key.entry(key.clone()).or_default().push(work);
+        self.by_key.entry(key).or_default().push(question);
     }
 
     /// Removes and returns the requests that wait for `key`, in order.
-    pub(crate) fn take(&mut self, key: &RowKey) -> Vec<Work<T>> {
-        let works = self.by_key.remove(key).unwrap_or_default();
-        self.count -= works.len();
-        works
+    pub(crate) fn take(&mut self, key: &RowKey) -> Vec<Question<T>> {
+        let questions = self.by_key.remove(key).unwrap_or_default();
+        self.count -= questions.len();
+        questions
     }
 
     /// Removes and returns the requests that would write, of all keys.
-    pub(crate) fn take_writes(&mut self) -> Vec<Work<T>> {
-        let takes = |works: &mut Vec<Work<T>>| works.extract_if(.., |work| work.kind.writes()).collect::<Vec<_>>();
-        let writes: Vec<Work<T>> = self.by_key.values_mut().flat_map(takes).collect();
+    pub(crate) fn take_writes(&mut self) -> Vec<Question<T>> {
+        let is_write = |question: &mut Question<T>| {
+            matches!(question.request, ReplicaRequest::Admit { .. } | ReplicaRequest::Mint { .. })
+        };
+        let takes = |questions: &mut Vec<Question<T>>| questions.extract_if(.., is_write).collect::<Vec<_>>();
+        let writes: Vec<Question<T>> = self.by_key.values_mut().flat_map(takes).collect();
         self.count -= writes.len();
         writes
     }
 
-    pub(crate) fn take_all(&mut self) -> Vec<Work<T>> {
+    pub(crate) fn take_all(&mut self) -> Vec<Question<T>> {
         self.count = 0;
         std::mem::take(&mut self.by_key).into_values().flatten().collect()
     }

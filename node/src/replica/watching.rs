@@ -12,11 +12,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use shoal_protocol::address::Place;
-use shoal_protocol::id::{Lsn, Partition};
+use shoal_protocol::id::Lsn;
 use shoal_protocol::peer::{PeerResponse, Refusal};
-use shoal_protocol::time::{Instant, Now};
+use shoal_protocol::time::Instant;
 use shoal_protocol::watch::{Mark, WatchAnswer};
 
+use super::serving::RequestContext;
 use super::{Replica, ReplicaEffect, refuse};
 use crate::storage::{Changed, WatchId};
 
@@ -53,13 +54,8 @@ impl<T> Watches<T> {
 
 impl<T: Clone> Replica<T> {
     /// Answers when a key of `place` has changed after the mark `after`, or when `wait_ms` are over.
-    pub(super) fn watch(
-        &mut self,
-        now: Now,
-        from: T,
-        (partition, place, after, wait_ms): (Partition, &Place, Option<Mark>, u32),
-        out: &mut Vec<ReplicaEffect<T>>,
-    ) {
+    pub(super) fn watch(&mut self, cx: RequestContext<'_, T>, place: &Place, after: Option<Mark>, wait_ms: u32) {
+        let RequestContext { now, from, partition, out, .. } = cx;
         if !self.store.is_serving() {
             return out.push(refuse(from, Refusal::Storage));
         }

@@ -1,0 +1,204 @@
+//! Serves one request to a replica, or lets it wait.
+//!
+//! Shape: a request that lacks a row, an author or a lease is kept as it came, and served again from its beginning.
+//! Invariant: a request has changed no object when it begins to wait.
+
+use std::mem::take;
+
+use bytes::Bytes;
+use shoal_protocol::address::Place;
+use shoal_protocol::id::Partition;
+use shoal_protocol::object::{Digest, Object};
+use shoal_protocol::peer::{ApplyCause, PeerResponse, PeerScan, Refusal, ReplicaRequest};
+use shoal_protocol::time::{Instant, Now};
+use shoal_protocol::watch::{WatchAnswer, WatchAsk};
+
+use super::{Question, Replica, ReplicaEffect, check, is_near_limit, refuse};
+use crate::storage::{ObjectRef, RowKey, Store, Visible, hint_place, is_hint_partition};
+
+/// The context of one attempt to serve a request.
+pub(super) struct RequestContext<'a, T> {
+    pub(super) now: Now,
+    pub(super) from: T,
+    pub(super) deadline: Instant,
+    pub(super) partition: Partition,
+    pub(super) out: &'a mut Vec<ReplicaEffect<T>>,
+}
+
+/// Why a request was not served.
+pub(super) enum Unserved {
+    /// The caller no longer waits for an answer.
+    Expired,
+    /// The request waits for this row, or for an author that is free for it.
+    Parked(RowKey),
+    /// The request waits for a lease of dots.
+    Unleased,
+    Refused(Refusal),
+}
+
+impl From<Refusal> for Unserved {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
+impl<T> RequestContext<'_, T> {
+    /// Returns the visible object if it is in memory. Otherwise its row is read, and the request must wait.
+    pub(super) fn load<'s>(&mut self, store: &'s mut Store, key: &'s RowKey) -> Result<ObjectRef<'s>, Unserved> {
+        if self.deadline < self.now.instant {
+            return Err(Unserved::Expired);
+        }
+
+        let mut effects = Vec::new();
+        let visible = store.visible(key, &mut effects);
+        self.out.extend(effects.into_iter().map(ReplicaEffect::Store));
+        match visible {
+            Visible::Ready(visible) => Ok(visible),
+            Visible::Loading => Err(Unserved::Parked(key.clone())),
+            Visible::Damaged => Err(Refusal::NotSynced.into()),
+            Visible::Failed => Err(Refusal::Storage.into()),
+        }
+    }
+}
+
+impl<T: Clone> Replica<T> {
+    /// Handles a request.
+    pub fn ask(&mut self, now: Now, question: Question<T>, out: &mut Vec<ReplicaEffect<T>>) {
+        if self.store.is_serving() {
+            self.serve(now, question, out);
+        } else {
+            out.push(refuse(question.from, Refusal::Storage));
+        }
+    }
+
+    /// Serves the requests that waited for `key`.
+    pub(super) fn resume_parked(&mut self, now: Now, key: &RowKey, out: &mut Vec<ReplicaEffect<T>>) {
+        for question in self.parked.take(key) {
+            self.serve(now, question, out);
+        }
+    }
+
+    /// Serves the mints that waited for a lease.
+    pub(super) fn resume_unleased(&mut self, now: Now, out: &mut Vec<ReplicaEffect<T>>) {
+        for question in take(&mut self.unleased) {
+            self.serve(now, question, out);
+        }
+    }
+
+    fn serve(&mut self, now: Now, mut question: Question<T>, out: &mut Vec<ReplicaEffect<T>>) {
+        let Question { deadline, partition, .. } = question;
+        let cx = RequestContext { now, from: question.from.clone(), deadline, partition, out };
+        let key = |place: &Place| RowKey::new(partition, place);
+
+        let served = match &mut question.request {
+            ReplicaRequest::Get { place, have } => self.read(cx, &key(place), *have),
+            ReplicaRequest::Admit { place, delta } => self.admit(cx, &key(place), delta),
+            ReplicaRequest::Apply { place, delta, cause } => self.join(cx, &key(place), take(delta), *cause),
+            ReplicaRequest::Mint { place, operation, expires_at, observed } => {
+                operation.expire_by_default(*expires_at);
+                self.mint(cx, &key(place), operation, observed.as_ref())
+            }
+            ReplicaRequest::Bind { place, operation, expires_at, observed } => {
+                operation.expire_by_default(*expires_at);
+                self.bind(cx, &key(place), operation, observed.as_ref())
+            }
+            ReplicaRequest::Hold { target, place, delta } => {
+                self.join(cx, &key(&hint_place(*target, place)), take(delta), ApplyCause::Handoff)
+            }
+            ReplicaRequest::Held { target, place } => self.read(cx, &key(&hint_place(*target, place)), None),
+            ReplicaRequest::Watch(WatchAsk::Show { place }) => self.show(cx, &key(place)),
+            ReplicaRequest::Watch(WatchAsk::Changes { place, after, wait_ms }) => {
+                return self.watch(cx, place, *after, *wait_ms);
+            }
+            ReplicaRequest::Scan(scan) => return self.scan(cx.from, scan, cx.out),
+        };
+
+        match served {
+            Ok(()) | Err(Unserved::Expired) => {}
+            Err(Unserved::Parked(key)) => self.parked.push(key, question),
+            Err(Unserved::Unleased) => self.unleased.push(question),
+            Err(Unserved::Refused(refusal)) => out.push(refuse(question.from, refusal)),
+        }
+    }
+
+    /// Answers with the object, or with `Same` if the caller has its digest.
+    fn read(&mut self, mut cx: RequestContext<'_, T>, key: &RowKey, have: Option<Digest>) -> Result<(), Unserved> {
+        let mut visible = cx.load(&mut self.store, key)?;
+        let response = match visible.digest() {
+            None => PeerResponse::Refused(Refusal::NotSynced),
+            Some(digest) if have == Some(digest) => PeerResponse::Same,
+            Some(digest) => PeerResponse::State { object: visible.bytes(), digest },
+        };
+        let lsn = visible.lsn();
+        self.leave_at(lsn, ReplicaEffect::Answer { to: cx.from, response }, cx.out);
+        Ok(())
+    }
+
+    /// Answers a watch with the object and its position in the change feed.
+    fn show(&mut self, mut cx: RequestContext<'_, T>, key: &RowKey) -> Result<(), Unserved> {
+        let mut visible = cx.load(&mut self.store, key)?;
+        let lsn = visible.lsn();
+        let shown = WatchAnswer::Shown { key: key.place().key, object: visible.bytes(), at: self.mark(lsn) };
+        self.leave_at(lsn, ReplicaEffect::Answer { to: cx.from, response: PeerResponse::Watch(shown) }, cx.out);
+        Ok(())
+    }
+
+    /// Checks a client's delta against the stored object. If it passes, takes its `bytes` and applies it.
+    fn admit(&mut self, mut cx: RequestContext<'_, T>, key: &RowKey, bytes: &mut Bytes) -> Result<(), Unserved> {
+        let mut visible = cx.load(&mut self.store, key)?;
+        let object = visible.object();
+        self.writes_near_limits += u64::from(is_near_limit(object, &self.limits));
+
+        // The delta stays encoded while it waits, because a decoded one can take many times the memory.
+        let delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
+        check(object, &delta, &self.limits, cx.now.wall)?;
+        self.check_space(&delta)?;
+
+        let lsn = self.apply(key, &delta, take(bytes), cx.out);
+        cx.out.push(ReplicaEffect::Answer { to: cx.from.clone(), response: PeerResponse::Admitted });
+        let ack = ReplicaEffect::Ack { to: cx.from, partition: cx.partition, lsn, minted: None };
+        self.leave_slowed(cx.now, lsn, ack, cx.out);
+        Ok(())
+    }
+
+    /// Merges a delta into the stored object, without reading its row.
+    fn join(
+        &mut self,
+        cx: RequestContext<'_, T>,
+        key: &RowKey,
+        bytes: Bytes,
+        cause: ApplyCause,
+    ) -> Result<(), Unserved> {
+        let RequestContext { now, from, partition, out, .. } = cx;
+        let delta = Object::decode_shared(&bytes).map_err(|_| Refusal::Malformed)?;
+        let is_write = cause == ApplyCause::Write;
+        // A hint is kept for another node, so it repairs nothing here.
+        if !is_hint_partition(partition) {
+            self.repaired.count(cause, bytes.len());
+        }
+        if is_write {
+            self.check_space(&delta)?;
+        }
+
+        let lsn = self.apply(key, &delta, bytes, out);
+        let ack = ReplicaEffect::Ack { to: from, partition, lsn, minted: None };
+        if is_write {
+            self.leave_slowed(now, lsn, ack, out);
+        } else {
+            self.leave_at(lsn, ack, out);
+        }
+
+        // Requests to bind an operation on this key may have waited for this delta; see `authors`.
+        if self.authors.covered(key, delta.context()) {
+            self.resume_parked(now, key, out);
+        }
+        Ok(())
+    }
+
+    fn scan(&mut self, from: T, scan: &PeerScan, out: &mut Vec<ReplicaEffect<T>>) {
+        let mut effects = Vec::new();
+        let id = self.store.scan(scan, &mut effects);
+        self.scans.insert(id, from);
+        out.extend(effects.into_iter().map(ReplicaEffect::Store));
+    }
+}
