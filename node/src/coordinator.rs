@@ -33,7 +33,7 @@ mod shared_rows;
 mod shows;
 mod size;
 mod stand_ins;
-mod turn;
+mod step;
 mod waiting;
 mod watch;
 mod write;
@@ -62,7 +62,7 @@ use self::hot::HotCollections;
 use self::op::Op;
 use self::shared_rows::SharedRows;
 use self::shows::Shows;
-use self::turn::{Step, StepContext};
+use self::step::{Step, StepContext};
 use self::waiting::Waiting;
 use crate::budget::{Account, Budget, Hold};
 
@@ -94,7 +94,7 @@ pub struct Coordinator<T> {
     /// Rows that watches share while one answer is handed to them; empty between answers.
     shared_rows: SharedRows,
     /// A reused buffer for the questions of one step; empty between steps.
-    questions: Vec<turn::Question>,
+    questions: Vec<(Ask<()>, bool)>,
 }
 
 /// An operation in flight, with the data that every kind of operation needs.
@@ -349,27 +349,30 @@ impl<T: Copy> Coordinator<T> {
             next_id: &mut self.next_id,
             questions: std::mem::take(&mut self.questions),
             exchange: Vec::new(),
-            owing: Vec::new(),
+            missed_writes: Vec::new(),
             wake: None,
             noted: StepCounters::default(),
             may_linger: entry.lingers || self.lingering_count < LINGERING_MAX,
             answer_bytes_max: self.budget.answer_bytes_max(),
             shared_rows: &mut self.shared_rows,
         };
+
         // If the view has changed, the operation must know its new quorums before it counts another answer.
         if std::mem::replace(&mut entry.view, around.view) != around.view {
             entry.op.view_changed(&mut cx);
         }
         let step = take(&mut entry.op, &mut cx);
-        let StepContext { mut questions, exchange, owing, wake, deadline, noted, .. } = cx;
+        let StepContext { mut questions, exchange, missed_writes, wake, noted, .. } = cx;
         self.figures.noted.add(&noted);
-        let (deadline, now, caller) = (deadline, around.now.instant, entry.caller);
-        for turn::Question { to, ask, is_awaited, request } in questions.drain(..) {
+
+        // Send what the operation has asked for.
+        let now = around.now.instant;
+        for (Ask { to, ask, deadline, request, caller: () }, is_awaited) in questions.drain(..) {
             if is_awaited {
                 self.asks.insert(ask, Asked { op: id, to, at: now });
                 entry.asked = Some((entry.asked.map_or(ask, |(first, _)| first), ask));
             }
-            let question = Ask { to, ask, deadline, request, caller };
+            let question = Ask { to, ask, deadline, request, caller: entry.caller };
             if let ReplicaRequest::Watch(WatchAsk::Show { place }) = &question.request
                 && !self.shows.is_first(now, (to, place), (ask, deadline))
             {
@@ -383,7 +386,8 @@ impl<T: Copy> Coordinator<T> {
         }
         self.questions = questions;
         out.extend(exchange.into_iter().map(|with| Effect::Exchange { with }));
-        out.extend(owing.into_iter().map(Effect::MissedWrite));
+        out.extend(missed_writes.into_iter().map(Effect::MissedWrite));
+
         if let Op::Write(write) = &entry.op
             && write.has_answered()
             && !std::mem::replace(&mut entry.lingers, true)
@@ -397,6 +401,8 @@ impl<T: Copy> Coordinator<T> {
             }
             self.timers.insert((at, id));
         }
+
+        // Answer the caller, once.
         let (step, is_refused) = size::hold(&mut entry.held, &entry.op, step);
         if matches!(step, Step::Answer(Ok(_))) {
             self.figures.reached(&entry.op, around.now.instant.since(entry.began));

@@ -10,7 +10,7 @@ use super::ClusterView;
 use super::batch::Batch;
 use super::read::Read;
 use super::scan::ScanPages;
-use super::turn::{Step, StepContext};
+use super::step::{Step, StepContext};
 use super::watch::Watch;
 use super::write::Write;
 

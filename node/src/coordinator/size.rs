@@ -4,7 +4,7 @@ use shoal_protocol::client::{ClientResponse, Row};
 
 use super::op::Op;
 use super::overloaded;
-use super::turn::Step;
+use super::step::Step;
 use crate::budget::Hold;
 
 /// Counts the bytes of a step's result in `held`. If there is no room for them, a read is refused; the second

@@ -9,6 +9,7 @@
 //! Source: docs/design/requests.md#writes. Invariant: once a replica may have accepted the write, the answer is
 //! success or `unknown`, never a refusal.
 
+mod admitting;
 mod binding;
 mod settling;
 
@@ -18,7 +19,7 @@ use shoal_protocol::client::{self, ClientResponse, KeyspaceInfo, Written};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, NodeId, Partition};
 use shoal_protocol::object::Object;
-use shoal_protocol::peer::{Applied, PeerResponse, Refusal};
+use shoal_protocol::peer::{Applied, PeerResponse};
 use shoal_protocol::sorted::SortedSet;
 use shoal_protocol::time::{Hlc, Instant};
 
@@ -27,7 +28,7 @@ use super::doors::Doors;
 use super::entry::{Entry, Errand};
 use super::quorum::{Tally, Verdict};
 use super::stand_ins::StandIns;
-use super::{ClusterView, Step, StepContext, VIEW_RETRY, door};
+use super::{ClusterView, Step, StepContext, door};
 
 #[derive(Debug)]
 pub(crate) struct Write {
@@ -54,14 +55,23 @@ pub(crate) struct Write {
     tally: Tally,
     acks: Acks,
     /// Whether some replica has accepted the write, or may have.
-    maybe: bool,
+    may_be_stored: bool,
     /// Whether a replica refused because its disk is nearly full.
     is_full: bool,
     /// Whether a replica has checked the delta and refused it for good.
     is_unfit: bool,
-    answered: bool,
-    /// Whether no more acks are expected and the debts were noted.
-    settled: bool,
+    stage: WriteStage,
+}
+
+/// How far a write has come. It never goes back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum WriteStage {
+    /// The client waits for the answer.
+    Running,
+    /// The client has its answer, and more acks may come.
+    Answered,
+    /// No more acks are expected, and the primaries that missed the write were noted.
+    Settled,
 }
 
 impl Write {
@@ -110,23 +120,22 @@ impl Write {
             waiting: SortedSet::new(),
             behind: SortedSet::new(),
             acks: Acks::default(),
-            maybe: false,
+            may_be_stored: false,
             is_full: false,
             is_unfit: false,
-            answered: false,
-            settled: false,
+            stage: WriteStage::Running,
         })
     }
 
     /// Adds the quorums of newly active layouts, and sends the delta to their holders.
     pub(crate) fn view_changed(&mut self, cx: &mut StepContext<'_>) {
-        if self.answered {
+        if self.has_answered() {
             return;
         }
         if let Ok((tally, _)) = door::quorum(cx.around.rings, self.partition, self.w, |numbers| numbers.w) {
             self.tally.also(tally);
         }
-        let is_through = self.doors.at().is_none() && self.maybe;
+        let is_through = self.doors.at().is_none() && self.may_be_stored;
         for node in cx.around.rings.owners(self.partition) {
             if self.primaries.contains(&node) {
                 continue;
@@ -153,7 +162,7 @@ impl Write {
             self.waiting.remove(&from);
         }
         let is_binder = self.binders.remove(&from);
-        let is_late = is_binder && (self.answered || !self.is_unbound());
+        let is_late = is_binder && (self.has_answered() || !self.is_unbound());
         let step = match (response, is_late) {
             (response, true) => self.bound_late(cx, from, &response),
             (PeerResponse::Bound { delta, .. }, false) => self.bound_by(cx, from, delta),
@@ -205,19 +214,13 @@ impl Write {
         step
     }
 
-    /// Asks the next replica to admit the write, because the current one is too slow.
-    fn pass_by(&mut self, cx: &mut StepContext<'_>) -> Step {
-        self.doors.pass_by();
-        self.next_door(cx)
-    }
-
     /// Answers the client at its deadline, if that has not happened yet, and keeps waiting for acks.
     pub(crate) fn out_of_time(&mut self, cx: &mut StepContext<'_>) -> Step {
-        if self.answered {
+        if self.has_answered() {
             return Step::Pending;
         }
         let verdict = Err(self.outcome_unknown());
-        self.answered = true;
+        self.stage = self.stage.max(WriteStage::Answered);
         self.settle(cx, false);
         Step::Answer(verdict)
     }
@@ -225,7 +228,7 @@ impl Write {
     /// Ends the write at its deadline. Missing acks become debts.
     pub(crate) fn expired(&mut self, cx: &mut StepContext<'_>) -> Step {
         let verdict = Err(self.outcome_unknown());
-        self.answered = true;
+        self.stage = self.stage.max(WriteStage::Answered);
         self.settle(cx, true);
         Step::Answer(verdict)
     }
@@ -235,11 +238,11 @@ impl Write {
     }
 
     pub(crate) fn has_answered(&self) -> bool {
-        self.answered
+        self.stage >= WriteStage::Answered
     }
 
     pub(crate) fn is_finished(&self) -> bool {
-        self.settled
+        self.stage == WriteStage::Settled
     }
 
     /// Returns the error of a write without quorum: `Unknown` if some replica may have stored it.
@@ -258,20 +261,20 @@ impl Write {
 
     /// Returns whether a replica may have applied the write.
     fn may_apply(&self) -> bool {
-        self.maybe || self.waiting.iter().any(|node| !self.binders.contains(node))
+        self.may_be_stored || self.waiting.iter().any(|node| !self.binders.contains(node))
     }
 
     /// Stops waiting for `node`, which may have accepted the write.
     fn gone(&mut self, cx: &mut StepContext<'_>, node: NodeId) -> Step {
         self.waiting.remove(&node);
         self.behind.remove(&node);
-        self.maybe |= !self.binders.remove(&node);
+        self.may_be_stored |= !self.binders.remove(&node);
         self.lose(node);
         self.doors.close(node);
         if self.doors.at() == Some(node) {
             return match self.entry {
                 Entry::Bound { .. } => self.next_door(cx),
-                Entry::Unbound { .. } if !self.maybe => self.next_door(cx),
+                Entry::Unbound { .. } if !self.may_be_stored => self.next_door(cx),
                 Entry::Unbound { .. } | Entry::Sent => self.answer(Err(self.outcome_unknown())),
             };
         }
@@ -289,59 +292,6 @@ impl Write {
         }
     }
 
-    fn next_door(&mut self, cx: &mut StepContext<'_>) -> Step {
-        if let Some(node) = self.doors.next(cx.around) {
-            self.send(cx, node);
-            self.doors.until().into_iter().for_each(|at| cx.wake_at(at));
-            Step::Pending
-        } else if self.doors.back() {
-            Step::Pending
-        } else {
-            self.no_door(cx)
-        }
-    }
-
-    /// Continues a write that no primary has admitted. Fallbacks can still hold a bound one, unless a primary has checked
-    /// it and found it unfit: hints are not checked.
-    fn no_door(&mut self, cx: &mut StepContext<'_>) -> Step {
-        if matches!(self.entry, Entry::Bound { .. }) && self.stand_ins.left() > 0 && !self.is_unfit {
-            for primary in std::mem::take(&mut self.others) {
-                self.tally.lose(primary);
-            }
-            return self.decide(cx);
-        }
-        self.answer(Err(self.outcome_unknown()))
-    }
-
-    /// Notes that `node` has admitted the delta, and sends it to all others.
-    fn through(&mut self, cx: &mut StepContext<'_>, node: NodeId) {
-        self.maybe = true;
-        if !self.doors.open(node) {
-            return;
-        }
-        self.others.remove(&node);
-        self.spread(cx);
-    }
-
-    /// Sends the delta to all primaries that were not asked yet.
-    fn spread(&mut self, cx: &mut StepContext<'_>) {
-        self.maybe = true;
-        for other in std::mem::take(&mut self.others) {
-            if self.waiting.contains(&other) {
-                // This replica was asked to admit or to bind the write, and has not answered.
-            } else if cx.around.alive.contains(&other) {
-                self.send(cx, other);
-            } else {
-                self.tally.lose(other);
-            }
-        }
-        if self.stand_ins.left() > 0 {
-            let at = cx.around.now.instant + cx.hedge_delay;
-            self.patience = Some(at);
-            cx.wake_at(at);
-        }
-    }
-
     /// Counts an ack, and revokes earlier acks of stores that are now known to be replaced.
     fn acked(&mut self, cx: &StepContext<'_>, from: NodeId, applied: Applied) {
         self.tally.answer(self.stand_ins.hold(from).unwrap_or(from));
@@ -356,64 +306,15 @@ impl Write {
         }
     }
 
-    fn refused(&mut self, cx: &mut StepContext<'_>, from: NodeId, refusal: Refusal) -> Step {
-        if refusal == Refusal::UnknownView {
-            cx.exchange(from);
-            self.behind.insert(from);
-            cx.wake_at(cx.around.now.instant + VIEW_RETRY);
-            return Step::Pending;
-        }
-        if self.stand_ins.primary_of(from).is_some() && refusal == Refusal::Full {
-            self.stand_ins.note_full();
-        }
-        self.is_unfit |= matches!(refusal, Refusal::Behind | Refusal::Malformed);
-        if self.doors.close(from) {
-            return Step::Pending;
-        }
-        if self.doors.at() == Some(from) {
-            return match refusal {
-                Refusal::Full => {
-                    self.others.remove(&from);
-                    self.tally.lose(from);
-                    self.is_full = true;
-                    if self.tally.verdict() == Verdict::Impossible && self.stand_ins.left() == 0 {
-                        return self.answer(Err(self.outcome_unknown()));
-                    }
-                    self.next_door(cx)
-                }
-                // A replica that was asked before may still admit the write, so this refusal is not final.
-                Refusal::Request(_) if self.doors.has_passed() && !self.is_unbound() => {
-                    self.doors.settle();
-                    self.next_door(cx)
-                }
-                // The refusal is final only if no replica can have accepted the write before.
-                Refusal::Request(error) if !self.maybe => self.answer(Err(error)),
-                Refusal::Request(_) => self.answer(Err(self.outcome_unknown())),
-                Refusal::UnknownView
-                | Refusal::NotReplica
-                | Refusal::NotSynced
-                | Refusal::Behind
-                | Refusal::Storage
-                | Refusal::Overloaded
-                | Refusal::Malformed
-                | Refusal::Unsupported
-                | Refusal::Taken
-                | Refusal::OtherEpoch => self.next_door(cx),
-            };
-        }
-        self.lose(from);
-        self.decide(cx)
-    }
-
     fn decide(&mut self, cx: &mut StepContext<'_>) -> Step {
-        if self.answered || self.doors.at().is_some() {
+        if self.has_answered() || self.doors.at().is_some() {
             return Step::Pending;
         }
         self.ask_stand_ins(cx);
         match self.tally.verdict() {
             Verdict::Pending => Step::Pending,
             // No replica has accepted the write yet. The missing answers decide whether it is refused or unknown.
-            Verdict::Impossible if !self.maybe && !self.waiting.is_empty() => Step::Pending,
+            Verdict::Impossible if !self.may_be_stored && !self.waiting.is_empty() => Step::Pending,
             Verdict::Impossible => self.answer(Err(self.outcome_unknown())),
             Verdict::Reached => {
                 let (context, hlc) = self.bound.clone().unwrap_or_default();
@@ -429,7 +330,7 @@ impl Write {
     }
 
     fn answer(&mut self, result: Result<ClientResponse, RequestError>) -> Step {
-        self.answered = true;
+        self.stage = self.stage.max(WriteStage::Answered);
         self.doors.leave();
         Step::Answer(result)
     }

@@ -6,12 +6,12 @@ use shoal_protocol::id::NodeId;
 
 use super::super::entry::Entry;
 use super::super::{MissedWrite, StepContext};
-use super::Write;
+use super::{Write, WriteStage};
 
 impl Write {
     /// Notes the debts of an answered write once no more acks are expected. Until then, frees the delta if possible.
     pub(super) fn settle(&mut self, cx: &mut StepContext<'_>, is_over: bool) {
-        if !self.answered || self.settled {
+        if self.stage != WriteStage::Answered {
             return;
         }
         if self.behind.is_empty() && self.binders.is_empty() && self.doors.at().is_none() {
@@ -22,7 +22,7 @@ impl Write {
         if !is_over && cx.may_linger && (!self.waiting.is_empty() || !self.behind.is_empty()) {
             return;
         }
-        self.settled = true;
+        self.stage = WriteStage::Settled;
         let has = |node: &NodeId| self.acks.counts(*node, cx.around.replaced);
         // If coordinators chose different nodes, `target` would get each missed object several times.
         let can_give = |node: &NodeId| has(node) && cx.around.alive.contains(node);

@@ -1,5 +1,4 @@
-//! One step of an operation: the data that it can use, and the effects that it asks for. (A turn of the
-//! `Backlog` is something else: all steps at one `now`.)
+//! One step of an operation: the data that it can use, and the effects that it asks for.
 
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use shoal_protocol::time::Instant;
 
 use super::figures::StepCounters;
 use super::shared_rows::SharedRows;
-use super::{ClusterView, MissedWrite};
+use super::{Ask, ClusterView, MissedWrite};
 
 /// The result of a step.
 pub(crate) enum Step {
@@ -27,9 +26,10 @@ pub(crate) struct StepContext<'a> {
     pub(crate) deadline: Instant,
     pub(crate) hedge_delay: Duration,
     pub(super) next_id: &'a mut u64,
-    pub(super) questions: Vec<Question>,
+    /// Questions to send, each with whether its answer is passed to the operation. The coordinator adds the caller.
+    pub(super) questions: Vec<(Ask<()>, bool)>,
     pub(super) exchange: Vec<NodeId>,
-    pub(super) owing: Vec<MissedWrite>,
+    pub(super) missed_writes: Vec<MissedWrite>,
     pub(super) wake: Option<Instant>,
     /// Counters to add to the coordinator's figures.
     pub(crate) noted: StepCounters,
@@ -40,27 +40,15 @@ pub(crate) struct StepContext<'a> {
     pub(crate) shared_rows: &'a mut SharedRows,
 }
 
-/// A question to a replica.
-#[derive(Debug)]
-pub(super) struct Question {
-    pub(super) to: NodeId,
-    pub(super) ask: RequestId,
-    /// Whether the answer is passed to the operation.
-    pub(super) is_awaited: bool,
-    pub(super) request: ReplicaRequest,
-}
-
 impl StepContext<'_> {
     /// Asks a replica. The answer is passed to this operation.
     pub(crate) fn ask(&mut self, to: NodeId, request: ReplicaRequest) {
-        let ask = self.fresh();
-        self.questions.push(Question { to, ask, is_awaited: true, request });
+        self.push(to, request, true);
     }
 
     /// Sends a replica a request, and ignores the answer.
     pub(crate) fn tell(&mut self, to: NodeId, request: ReplicaRequest) {
-        let ask = self.fresh();
-        self.questions.push(Question { to, ask, is_awaited: false, request });
+        self.push(to, request, false);
     }
 
     /// Requests an exchange of system state with a node that has another view.
@@ -69,8 +57,8 @@ impl StepContext<'_> {
     }
 
     /// Notes that a primary did not acknowledge a write.
-    pub(crate) fn note_missed_write(&mut self, owing: MissedWrite) {
-        self.owing.push(owing);
+    pub(crate) fn note_missed_write(&mut self, missed: MissedWrite) {
+        self.missed_writes.push(missed);
     }
 
     /// Wakes this operation at `at`. A later call replaces an earlier one.
@@ -78,8 +66,9 @@ impl StepContext<'_> {
         self.wake = Some(at);
     }
 
-    fn fresh(&mut self) -> RequestId {
+    fn push(&mut self, to: NodeId, request: ReplicaRequest, is_awaited: bool) {
         *self.next_id += 1;
-        RequestId(*self.next_id)
+        let ask = Ask { to, ask: RequestId(*self.next_id), deadline: self.deadline, request, caller: () };
+        self.questions.push((ask, is_awaited));
     }
 }
