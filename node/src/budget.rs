@@ -13,10 +13,10 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 /// The memory limit for all clients. Clones share their counters.
 #[derive(Clone, Debug)]
-pub struct Budget(Arc<Shared>);
+pub struct Budget(Arc<BudgetCounters>);
 
 #[derive(Debug)]
-struct Shared {
+struct BudgetCounters {
     bytes_max: usize,
     held: AtomicUsize,
     accounts: Mutex<BTreeMap<Arc<str>, Weak<Balance>>>,
@@ -29,7 +29,7 @@ pub struct Account(Arc<Balance>);
 #[derive(Debug)]
 struct Balance {
     name: Arc<str>,
-    budget: Arc<Shared>,
+    budget: Arc<BudgetCounters>,
     held: AtomicUsize,
     requests_count: AtomicUsize,
     watches_count: AtomicUsize,
@@ -58,7 +58,7 @@ impl Budget {
     /// Creates a budget of `bytes_max`.
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
-        Self(Arc::new(Shared { bytes_max, held: AtomicUsize::new(0), accounts: Mutex::default() }))
+        Self(Arc::new(BudgetCounters { bytes_max, held: AtomicUsize::new(0), accounts: Mutex::default() }))
     }
 
     /// Returns the account of a principal by name.

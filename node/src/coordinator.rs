@@ -5,7 +5,7 @@
 //! messages as the replicas on other nodes.
 //! Shape: the node calls `start`, `answered`, `peer_down`, `view_changed` and `tick`, and performs the
 //! `Effect`s that these functions append. `admission` starts a request, at once or when there is time and
-//! memory for it, and `door` checks it. From then on it is an `Op`, one of `read`, `write`, `scan`, `watch`
+//! memory for it, and `validate` checks it. From then on it is an `Op`, one of `read`, `write`, `scan`, `watch`
 //! and `batch`, and `step` below calls it for every event.
 //! Invariants: every request gets exactly one answer, at its deadline at the latest. If some replica may have
 //! stored a write, the answer is success or `unknown`, never a failure. The coordinator uses no sockets and
@@ -13,19 +13,18 @@
 
 mod acks;
 mod admission;
+mod admitters;
 mod backlog;
 mod batch;
 mod call;
 mod cluster_view;
-mod door;
-mod doors;
 mod effect;
-mod entry;
 mod figures;
 mod flow;
 mod hedge;
 mod hot;
 mod op;
+mod payload;
 mod quorum;
 mod read;
 mod scan;
@@ -34,6 +33,7 @@ mod shows;
 mod size;
 mod stand_ins;
 mod step;
+mod validate;
 mod waiting;
 mod watch;
 mod write;
@@ -51,7 +51,6 @@ use shoal_protocol::watch::WatchAsk;
 use self::backlog::Backlog;
 pub use self::call::{Call, OpId, Origin};
 pub use self::cluster_view::ClusterView;
-pub(crate) use self::door::{names, session_lives};
 pub use self::effect::{Ask, Effect, MissedWrite};
 use self::figures::StepCounters;
 pub use self::figures::{CoordinatorFigures, Times};
@@ -63,15 +62,16 @@ use self::op::Op;
 use self::shared_rows::SharedRows;
 use self::shows::Shows;
 use self::step::{Step, StepContext};
+pub(crate) use self::validate::{names, session_lives};
 use self::waiting::Waiting;
 use crate::budget::{Account, Budget, Hold};
 
 /// The requests in flight at this node. `T` is the node's id of a client request.
 #[derive(Debug)]
 pub struct Coordinator<T> {
-    ops: BTreeMap<OpId, Entry<T>>,
+    ops: BTreeMap<OpId, RunningOp<T>>,
     /// Questions to replicas that are not answered yet.
-    asks: BTreeMap<RequestId, Asked>,
+    asks: BTreeMap<RequestId, OpenAsk>,
     /// When to call each operation again: at its deadline, and before that if it has asked for it.
     timers: BTreeSet<(Instant, OpId)>,
     next_id: u64,
@@ -99,7 +99,7 @@ pub struct Coordinator<T> {
 
 /// An operation in flight, with the data that every kind of operation needs.
 #[derive(Debug)]
-struct Entry<T> {
+struct RunningOp<T> {
     /// Where the answer goes; `None` once it was sent.
     origin: Option<Origin<T>>,
     /// The client's request. The items of a batch all have the request that brought the batch.
@@ -120,7 +120,7 @@ struct Entry<T> {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Asked {
+struct OpenAsk {
     op: OpId,
     to: NodeId,
     at: Instant,
@@ -254,7 +254,7 @@ impl<T: Copy> Coordinator<T> {
     }
 
     /// Ends the requests of clients that have gone, and releases their memory. Writes run on without a
-    /// client, because their missing acks must become debts.
+    /// client, because their missing acks must be noted for handoff.
     pub fn forget(&mut self, now: Instant, is_gone: impl Fn(T) -> bool) {
         self.backlog.forget(&is_gone);
         let gone: Vec<OpId> = self.ops.iter().filter(|(_, entry)| is_gone(entry.caller)).map(|(id, _)| *id).collect();
@@ -293,7 +293,7 @@ impl<T: Copy> Coordinator<T> {
                 && acks_until > around.now.instant
                 && matches!(entry.op, Op::Write(_))
             {
-                // The client gets its answer now. The write goes on, because each missing ack becomes a debt.
+                // The client gets its answer now. The write goes on, because each missing ack is noted for handoff.
                 entry.deadline = acks_until;
                 self.timers.insert((acks_until, id));
                 self.step(around, id, out, Op::out_of_time);
@@ -327,12 +327,12 @@ impl<T: Copy> Coordinator<T> {
         held.account().began(op.is_watch());
         let (view, began) = (around.view, around.now.instant);
         let (origin, wake, asked) = (Some(origin), None, None);
-        let entry = Entry { origin, caller, view, began, deadline, wake, asked, lingers: false, held, op };
+        let entry = RunningOp { origin, caller, view, began, deadline, wake, asked, lingers: false, held, op };
         self.ops.insert(id, entry);
         id
     }
 
-    /// Calls an operation, and carries out what it asks for: questions, debts, timers and its answer.
+    /// Calls an operation, and carries out what it asks for: questions, handoffs, timers and its answer.
     fn step(
         &mut self,
         around: ClusterView<'_>,
@@ -369,7 +369,7 @@ impl<T: Copy> Coordinator<T> {
         let now = around.now.instant;
         for (Ask { to, ask, deadline, request, caller: () }, is_awaited) in questions.drain(..) {
             if is_awaited {
-                self.asks.insert(ask, Asked { op: id, to, at: now });
+                self.asks.insert(ask, OpenAsk { op: id, to, at: now });
                 entry.asked = Some((entry.asked.map_or(ask, |(first, _)| first), ask));
             }
             let question = Ask { to, ask, deadline, request, caller: entry.caller };
@@ -480,7 +480,7 @@ const OP_BYTES: usize = 1 << 10;
 const RETRY_AFTER_MS: u32 = 1_000;
 
 /// Number of answered writes that may wait for further acks at the same time. Beyond it, the missing acks of a
-/// write become debts as soon as it is answered. Guess: the writes that a node answers in the second or so
+/// write are noted for handoff as soon as it is answered. Guess: the writes that a node answers in the second or so
 /// before a hung replica is noticed.
 const LINGERING_MAX: usize = 10_000;
 /// How long a write waits for its acks at least, however short the client's deadline is. Guess: much longer than a

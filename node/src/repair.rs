@@ -11,19 +11,19 @@
 //! with each peer, and `EXCHANGES_MAX` in all. Repair keeps to its budget. Every step can be repeated safely,
 //! because objects are merged.
 
-mod budget;
 mod damage;
-mod debts;
 mod delivery;
 mod descent;
-mod errand;
 mod exchange;
 mod handoff;
+mod handoff_effect;
 mod heal;
 mod hints;
 mod input;
+mod missed_writes;
 mod objects;
 mod pace;
+mod rate_limit;
 mod schedule;
 mod scrub;
 mod serve;
@@ -42,21 +42,21 @@ use shoal_protocol::object::Object;
 use shoal_protocol::peer::{PeerRequest, PeerResponse, ReplicaRequest};
 use shoal_protocol::time::Instant;
 
-use self::budget::Budget;
-use self::descent::Side;
-use self::exchange::{Action, Exchange, Plan, Streams, Tag, Verdict};
+use self::descent::ExchangeSide;
+use self::exchange::{Exchange, ExchangeAction, PartitionVerdict, Plan, Streams, Tag};
 use self::heal::{HealStep, Heals};
+use self::rate_limit::RateLimit;
 use self::schedule::Schedule;
 use self::scrub::Scrub;
 use crate::storage::RowKey;
 
-pub use self::budget::Moved;
-pub use self::errand::{
+pub use self::handoff::Handoff;
+pub use self::handoff_effect::{
     DeliveryId, DeliveryOutcome, HandoffEffect, HandoffFigures, HandoffLimits, HandoffRow, HintsPage, JobId,
 };
-pub use self::handoff::Handoff;
 pub use self::heal::Holding;
 pub use self::input::{HeldData, PullProgress, RepairConfig, RepairEffect, RepairFigures, RepairInput};
+pub use self::rate_limit::Moved;
 pub use self::schedule::Clean;
 pub use self::serve::{KEYS_BYTES_MAX, QuestionId, RowServer, ServeEffect};
 
@@ -71,9 +71,9 @@ pub struct Repair {
     exchanges_count: u64,
     /// For each peer, the roots of the partitions that were equal when they were last compared.
     equal: BTreeMap<NodeId, BTreeMap<Partition, u64>>,
-    calls: Calls,
+    calls: RepairCalls,
     alive: BTreeSet<NodeId>,
-    budget: Budget,
+    budget: RateLimit,
     /// When questions may be sent again, if the budget is exceeded.
     blocked_until: Option<Instant>,
     scrub: Scrub,
@@ -86,25 +86,25 @@ pub struct Repair {
 
 /// Requests without an answer yet.
 #[derive(Debug, Default)]
-struct Calls {
-    open: BTreeMap<RequestId, Call>,
+struct RepairCalls {
+    open: BTreeMap<RequestId, RepairCall>,
     by_deadline: BTreeSet<(Instant, RequestId)>,
     next: u64,
 }
 
 #[derive(Debug)]
-struct Call {
+struct RepairCall {
     to: NodeId,
     deadline: Instant,
-    purpose: Purpose,
+    purpose: CallPurpose,
 }
 
 #[derive(Debug)]
-enum Purpose {
+enum CallPurpose {
     /// A question of an exchange, to one of its two sides.
-    Compare { with: With, side: Side, tag: Tag },
+    Compare { with: ExchangeId, side: ExchangeSide, tag: Tag },
     /// A page of a stream, which is being written to the rows.
-    Ingest { with: With, partition: Partition },
+    Ingest { with: ExchangeId, partition: Partition },
     /// Another replica's object for a damaged row.
     Fetch(RowKey),
     /// The restored object, which is being written in place of a damaged row.
@@ -113,7 +113,7 @@ enum Purpose {
 
 /// Names an exchange. Because of the number, answers to an earlier exchange with the same peer are ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct With {
+struct ExchangeId {
     peer: NodeId,
     number: u64,
 }
@@ -133,9 +133,9 @@ impl Repair {
             exchanges: BTreeMap::new(),
             exchanges_count: 0,
             equal: BTreeMap::new(),
-            calls: Calls::default(),
+            calls: RepairCalls::default(),
             alive: BTreeSet::new(),
-            budget: Budget::new(config.bytes_per_s as u64, config.objects_per_s as u64),
+            budget: RateLimit::new(config.bytes_per_s as u64, config.objects_per_s as u64),
             blocked_until: None,
             scrub: Scrub::new(Duration::from_secs(config.scrub_period_s as u64)),
             heals: Heals::default(),
@@ -154,7 +154,7 @@ impl Repair {
             RepairInput::Held(held) => self.hold(held),
             RepairInput::PeerUp(node) => {
                 self.alive.insert(node);
-                self.schedule.came(now, node);
+                self.schedule.peer_reachable(now, node);
             }
             RepairInput::PeerDown(node) => self.lose(node, out),
             RepairInput::GivenTo(nodes) => self.schedule.wait_for(nodes),
@@ -246,7 +246,7 @@ impl Repair {
 
     fn lose(&mut self, node: NodeId, out: &mut Vec<RepairEffect>) {
         self.alive.remove(&node);
-        self.schedule.went(node);
+        self.schedule.peer_unreachable(node);
         for call in self.calls.take(|call| call.to == node) {
             self.unanswered(&call);
         }
@@ -272,7 +272,7 @@ impl Repair {
     fn answered(&mut self, ask: RequestId, response: PeerResponse, out: &mut Vec<RepairEffect>) {
         let Some(call) = self.calls.answer(ask) else { return };
         match call.purpose {
-            Purpose::Compare { with, side, tag } => {
+            CallPurpose::Compare { with, side, tag } => {
                 let Some(exchange) = self.open(with) else { return };
                 let is_page = matches!(response, PeerResponse::Rows { .. });
                 let moved = exchange.answered(side, tag, response);
@@ -284,7 +284,7 @@ impl Repair {
                 }
                 self.settle(with.peer, out);
             }
-            Purpose::Fetch(key) => {
+            CallPurpose::Fetch(key) => {
                 let mut found = None;
                 if let PeerResponse::State { object, .. } = response {
                     self.figures.healed.bytes += object.len() as u64;
@@ -292,17 +292,19 @@ impl Repair {
                 }
                 self.heals.answered(call.to, &key, found);
             }
-            Purpose::Heal(key) => {
+            CallPurpose::Heal(key) => {
                 let is_healed = matches!(response, PeerResponse::Applied(_));
                 self.figures.healed.objects += u64::from(is_healed);
                 self.heals.written(&key, is_healed);
             }
-            Purpose::Ingest { .. } => {}
+            CallPurpose::Ingest { .. } => {}
         }
     }
 
     fn ingested(&mut self, ask: RequestId, out: &mut Vec<RepairEffect>) {
-        let Some(Call { purpose: Purpose::Ingest { with, partition }, .. }) = self.calls.answer(ask) else { return };
+        let Some(RepairCall { purpose: CallPurpose::Ingest { with, partition }, .. }) = self.calls.answer(ask) else {
+            return;
+        };
         let Some(exchange) = self.open(with) else { return };
         exchange.ingested(partition);
         match exchange.position(partition) {
@@ -312,7 +314,7 @@ impl Repair {
         self.settle(with.peer, out);
     }
 
-    fn open(&mut self, with: With) -> Option<&mut Exchange> {
+    fn open(&mut self, with: ExchangeId) -> Option<&mut Exchange> {
         self.exchanges.get_mut(&with.peer).filter(|open| open.number == with.number)
     }
 
@@ -330,23 +332,23 @@ impl Repair {
         let now = self.now;
         while let Some(call) = self.calls.expired(now) {
             self.unanswered(&call);
-            if let Purpose::Compare { with, .. } = call.purpose {
+            if let CallPurpose::Compare { with, .. } = call.purpose {
                 self.settle(with.peer, out);
             }
         }
     }
 
-    fn unanswered(&mut self, call: &Call) {
+    fn unanswered(&mut self, call: &RepairCall) {
         match &call.purpose {
-            Purpose::Compare { with, tag, .. } => {
+            CallPurpose::Compare { with, tag, .. } => {
                 if let Some(exchange) = self.open(*with) {
                     exchange.unanswered(*tag);
                 }
             }
-            Purpose::Fetch(key) => self.heals.answered(call.to, key, None),
-            Purpose::Heal(key) => self.heals.written(key, false),
+            CallPurpose::Fetch(key) => self.heals.answered(call.to, key, None),
+            CallPurpose::Heal(key) => self.heals.written(key, false),
             // These fail only with the store, and then `store_failed` ends the exchange.
-            Purpose::Ingest { .. } => {}
+            CallPurpose::Ingest { .. } => {}
         }
     }
 
@@ -355,13 +357,13 @@ impl Repair {
         let Some(exchange) = self.exchanges.get_mut(&node) else { return };
         let number = exchange.number;
         for (partition, verdict) in exchange.verdicts() {
-            if verdict == Verdict::Clean {
+            if verdict == PartitionVerdict::Clean {
                 self.streams.positions.remove(&partition);
                 out.push(RepairEffect::Equal { partition, with: node });
             }
-            if self.schedule.judge(self.now, (node, number), (partition, verdict)) {
+            if self.schedule.record_verdict(self.now, (node, number), (partition, verdict)) {
                 out.push(RepairEffect::Pulled { partition, from: node });
-            } else if verdict != Verdict::Clean && self.schedule.is_wanted(partition, node) {
+            } else if verdict != PartitionVerdict::Clean && self.schedule.is_wanted(partition, node) {
                 out.push(RepairEffect::NotPulled { partition, from: node });
             }
         }
@@ -395,7 +397,7 @@ impl Repair {
                 while let Some(exchange) = self.exchanges.get_mut(&node)
                     && let Some(action) = exchange.next(&self.streams)
                 {
-                    let with = With { peer: node, number: exchange.number };
+                    let with = ExchangeId { peer: node, number: exchange.number };
                     self.act(with, action, out);
                 }
                 self.settle(node, out);
@@ -422,19 +424,19 @@ impl Repair {
         Plan { partitions, mutual, equal }
     }
 
-    fn act(&mut self, with: With, action: Action, out: &mut Vec<RepairEffect>) {
+    fn act(&mut self, with: ExchangeId, action: ExchangeAction, out: &mut Vec<RepairEffect>) {
         match action {
-            Action::Ask { side, tag, request } => {
+            ExchangeAction::Ask { side, tag, request } => {
                 let to = match side {
-                    Side::Here => self.me,
-                    Side::There => with.peer,
+                    ExchangeSide::Here => self.me,
+                    ExchangeSide::There => with.peer,
                 };
-                self.ask(to, Purpose::Compare { with, side, tag }, *request, out);
+                self.ask(to, CallPurpose::Compare { with, side, tag }, *request, out);
             }
-            Action::Ingest { partition, rows } => {
-                let purpose = Purpose::Ingest { with, partition };
+            ExchangeAction::Ingest { partition, rows } => {
+                let purpose = CallPurpose::Ingest { with, partition };
                 // This needs no deadline: either the rows become durable, or the store fails.
-                let ask = self.calls.begin(Call { to: self.me, deadline: NEVER, purpose });
+                let ask = self.calls.begin(RepairCall { to: self.me, deadline: NEVER, purpose });
                 out.push(RepairEffect::Ingest { ask, partition, rows });
             }
         }
@@ -444,25 +446,26 @@ impl Repair {
         match step {
             HealStep::Ask { to, key } => {
                 let request = PeerRequest::Replica(ReplicaRequest::Get { place: key.place(), have: None });
-                self.ask(to, Purpose::Fetch(key), request, out);
+                self.ask(to, CallPurpose::Fetch(key), request, out);
             }
             HealStep::Write { key, object } => {
                 let deadline = self.now + CALL_MAX;
-                let ask = self.calls.begin(Call { to: self.me, deadline, purpose: Purpose::Heal(key.clone()) });
+                let ask =
+                    self.calls.begin(RepairCall { to: self.me, deadline, purpose: CallPurpose::Heal(key.clone()) });
                 out.push(RepairEffect::Heal { ask, key, object });
             }
         }
     }
 
-    fn ask(&mut self, to: NodeId, purpose: Purpose, request: PeerRequest, out: &mut Vec<RepairEffect>) {
+    fn ask(&mut self, to: NodeId, purpose: CallPurpose, request: PeerRequest, out: &mut Vec<RepairEffect>) {
         let deadline = self.now + CALL_MAX;
-        let ask = self.calls.begin(Call { to, deadline, purpose });
+        let ask = self.calls.begin(RepairCall { to, deadline, purpose });
         out.push(RepairEffect::Ask { to, ask, deadline, request });
     }
 }
 
-impl Calls {
-    fn begin(&mut self, call: Call) -> RequestId {
+impl RepairCalls {
+    fn begin(&mut self, call: RepairCall) -> RequestId {
         self.next += 1;
         let id = RequestId(self.next);
         self.by_deadline.insert((call.deadline, id));
@@ -470,18 +473,18 @@ impl Calls {
         id
     }
 
-    fn answer(&mut self, id: RequestId) -> Option<Call> {
+    fn answer(&mut self, id: RequestId) -> Option<RepairCall> {
         let call = self.open.remove(&id)?;
         self.by_deadline.remove(&(call.deadline, id));
         Some(call)
     }
 
-    fn expired(&mut self, now: Instant) -> Option<Call> {
+    fn expired(&mut self, now: Instant) -> Option<RepairCall> {
         let (_, id) = *self.by_deadline.first().filter(|(at, _)| *at <= now)?;
         self.answer(id)
     }
 
-    fn take(&mut self, which: impl Fn(&Call) -> bool) -> Vec<Call> {
+    fn take(&mut self, which: impl Fn(&RepairCall) -> bool) -> Vec<RepairCall> {
         let ids: Vec<RequestId> = self.open.iter().filter(|(_, call)| which(call)).map(|(id, _)| *id).collect();
         ids.into_iter().filter_map(|id| self.answer(id)).collect()
     }

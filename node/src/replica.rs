@@ -39,7 +39,7 @@ pub(crate) use self::refills::REFILLS_BLOB;
 use self::refills::Refills;
 use self::slowed::Slowed;
 use self::waiting::{Parked, Unsynced};
-use self::watching::Watches;
+use self::watching::WatchAskers;
 use crate::storage::{
     DiskSpace, PersistTicket, RepairEvent, RowKey, ScanId, ScanPage, ScanRow, Store, StoreDone, StoreEffect,
     StoreEvent, StoreFailure, Visible, slowdown,
@@ -110,7 +110,7 @@ pub struct Replica<T> {
     unsynced: Unsynced<T>,
     slowed: Slowed<T>,
     scans: BTreeMap<ScanId, T>,
-    watches: Watches<T>,
+    watches: WatchAskers<T>,
     /// Mints that wait for a lease of dots.
     unleased: Vec<Question<T>>,
     /// Reused buffer; empty between calls.
@@ -136,7 +136,7 @@ impl<T: Clone> Replica<T> {
             unsynced: Unsynced::default(),
             slowed: Slowed::default(),
             scans: BTreeMap::new(),
-            watches: Watches::default(),
+            watches: WatchAskers::default(),
             unleased: Vec::new(),
             store_effects: Vec::new(),
         })

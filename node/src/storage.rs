@@ -55,7 +55,7 @@ use shoal_protocol::id::{Actor, KeyspaceId, Lsn};
 use shoal_protocol::object::{DigestKey, Object};
 use shoal_protocol::peer::PeerScan;
 
-use cache::{Cache, Cached, Held, VisibleObject};
+use cache::{Cache, Cached, CachedForms, VisibleObject};
 use effect::push_load;
 use exchange::pass_on;
 use feed::Feeds;
@@ -63,9 +63,9 @@ use joining::Logged;
 use lease::LeaseBook;
 use loads::Loads;
 use memtables::Memtables;
-use progress::Progress;
-use scan::{Scans, Tables, join_page};
-use watching::Watches;
+use progress::StoreProgress;
+use scan::{ScanMemtables, Scans, join_page};
+use watching::FeedWatches;
 
 pub use budget::{StoreBudget, slowdown};
 pub use cache::ObjectRef;
@@ -106,15 +106,15 @@ pub enum Visible<'a> {
 #[derive(Debug)]
 pub struct Store {
     budget: StoreBudget,
-    rules: Rules,
+    rules: StoreRules,
     leases: LeaseBook,
-    progress: Progress,
+    progress: StoreProgress,
     memtables: Memtables,
     cache: Cache,
     loads: Loads,
     scans: Scans,
     feeds: Feeds,
-    watches: Watches,
+    watches: FeedWatches,
     room: DiskSpace,
     /// Totals written by flushes and ingests since this store was created.
     written: WriteVolume,
@@ -127,7 +127,7 @@ pub struct Store {
 
 /// Settings from the system state that affect rows.
 #[derive(Debug, Default)]
-struct Rules {
+struct StoreRules {
     digest_key: Option<DigestKey>,
     /// Keyspaces that keep only the last writer's value. The store treats all others alike, so a new conflict
     /// mode that drops values needs a rule here; the compiler cannot notice that it is missing.
@@ -140,15 +140,15 @@ impl Store {
     pub fn new(budget: StoreBudget, recovered: Recovered, out: &mut Vec<StoreEffect>) -> Self {
         let mut store = Self {
             budget,
-            rules: Rules::default(),
+            rules: StoreRules::default(),
             leases: LeaseBook::new(recovered.leases, Lsn::default()),
-            progress: Progress::new(Lsn::default(), RowsAt::default()),
+            progress: StoreProgress::new(Lsn::default(), RowsAt::default()),
             memtables: Memtables::new(budget, Memtable::default()),
             cache: Cache::default(),
             loads: Loads::new(budget),
             scans: Scans::default(),
             feeds: Feeds::default(),
-            watches: Watches::default(),
+            watches: FeedWatches::default(),
             room: DiskSpace::default(),
             written: WriteVolume::default(),
             persists_count: 0,
@@ -373,11 +373,13 @@ impl Store {
         };
         let mut visible = match stored {
             Some(StoredRow { object, lsn, digest }) => {
-                VisibleObject { held: Held::encoded(object), lsn, digest: Some(digest) }
+                VisibleObject { held: CachedForms::encoded(object), lsn, digest: Some(digest) }
             }
-            None => {
-                VisibleObject { held: Held::encoded(Object::default().encode()), lsn: Lsn::default(), digest: None }
-            }
+            None => VisibleObject {
+                held: CachedForms::encoded(Object::default().encode()),
+                lsn: Lsn::default(),
+                digest: None,
+            },
         };
         let is_lww = self.rules.lww.contains(&key.keyspace());
         for entry in entries.into_iter().flatten() {
@@ -400,7 +402,7 @@ impl Store {
             return;
         }
         let lww = self.rules.lww.contains(&request.range.keyspace);
-        let tables = Tables { memtables: self.memtables.tables(), lww };
+        let tables = ScanMemtables { memtables: self.memtables.tables(), lww };
         let page = join_page(request, read, &tables, &mut self.cache);
         if !page.damaged.is_empty() {
             events.push(StoreEvent::Damaged { keys: page.damaged.clone() });
@@ -430,7 +432,7 @@ impl Store {
         let Recovered { leases, memtable, rows, room, .. } = recovered;
         let last = memtable.last().max(rows.replay_from).max(rows.ingested);
         self.leases = LeaseBook::new(leases, last);
-        self.progress = Progress::new(last, rows);
+        self.progress = StoreProgress::new(last, rows);
         self.memtables = Memtables::new(self.budget, memtable);
         self.cache.clear();
         self.loads.clear();

@@ -56,7 +56,7 @@ use self::copies::Copies;
 use self::formation::Formation;
 use self::intents::Intents;
 use self::joining::Joining;
-use self::peers::Peers;
+use self::peers::SystemPeers;
 
 /// Configuration of the system state.
 #[derive(Clone, Debug)]
@@ -82,7 +82,7 @@ pub struct System {
     joining: Joining,
     intents: Intents,
     changes: Changes,
-    peers: Peers,
+    peers: SystemPeers,
     /// Whether this store once was its node's newest, and so may have acknowledged changes.
     was_newest: bool,
     /// Peers whose durable state named this store, with the version of the working copy that contains all of
@@ -111,7 +111,7 @@ impl System {
             joining: Joining::new(node, config.role.clone(), config.join),
             formation: Formation::new(node, config.role, incarnation, config.formation),
             changes: Changes::new(node, incarnation),
-            peers: Peers::default(),
+            peers: SystemPeers::default(),
             met: BTreeMap::new(),
             rng: ChaCha8Rng::from_seed(config.seed),
             copies: Copies::new(state),

@@ -294,6 +294,12 @@ impl RequestError {
     }
 }
 
+/// Converts a number of nodes to the `u8` in which errors and answers report it.
+#[must_use]
+pub fn saturating_u8(count: usize) -> u8 {
+    u8::try_from(count).unwrap_or(u8::MAX)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -11,7 +11,7 @@ use super::output::Output;
 use super::progress;
 use crate::host::StartError;
 use crate::host::stopped::{
-    CellPlace, DirectoryDisk, Identity, Inspection, LogMode, OpenError, SegmentInfo, SegmentState, StoppedStore,
+    CellPlace, DirectoryDisk, IdentityReport, Inspection, LogMode, OpenError, SegmentInfo, SegmentState, StoppedStore,
     Verification, directory, directory_name, stored_digest_key,
 };
 
@@ -77,7 +77,7 @@ fn inspect(disks: &[DirectoryDisk], out: &mut Output, refused: impl Fn(OpenError
     stores.iter().try_for_each(|(identity, inspection)| print(identity, inspection, out))
 }
 
-fn document(identity: &Identity, inspection: &Inspection) -> Value {
+fn document(identity: &IdentityReport, inspection: &Inspection) -> Value {
     let files = inspection.files.iter().map(|(name, bytes)| json!({ "name": path(identity, name), "bytes": bytes }));
     json!({
         "incarnation": identity.leases.incarnation.to_string(),
@@ -95,7 +95,7 @@ fn document(identity: &Identity, inspection: &Inspection) -> Value {
     })
 }
 
-fn print(identity: &Identity, inspection: &Inspection, out: &mut Output) -> Result<(), Failure> {
+fn print(identity: &IdentityReport, inspection: &Inspection, out: &mut Output) -> Result<(), Failure> {
     out.line(format_args!("store        {}", identity.place))?;
     out.line(format_args!("incarnation  {}", identity.leases.incarnation))?;
     out.line(format_args!("hints        {}", inspection.hints_count))?;
@@ -115,7 +115,7 @@ fn print(identity: &Identity, inspection: &Inspection, out: &mut Output) -> Resu
     out.table(&files)
 }
 
-fn segment(identity: &Identity, segment: &SegmentInfo) -> Value {
+fn segment(identity: &IdentityReport, segment: &SegmentInfo) -> Value {
     json!({
         "name": path(identity, &segment.name),
         "bytes": segment.bytes,
@@ -126,7 +126,7 @@ fn segment(identity: &Identity, segment: &SegmentInfo) -> Value {
 }
 
 /// Returns a file's path relative to the data directory.
-fn path(identity: &Identity, name: &str) -> String {
+fn path(identity: &IdentityReport, name: &str) -> String {
     let cell = identity.place.cell;
     if cell.is_home() { name.to_owned() } else { format!("{}/{name}", directory_name(cell)) }
 }
@@ -186,7 +186,7 @@ fn verify(disks: &[DirectoryDisk], out: &mut Output, refused: impl Fn(OpenError)
     }
 }
 
-fn first_damage(identity: &Identity, found: &Verification) -> Option<String> {
+fn first_damage(identity: &IdentityReport, found: &Verification) -> Option<String> {
     let damage = found.first_damage()?;
     let place = identity.place;
     Some(if place.count == 1 { damage } else { format!("store {place}: {damage}") })
@@ -208,7 +208,7 @@ fn verdict(found: &Verification) -> Value {
 }
 
 fn print_verdict(
-    identity: &Identity,
+    identity: &IdentityReport,
     found: &Verification,
     is_compared: bool,
     out: &mut Output,

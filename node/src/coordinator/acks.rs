@@ -13,7 +13,7 @@ use shoal_protocol::peer::{Applied, StoreGeneration};
 
 /// The acks of one write, with the store generations that they name.
 #[derive(Debug, Default)]
-pub(crate) struct Acks {
+pub(crate) struct WriteAcks {
     /// For each node with an ack: the store generation under which it stored the write, and the lsn of the write in
     /// its change feed.
     given: BTreeMap<NodeId, (StoreGeneration, Lsn)>,
@@ -21,7 +21,7 @@ pub(crate) struct Acks {
     told: Vec<(NodeId, StoreGeneration)>,
 }
 
-impl Acks {
+impl WriteAcks {
     /// Adds an ack of `from`.
     pub(crate) fn take(&mut self, from: NodeId, applied: Applied) {
         let given = (applied.store, applied.lsn);
@@ -68,14 +68,14 @@ mod tests {
         StoreGeneration { generation, incarnation: Actor(store), refill: RefillCount(refill) }
     }
 
-    fn void(acks: &Acks, replaced: &[(NodeId, StoreGeneration)]) -> Vec<NodeId> {
+    fn void(acks: &WriteAcks, replaced: &[(NodeId, StoreGeneration)]) -> Vec<NodeId> {
         acks.void(&replaced.iter().copied().collect()).collect()
     }
 
     #[test]
     fn an_ack_is_void_once_another_acker_knows_its_store_replaced_or_refilled() {
         let (first, second, third) = (NodeId(1), NodeId(2), NodeId(3));
-        let mut acks = Acks::default();
+        let mut acks = WriteAcks::default();
         acks.take(first, Applied { store: store_generation(0, 9, 0), cell: 0, lsn: Lsn(1), known: Vec::new() });
         assert_eq!(void(&acks, &[]), []);
         acks.take(
@@ -103,7 +103,7 @@ mod tests {
     #[test]
     fn an_older_store_generation_named_by_another_ack_voids_nothing() {
         let (first, second) = (NodeId(1), NodeId(2));
-        let mut acks = Acks::default();
+        let mut acks = WriteAcks::default();
         acks.take(first, Applied { store: store_generation(2, 4, 1), cell: 0, lsn: Lsn(1), known: Vec::new() });
         acks.take(
             second,
@@ -123,7 +123,7 @@ mod tests {
         fn the_order_of_the_acks_decides_nothing_and_a_void_one_stays_void(
             answers in prop::collection::vec((0u64..3, 0u64..3, 0u32..2, 0u64..3, 0u64..3, 0u32..2), 1..4)
         ) {
-            let take = |acks: &mut Acks, answer: &(u64, u64, u32, u64, u64, u32)| {
+            let take = |acks: &mut WriteAcks, answer: &(u64, u64, u32, u64, u64, u32)| {
                 let (from, generation, refill, of, later, again) = *answer;
                 let known = vec![(NodeId(of), store_generation(later, later, again))];
                 acks.take(NodeId(from), Applied { store: store_generation(generation, generation, refill), cell: 0, lsn: Lsn(1), known });
@@ -132,7 +132,7 @@ mod tests {
             let mut answers = answers;
             answers.sort_unstable();
             answers.dedup_by_key(|answer| answer.0);
-            let (mut forward, mut backward) = (Acks::default(), Acks::default());
+            let (mut forward, mut backward) = (WriteAcks::default(), WriteAcks::default());
             let mut before = Vec::new();
             for answer in &answers {
                 take(&mut forward, answer);

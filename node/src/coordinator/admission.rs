@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use shoal_protocol::client::{BatchItem, DataRequest, check_batch};
 
-use super::backlog::Late;
+use super::backlog::PendingCall;
 use super::batch::Batch;
 use super::op::Op;
 use super::watch::WATCHES_MAX;
-use super::{Call, ClusterView, Coordinator, Effect, OP_BYTES, OVERLOADED, Origin, door};
+use super::{Call, ClusterView, Coordinator, Effect, OP_BYTES, OVERLOADED, Origin, validate};
 use crate::budget::{Hold, admits};
 
 impl<T: Copy> Coordinator<T> {
@@ -55,14 +55,14 @@ impl<T: Copy> Coordinator<T> {
         } else if self.backlog.admits(around.now.instant, &call) {
             self.start_one(around, origin, (call, held), out);
         } else {
-            self.backlog.push(Late { origin, caller, call, held });
+            self.backlog.push(PendingCall { origin, caller, call, held });
         }
     }
 
     /// Starts a request that has waited for its turn. Refuses it if its deadline has passed, or if it is a
     /// read and the answer of its batch is full.
-    pub(super) fn start_late(&mut self, around: ClusterView<'_>, late: Late<T>, out: &mut Vec<Effect<T>>) {
-        let Late { origin, call, held, .. } = late;
+    pub(super) fn start_late(&mut self, around: ClusterView<'_>, late: PendingCall<T>, out: &mut Vec<Effect<T>>) {
+        let PendingCall { origin, call, held, .. } = late;
         let refusal = match origin {
             _ if call.deadline <= around.now.instant => Some(OVERLOADED),
             Origin::Batch { op, .. } if matches!(call.request, DataRequest::Get(_)) => {
@@ -87,7 +87,7 @@ impl<T: Copy> Coordinator<T> {
         let Call { session, rights, account, deadline, request } = call;
         let is_watch = matches!(request, DataRequest::Watch(_));
         let op = if !is_watch || admits(WATCHES_MAX, self.watches_count, account.watches_count(), 1) {
-            door::permit(around, &rights, &request).and_then(|()| {
+            validate::permit(around, &rights, &request).and_then(|()| {
                 let subject = request.subject();
                 self.hot.note(subject.keyspace, subject.collection.unwrap_or_default());
                 Op::new(around, session, request)

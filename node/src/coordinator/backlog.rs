@@ -20,7 +20,7 @@ use crate::budget::{Account, Hold};
 
 /// A request that waits for its turn.
 #[derive(Debug)]
-pub(super) struct Late<T> {
+pub(super) struct PendingCall<T> {
     pub(super) origin: Origin<T>,
     pub(super) caller: T,
     pub(super) call: Call,
@@ -30,9 +30,9 @@ pub(super) struct Late<T> {
 /// The waiting requests, by the name of the client's principal.
 #[derive(Debug)]
 pub(super) struct Backlog<T> {
-    queues: BTreeMap<Arc<str>, VecDeque<Late<T>>>,
+    queues: BTreeMap<Arc<str>, VecDeque<PendingCall<T>>>,
     /// The clients that pause, each with the end of its pause and its waiting requests.
-    pausing: BTreeMap<Arc<str>, (Instant, VecDeque<Late<T>>)>,
+    pausing: BTreeMap<Arc<str>, (Instant, VecDeque<PendingCall<T>>)>,
     /// Number of requests in `queues`.
     count: usize,
     /// The client whose request started last.
@@ -80,7 +80,7 @@ impl<T: Copy> Backlog<T> {
         admits
     }
 
-    pub(super) fn push(&mut self, late: Late<T>) {
+    pub(super) fn push(&mut self, late: PendingCall<T>) {
         late.call.account.began(false);
         let name = late.call.account.name();
         if let Some((_, queue)) = self.pausing.get_mut(name) {
@@ -92,7 +92,7 @@ impl<T: Copy> Backlog<T> {
     }
 
     /// Removes and returns the request that starts next; `None` if this turn is used up.
-    pub(super) fn pop(&mut self, now: Instant) -> Option<Late<T>> {
+    pub(super) fn pop(&mut self, now: Instant) -> Option<PendingCall<T>> {
         self.end_pauses(now);
         if self.count == 0 || !self.has_time(now) {
             return None;

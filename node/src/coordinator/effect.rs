@@ -19,7 +19,7 @@ pub enum Effect<T> {
         /// The memory that the answer takes of the client's share until the client has read it.
         held: Hold,
     },
-    /// Note a debt: a primary has not acknowledged a write.
+    /// Note for handoff that a primary has not acknowledged a write.
     MissedWrite(MissedWrite),
     /// Exchange system state, because views differ.
     Exchange {
@@ -42,7 +42,7 @@ pub struct Ask<T> {
     pub caller: T,
 }
 
-/// A debt: `by` owes `target` the changes of a partition since `lsn`. See docs/design/repair.md#handoff.
+/// `by` must deliver the changes of a partition since `lsn` to `target`. See docs/design/repair.md#handoff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MissedWrite {
     /// The primary that missed a write.

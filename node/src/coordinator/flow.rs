@@ -21,21 +21,21 @@ use super::{Ask, Effect};
 /// The questions under way to all other nodes, and those that wait.
 #[derive(Debug)]
 pub(super) struct Flow<T> {
-    lanes: BTreeMap<NodeId, Lane<T>>,
+    lanes: BTreeMap<NodeId, PeerWindow<T>>,
     /// Questions that count and are not answered yet.
-    open: BTreeMap<RequestId, Open>,
+    open: BTreeMap<RequestId, SentAsk>,
     /// When to check again whether waiting questions can be sent; `None` if none waits.
     look_at: Option<Instant>,
 }
 
 #[derive(Debug)]
-struct Lane<T> {
+struct PeerWindow<T> {
     under_way: usize,
     waiting: VecDeque<(usize, Ask<T>)>,
 }
 
 #[derive(Debug)]
-struct Open {
+struct SentAsk {
     to: NodeId,
     bytes: usize,
     deadline: Instant,
@@ -52,7 +52,7 @@ impl<T> Flow<T> {
         if bytes == 0 {
             return out.push(Effect::Ask(ask));
         }
-        let lane = self.lanes.entry(ask.to).or_insert(Lane { under_way: 0, waiting: VecDeque::new() });
+        let lane = self.lanes.entry(ask.to).or_insert(PeerWindow { under_way: 0, waiting: VecDeque::new() });
         lane.waiting.push_back((bytes, ask));
         self.advance(now, out);
     }
@@ -81,14 +81,14 @@ impl<T> Flow<T> {
     /// Releases questions that are past their deadline, and sends those that have room now.
     pub(super) fn tick(&mut self, now: Instant, out: &mut Vec<Effect<T>>) {
         if self.look_at.is_some_and(|at| at <= now) {
-            let ended: Vec<Open> =
+            let ended: Vec<SentAsk> =
                 self.open.extract_if(.., |_, open| open.deadline < now).map(|(_, open)| open).collect();
             ended.iter().for_each(|open| self.arrived(open));
             self.advance(now, out);
         }
     }
 
-    fn arrived(&mut self, open: &Open) {
+    fn arrived(&mut self, open: &SentAsk) {
         if let Some(lane) = self.lanes.get_mut(&open.to) {
             lane.under_way -= open.bytes;
         }
@@ -102,7 +102,7 @@ impl<T> Flow<T> {
                 lane.waiting.pop_front_if(|(bytes, _)| lane.under_way == 0 || lane.under_way + *bytes <= WINDOW_BYTES)
             {
                 lane.under_way += bytes;
-                self.open.insert(ask.ask, Open { to: ask.to, bytes, deadline: ask.deadline });
+                self.open.insert(ask.ask, SentAsk { to: ask.to, bytes, deadline: ask.deadline });
                 out.push(Effect::Ask(ask));
             }
             if !lane.waiting.is_empty() {

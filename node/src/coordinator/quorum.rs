@@ -6,11 +6,12 @@
 //! Invariant: a verdict other than `Pending` changes only if a lost node answers after all, or if an answer
 //! is revoked.
 
+use shoal_protocol::error::saturating_u8;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::sorted::SortedSet;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum QuorumVerdict {
     /// Further answers will decide.
     Pending,
     /// Every layout has its quorum.
@@ -44,7 +45,7 @@ impl Tally {
     /// the layout that lacks most, or that exceeds its quorum least.
     pub(crate) fn reach(&self, is_one: impl Fn(&NodeId) -> bool) -> (u8, u8) {
         let count = |members: &SortedSet<NodeId>| members.iter().filter(|node| is_one(node)).count();
-        let reached = self.layouts.iter().map(|(members, needed)| (small(count(members)), *needed));
+        let reached = self.layouts.iter().map(|(members, needed)| (saturating_u8(count(members)), *needed));
         reached.min_by_key(|(found, needed)| i16::from(*found) - i16::from(*needed)).unwrap_or((0, u8::MAX))
     }
 
@@ -90,13 +91,13 @@ impl Tally {
         self.reach(|node| self.answered.contains(node)).1
     }
 
-    pub(crate) fn verdict(&self) -> Verdict {
+    pub(crate) fn verdict(&self) -> QuorumVerdict {
         if self.counts().all(|(answered, _, needed)| answered >= needed) {
-            Verdict::Reached
+            QuorumVerdict::Reached
         } else if self.counts().any(|(_, possible, needed)| possible < needed) {
-            Verdict::Impossible
+            QuorumVerdict::Impossible
         } else {
-            Verdict::Pending
+            QuorumVerdict::Pending
         }
     }
 
@@ -106,13 +107,9 @@ impl Tally {
         self.layouts.iter().map(move |(members, needed)| {
             let answered = members.iter().filter(|m| self.answered.contains(m)).count();
             let possible = members.iter().filter(|m| !self.lost.contains(m)).count();
-            (small(answered), small(possible), *needed)
+            (saturating_u8(answered), saturating_u8(possible), *needed)
         })
     }
-}
-
-fn small(count: usize) -> u8 {
-    u8::try_from(count).unwrap_or(u8::MAX)
 }
 
 #[cfg(test)]
@@ -131,14 +128,14 @@ mod tests {
         let mut tally = Tally::new(vec![layout([1, 2, 3]), layout([3, 4, 5])]);
         tally.answer(NodeId(1));
         tally.answer(NodeId(2));
-        assert_eq!((tally.verdict(), tally.answered_count(), tally.needed()), (Verdict::Pending, 0, 2));
+        assert_eq!((tally.verdict(), tally.answered_count(), tally.needed()), (QuorumVerdict::Pending, 0, 2));
         let coming = |node: &NodeId| node.0 <= 3;
         assert!(tally.lacks(NodeId(4), coming) && !tally.lacks(NodeId(1), coming));
         tally.answer(NodeId(3));
         tally.lose(NodeId(4));
-        assert_eq!(tally.verdict(), Verdict::Pending);
+        assert_eq!(tally.verdict(), QuorumVerdict::Pending);
         tally.answer(NodeId(5));
-        assert_eq!(tally.verdict(), Verdict::Reached);
+        assert_eq!(tally.verdict(), QuorumVerdict::Reached);
     }
 
     #[test]
@@ -147,7 +144,7 @@ mod tests {
         for layouts in [[layout(&[1, 2, 4]), layout(&[1, 2, 3])], [layout(&[1, 2, 3]), layout(&[1, 2, 4])]] {
             let mut tally = Tally::new(layouts.into());
             (1..=3).for_each(|node| tally.answer(NodeId(node)));
-            assert_eq!((tally.verdict(), tally.answered_count()), (Verdict::Reached, 2));
+            assert_eq!((tally.verdict(), tally.answered_count()), (QuorumVerdict::Reached, 2));
         }
     }
 
@@ -157,16 +154,16 @@ mod tests {
         tally.answer(NodeId(1));
         tally.answer(NodeId(1));
         tally.answer(NodeId(9));
-        assert_eq!((tally.verdict(), tally.answered_count()), (Verdict::Pending, 1));
+        assert_eq!((tally.verdict(), tally.answered_count()), (QuorumVerdict::Pending, 1));
     }
 
     #[test]
     fn a_late_answer_of_a_lost_node_counts() {
         let mut tally = tally([1, 2], 2);
         tally.lose(NodeId(2));
-        assert_eq!(tally.verdict(), Verdict::Impossible);
+        assert_eq!(tally.verdict(), QuorumVerdict::Impossible);
         tally.answer(NodeId(2));
-        assert_eq!(tally.verdict(), Verdict::Pending);
+        assert_eq!(tally.verdict(), QuorumVerdict::Pending);
     }
 
     #[test]
@@ -176,9 +173,9 @@ mod tests {
         tally.answer(NodeId(2));
         tally.revoke(NodeId(1));
         tally.revoke(NodeId(3));
-        assert_eq!((tally.verdict(), tally.answered_count()), (Verdict::Pending, 1));
+        assert_eq!((tally.verdict(), tally.answered_count()), (QuorumVerdict::Pending, 1));
         tally.lose(NodeId(3));
-        assert_eq!(tally.verdict(), Verdict::Impossible);
+        assert_eq!(tally.verdict(), QuorumVerdict::Impossible);
     }
 
     proptest! {
@@ -194,9 +191,9 @@ mod tests {
             }
             let answered = (0..n as usize).filter(|i| yes[*i]).count();
             let possible = (0..n as usize).filter(|i| yes[*i] || !no[*i]).count();
-            let expected = if answered >= needed as usize { Verdict::Reached }
-                else if possible < needed as usize { Verdict::Impossible }
-                else { Verdict::Pending };
+            let expected = if answered >= needed as usize { QuorumVerdict::Reached }
+                else if possible < needed as usize { QuorumVerdict::Impossible }
+                else { QuorumVerdict::Pending };
             prop_assert_eq!(tally.verdict(), expected);
         }
     }

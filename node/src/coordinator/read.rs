@@ -17,8 +17,8 @@ use shoal_protocol::object::{Conflict, DecodeError, Digest, Object};
 use shoal_protocol::peer::{ApplyCause, PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::sorted::{SortedMap, SortedSet};
 
-use super::quorum::{Tally, Verdict};
-use super::{ClusterView, Step, StepContext, VIEW_RETRY, door};
+use super::quorum::{QuorumVerdict, Tally};
+use super::{ClusterView, Step, StepContext, VIEW_RETRY, validate};
 
 /// One read in flight.
 #[derive(Debug)]
@@ -82,10 +82,10 @@ impl Merged {
 
 impl Read {
     pub(crate) fn new(around: ClusterView<'_>, get: Get) -> Result<Self, RequestError> {
-        let info = door::keyspace(around, get.place.keyspace)?;
-        let partition = door::place(info, &get.place)?;
-        let (mut tally, weak) = door::quorum(around.rings, partition, get.r, |numbers| numbers.r)?;
-        let min_ctx = get.min_ctx.map(|context| door::open(around, &get.place, &context)).transpose()?;
+        let info = validate::keyspace(around, get.place.keyspace)?;
+        let partition = validate::place(info, &get.place)?;
+        let (mut tally, weak) = validate::quorum(around.rings, partition, get.r, |numbers| numbers.r)?;
+        let min_ctx = get.min_ctx.map(|context| validate::open(around, &get.place, &context)).transpose()?;
         let primaries = around.rings.owners(partition);
         let is_catching_up = |node: &&NodeId| around.replaced.contains_key(*node);
         let (replied, needed) = tally.reach(|node| around.alive.contains(node) && !is_catching_up(&node));
@@ -129,7 +129,7 @@ impl Read {
         if self.answered {
             return;
         }
-        if let Ok((tally, _)) = door::quorum(cx.around.rings, self.partition, self.r, |numbers| numbers.r) {
+        if let Ok((tally, _)) = validate::quorum(cx.around.rings, self.partition, self.r, |numbers| numbers.r) {
             self.tally.also(tally);
         }
         let owners = cx.around.rings.owners(self.partition);
@@ -205,7 +205,7 @@ impl Read {
             return Step::Pending;
         }
         self.repair(cx);
-        if self.tally.verdict() == Verdict::Reached {
+        if self.tally.verdict() == QuorumVerdict::Reached {
             return self.answer(Err(RequestError::Stale { object: self.merged.encode() }));
         }
         let (replied, needed) = (self.tally.answered_count(), self.tally.needed());
@@ -264,12 +264,12 @@ impl Read {
 
     fn decide(&mut self, cx: &mut StepContext<'_>) -> Step {
         match self.tally.verdict() {
-            Verdict::Pending => Step::Pending,
-            Verdict::Impossible => {
+            QuorumVerdict::Pending => Step::Pending,
+            QuorumVerdict::Impossible => {
                 let (replied, needed) = (self.tally.answered_count(), self.tally.needed());
                 self.answer(Err(RequestError::Unavailable { replied, needed }))
             }
-            Verdict::Reached if !self.covers_min_ctx() => {
+            QuorumVerdict::Reached if !self.covers_min_ctx() => {
                 // Any of the other replicas may have what the client has seen.
                 while self.ask_next(cx) {}
                 if self.waiting.is_empty() && self.behind.is_empty() {
@@ -286,7 +286,7 @@ impl Read {
                     Step::Pending
                 }
             }
-            Verdict::Reached => {
+            QuorumVerdict::Reached => {
                 self.repair(cx);
                 let got = self.got(cx);
                 self.answer(Ok(ClientResponse::Got(got)))
@@ -332,7 +332,7 @@ impl Read {
                 // If a later answer changes the merged object, the replica gets only the difference.
                 *shown = digest;
                 let place = self.place.clone();
-                cx.tell(*node, ReplicaRequest::Apply { place, delta, cause: ApplyCause::ReadRepair });
+                cx.notify(*node, ReplicaRequest::Apply { place, delta, cause: ApplyCause::ReadRepair });
             }
         }
         if known.iter().all(|(known, _)| *known != digest) {

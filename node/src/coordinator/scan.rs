@@ -21,9 +21,9 @@ use shoal_protocol::object::{Conflict, Object};
 use shoal_protocol::peer::{ApplyCause, PeerResponse, PeerScan, Refusal, ReplicaRequest};
 
 use super::quorum::Tally;
-use super::{ClusterView, Step, StepContext, door};
+use super::{ClusterView, Step, StepContext, validate};
 
-type Position = (Bytes, Bytes);
+type ScanPosition = (Bytes, Bytes);
 
 #[derive(Debug)]
 pub(crate) struct ScanPages {
@@ -35,7 +35,7 @@ pub(crate) struct ScanPages {
     candidates: Vec<NodeId>,
     feeds: BTreeMap<NodeId, Feed>,
     /// The last examined row; the page continues after it.
-    position: Option<Position>,
+    position: Option<ScanPosition>,
     rows: Vec<Row>,
     bytes: usize,
     examined: usize,
@@ -54,7 +54,7 @@ struct Feed {
 impl ScanPages {
     pub(crate) fn new(around: ClusterView<'_>, scan: client::Scan) -> Result<Self, RequestError> {
         let bad = |reason: &str| Err(RequestError::BadRequest { reason: reason.into() });
-        let info = door::keyspace(around, scan.keyspace)?;
+        let info = validate::keyspace(around, scan.keyspace)?;
         if scan.limit == 0 || scan.limit > SCAN_LIMIT_MAX {
             return Err(RequestError::Limit {
                 limit: "scan".into(),
@@ -75,13 +75,13 @@ impl ScanPages {
             ScanScope::Partition(index) => Partition { class: info.spec.class, index: *index },
         };
         if let ScanScope::Collection(collection) = &scan.scope {
-            door::names(collection, &scan.prefix)?;
+            validate::names(collection, &scan.prefix)?;
         }
-        door::names(&[], &scan.prefix)?;
-        let position = scan.cursor.as_ref().map(|cursor| codec::decode::<Position>(cursor)).transpose();
+        validate::names(&[], &scan.prefix)?;
+        let position = scan.cursor.as_ref().map(|cursor| codec::decode::<ScanPosition>(cursor)).transpose();
         let position = match (position.as_ref(), &scan.scope) {
             (Err(_), _) => return bad("the cursor is damaged"),
-            (Ok(Some((collection, key))), _) if door::names(collection, key).is_err() => {
+            (Ok(Some((collection, key))), _) if validate::names(collection, key).is_err() => {
                 return bad("the cursor is damaged");
             }
             (Ok(Some((other, _))), ScanScope::Collection(collection)) if *other != *collection => {
@@ -89,7 +89,7 @@ impl ScanPages {
             }
             (Ok(position), ScanScope::Collection(_) | ScanScope::Partition(_)) => position.clone(),
         };
-        let (tally, _) = door::quorum(around.rings, partition, scan.r, |numbers| numbers.r)?;
+        let (tally, _) = validate::quorum(around.rings, partition, scan.r, |numbers| numbers.r)?;
         let mut candidates = around.rings.owners(partition);
         candidates.retain(|node| !around.replaced.contains_key(node));
         candidates.sort_by_key(|node| (around.suspects.contains(node), *node != around.me));
@@ -114,7 +114,7 @@ impl ScanPages {
         if self.answered {
             return;
         }
-        if let Ok((tally, _)) = door::quorum(cx.around.rings, self.partition, self.scan.r, |numbers| numbers.r) {
+        if let Ok((tally, _)) = validate::quorum(cx.around.rings, self.partition, self.scan.r, |numbers| numbers.r) {
             self.tally.also(tally);
         }
         let owners = cx.around.rings.owners(self.partition);
@@ -239,13 +239,13 @@ impl ScanPages {
         }
     }
 
-    fn smallest_head(&self) -> Option<Position> {
+    fn smallest_head(&self) -> Option<ScanPosition> {
         let heads = self.feeds.values().filter_map(|feed| feed.rows.front().map(|(c, k, _)| (c.clone(), k.clone())));
         if self.scan.reverse { heads.max() } else { heads.min() }
     }
 
     /// Merges the row at `next` from all feeds that contain it, and adds it to the page if it is live.
-    fn take(&mut self, cx: &mut StepContext<'_>, next: Position) {
+    fn take(&mut self, cx: &mut StepContext<'_>, next: ScanPosition) {
         let mut shown: Vec<(NodeId, Option<Bytes>)> = Vec::with_capacity(self.feeds.len());
         for (node, feed) in &mut self.feeds {
             let has_it = feed.rows.front().is_some_and(|(c, k, _)| (c, k) == (&next.0, &next.1));
@@ -278,7 +278,7 @@ impl ScanPages {
 
     /// Merges the objects of a row that differ between replicas, and sends each replica what it lacks. An
     /// object that cannot be decoded counts as missing.
-    fn merge(&self, cx: &mut StepContext<'_>, position: &Position, shown: &[(NodeId, Option<Bytes>)]) -> Bytes {
+    fn merge(&self, cx: &mut StepContext<'_>, position: &ScanPosition, shown: &[(NodeId, Option<Bytes>)]) -> Bytes {
         let decoded = |bytes: &Option<Bytes>| {
             bytes.as_ref().and_then(|bytes| Object::decode_shared(bytes).ok()).unwrap_or_default()
         };
@@ -297,18 +297,18 @@ impl ScanPages {
     fn repair(
         &self,
         cx: &mut StepContext<'_>,
-        (collection, key): &Position,
+        (collection, key): &ScanPosition,
         merged: &Object,
         shown: &[(NodeId, Object)],
     ) {
         let place = Place { keyspace: self.scan.keyspace, collection: collection.clone(), key: key.clone() };
         for (node, object) in shown.iter().filter(|(_, object)| object != merged) {
             let (place, delta) = (place.clone(), merged.delta_for(object).encode());
-            cx.tell(*node, ReplicaRequest::Apply { place, delta, cause: ApplyCause::ReadRepair });
+            cx.notify(*node, ReplicaRequest::Apply { place, delta, cause: ApplyCause::ReadRepair });
         }
     }
 
-    fn finish(&mut self, position: Option<Position>) -> Step {
+    fn finish(&mut self, position: Option<ScanPosition>) -> Step {
         self.answered = true;
         Step::Answer(Ok(ClientResponse::Page(Page {
             rows: std::mem::take(&mut self.rows),

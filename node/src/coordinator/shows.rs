@@ -19,11 +19,11 @@ use shoal_protocol::time::Instant;
 pub(super) struct Shows {
     /// The question that others can follow, for each node and object.
     leading: BTreeMap<(NodeId, Place), RequestId>,
-    open: BTreeMap<RequestId, Open>,
+    open: BTreeMap<RequestId, OpenShow>,
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenShow {
     to: NodeId,
     place: Place,
     deadline: Instant,
@@ -38,7 +38,7 @@ impl Shows {
         (to, place): (NodeId, &Place),
         (ask, deadline): (RequestId, Instant),
     ) -> bool {
-        let is_live = |open: &Open| open.deadline >= now + ANSWERED_WITHIN;
+        let is_live = |open: &OpenShow| open.deadline >= now + ANSWERED_WITHIN;
         let first = self.leading.insert((to, place.clone()), ask);
         let mut followers = Vec::new();
         if let Some(first) = first
@@ -56,7 +56,7 @@ impl Shows {
             self.open.retain(|_, open| is_live(open));
             self.leading.retain(|_, first| *first == ask || self.open.contains_key(first));
         }
-        self.open.insert(ask, Open { to, place: place.clone(), deadline, followers });
+        self.open.insert(ask, OpenShow { to, place: place.clone(), deadline, followers });
         true
     }
 

@@ -47,7 +47,7 @@ impl StepContext<'_> {
     }
 
     /// Sends a replica a request, and ignores the answer.
-    pub(crate) fn tell(&mut self, to: NodeId, request: ReplicaRequest) {
+    pub(crate) fn notify(&mut self, to: NodeId, request: ReplicaRequest) {
         self.push(to, request, false);
     }
 

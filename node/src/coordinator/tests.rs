@@ -18,10 +18,10 @@ use shoal_protocol::watch::{WatchAnswer, WatchAsk};
 use super::*;
 use crate::ring::Rings;
 
-mod owing;
+mod missed_writes;
 mod scanning;
 mod shares;
-mod slow_doors;
+mod slow_admitters;
 mod watching;
 
 /// A coordinator on node 1 of three, and the trace of its effects.
@@ -412,7 +412,7 @@ fn refused(request: DataRequest) -> String {
 }
 
 #[test]
-fn bad_contexts_and_forged_deltas_stop_at_the_door() {
+fn bad_contexts_and_forged_deltas_fail_validation() {
     let scene = Scene::new();
     let seen = put(1).context().clone();
     let elsewhere = Place { key: "other".into(), ..place() };

@@ -17,14 +17,14 @@ use serde::{Deserialize, Serialize};
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientResponse, KeyspaceLayout, Row};
 use shoal_protocol::codec;
-use shoal_protocol::error::RequestError;
+use shoal_protocol::error::{RequestError, saturating_u8};
 use shoal_protocol::id::{Lsn, NodeId, Partition};
 use shoal_protocol::object::Conflict;
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::watch::{self, Changes, Mark, WatchAnswer, WatchAsk};
 
-use super::quorum::{Tally, Verdict};
-use super::{ClusterView, Step, StepContext, door};
+use super::quorum::{QuorumVerdict, Tally};
+use super::{ClusterView, Step, StepContext, validate};
 
 /// One question of a watch; see docs/design/requests.md#watches.
 #[derive(Debug)]
@@ -40,24 +40,24 @@ pub(crate) struct Watch {
     waiting: BTreeSet<NodeId>,
     /// Changed keys to be read, each with the replicas that reported it.
     changed: BTreeMap<Bytes, Reporters>,
-    reading: BTreeMap<Bytes, Reading>,
+    reading: BTreeMap<Bytes, KeyRead>,
     rows: Vec<Row>,
     bytes: usize,
-    stage: Stage,
+    stage: WatchStage,
 }
 
-type Marks = BTreeMap<NodeId, Seen>;
+type Marks = BTreeMap<NodeId, ReplicaProgress>;
 type Reporters = BTreeMap<NodeId, Lsn>;
 
 /// How far a replica has reported its changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Seen {
+struct ReplicaProgress {
     through: Mark,
     /// Whether the replica has reported all changes since the watch began, without a gap.
     is_whole: bool,
 }
 
-impl Seen {
+impl ReplicaProgress {
     fn stop_before(&mut self, lsn: Lsn) {
         self.through.lsn = self.through.lsn.min(Lsn(lsn.0 - 1));
     }
@@ -73,7 +73,7 @@ struct Cursor {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum WatchStage {
     /// No replica has reported a change.
     Waiting,
     /// A replica has reported a change, and the others get `GATHER` to report theirs.
@@ -86,7 +86,7 @@ enum Stage {
 
 /// A changed key that is being read.
 #[derive(Debug)]
-struct Reading {
+struct KeyRead {
     reporters: Reporters,
     tally: Tally,
     /// The different objects that replicas have shown.
@@ -97,13 +97,13 @@ impl Watch {
     pub(crate) fn new(around: ClusterView<'_>, watch: watch::Watch) -> Result<Self, RequestError> {
         let watch::Watch { place, cursor } = watch;
         let bad = |reason: &str| Err(RequestError::BadRequest { reason: reason.into() });
-        let info = door::keyspace(around, place.keyspace)?;
-        door::names(&place.collection, &place.key)?;
+        let info = validate::keyspace(around, place.keyspace)?;
+        validate::names(&place.collection, &place.key)?;
         if cursor.as_ref().is_some_and(|cursor| cursor.len() > CURSOR_BYTES_MAX) {
             return bad("the cursor is damaged");
         }
         let partition = if !place.key.is_empty() {
-            door::place(info, &place)?
+            validate::place(info, &place)?
         } else if info.spec.layout == KeyspaceLayout::Key || place.collection.is_empty() {
             return bad("neither a key nor a collection");
         } else {
@@ -128,7 +128,7 @@ impl Watch {
             reading: BTreeMap::new(),
             rows: Vec::new(),
             bytes: 0,
-            stage: Stage::Waiting,
+            stage: WatchStage::Waiting,
         })
     }
 
@@ -142,15 +142,15 @@ impl Watch {
         if self.seen.as_ref().is_some_and(|seen| !self.leads_on(cx, seen)) {
             return self.answer(Ok(Changes { rows: Vec::new(), cursor: None }));
         }
-        self.stage = Stage::Waiting;
+        self.stage = WatchStage::Waiting;
         owners.into_iter().for_each(|node| self.follow(cx, node));
         Step::Pending
     }
 
     /// Asks everything again after a change of the view, because other nodes may hold the partition now.
     pub(crate) fn view_changed(&mut self, cx: &mut StepContext<'_>) {
-        if self.stage != Stage::Answered {
-            self.stage = Stage::Behind;
+        if self.stage != WatchStage::Answered {
+            self.stage = WatchStage::Behind;
             cx.wake_at(cx.around.now.instant);
         }
     }
@@ -173,8 +173,8 @@ impl Watch {
     pub(crate) fn lost(&mut self, cx: &mut StepContext<'_>, node: NodeId) -> Step {
         self.waiting.remove(&node);
         match self.stage {
-            Stage::Behind | Stage::Answered => Step::Pending,
-            Stage::Waiting | Stage::Gathering => {
+            WatchStage::Behind | WatchStage::Answered => Step::Pending,
+            WatchStage::Waiting | WatchStage::Gathering => {
                 let (replied, needed) = self.quorum(cx).reach(|node| self.told.contains_key(node));
                 let is_over = self.waiting.is_empty() && self.changed.is_empty();
                 if is_over && (self.seen.is_some() || replied < needed) {
@@ -182,10 +182,10 @@ impl Watch {
                 }
                 self.advance(cx)
             }
-            Stage::Reading => {
-                let is_needed = |reading: &mut Reading| {
+            WatchStage::Reading => {
+                let is_needed = |reading: &mut KeyRead| {
                     reading.tally.lose(node);
-                    reading.tally.verdict() == Verdict::Impossible
+                    reading.tally.verdict() == QuorumVerdict::Impossible
                 };
                 if self.reading.values_mut().any(is_needed) {
                     let (replied, needed) = self.quorum(cx).reach(|other| *other != node);
@@ -199,10 +199,10 @@ impl Watch {
     /// Goes on when the time to gather reports is over, or when the view has changed.
     pub(crate) fn woken(&mut self, cx: &mut StepContext<'_>) -> Step {
         match self.stage {
-            Stage::Waiting | Stage::Reading | Stage::Answered => Step::Pending,
-            Stage::Gathering if self.seen.is_none() => self.finish(),
-            Stage::Gathering => self.read(cx),
-            Stage::Behind => {
+            WatchStage::Waiting | WatchStage::Reading | WatchStage::Answered => Step::Pending,
+            WatchStage::Gathering if self.seen.is_none() => self.finish(),
+            WatchStage::Gathering => self.read(cx),
+            WatchStage::Behind => {
                 self.told = self.seen.clone().unwrap_or_default();
                 self.changed.clear();
                 self.reading.clear();
@@ -215,7 +215,7 @@ impl Watch {
 
     /// Answers at the deadline with the rows read so far, perhaps none.
     pub(crate) fn expired(&mut self, cx: &StepContext<'_>) -> Step {
-        if self.stage == Stage::Answered {
+        if self.stage == WatchStage::Answered {
             Step::Pending
         } else if self.seen.is_none() {
             let (replied, needed) = self.quorum(cx).reach(|node| self.told.contains_key(node));
@@ -227,7 +227,7 @@ impl Watch {
 
     /// Returns the size of the objects read so far.
     pub(crate) fn held_bytes(&self) -> usize {
-        if self.stage == Stage::Answered {
+        if self.stage == WatchStage::Answered {
             0
         } else {
             self.bytes + self.reading.values().flat_map(|key| &key.shown).map(Bytes::len).sum::<usize>()
@@ -235,7 +235,7 @@ impl Watch {
     }
 
     pub(crate) fn is_finished(&self) -> bool {
-        self.stage == Stage::Answered
+        self.stage == WatchStage::Answered
     }
 
     fn follow(&mut self, cx: &mut StepContext<'_>, node: NodeId) {
@@ -256,16 +256,16 @@ impl Watch {
         (keys, through, is_gap): (Vec<(Bytes, Lsn)>, Mark, bool),
     ) -> Step {
         self.waiting.remove(&from);
-        if !matches!(self.stage, Stage::Waiting | Stage::Gathering) {
+        if !matches!(self.stage, WatchStage::Waiting | WatchStage::Gathering) {
             // The next question reports the same changes again, because the mark has not moved.
             return Step::Pending;
         }
         // A replica is asked again after its first gap only: a damaged feed would report gaps for ever.
         let was_met = self.told.get(&from).is_some_and(|seen| !seen.is_whole);
         let has_gap = is_gap && self.seen.is_some();
-        let met = Seen { through, is_whole: self.seen.is_none() };
+        let met = ReplicaProgress { through, is_whole: self.seen.is_none() };
         let known = self.told.get(&from).copied().filter(|_| !is_gap);
-        self.told.insert(from, known.map_or(met, |known| Seen { through, ..known }));
+        self.told.insert(from, known.map_or(met, |known| ReplicaProgress { through, ..known }));
         for (key, lsn) in keys {
             self.changed.entry(key).or_default().insert(from, lsn);
         }
@@ -295,8 +295,8 @@ impl Watch {
         if self.waiting.is_empty() {
             return if self.changed.is_empty() { self.finish() } else { self.read(cx) };
         }
-        if has_news && self.stage == Stage::Waiting {
-            self.stage = Stage::Gathering;
+        if has_news && self.stage == WatchStage::Waiting {
+            self.stage = WatchStage::Gathering;
             cx.wake_at(cx.around.now.instant + GATHER);
         }
         Step::Pending
@@ -304,7 +304,7 @@ impl Watch {
 
     /// Reads the changed keys, a few at a time, and answers after the last one.
     fn read(&mut self, cx: &mut StepContext<'_>) -> Step {
-        self.stage = Stage::Reading;
+        self.stage = WatchStage::Reading;
         let owners = askable(cx.around, self.partition);
         let (replied, needed) = self.quorum(cx).reach(|node| owners.contains(node));
         if replied < needed {
@@ -319,12 +319,12 @@ impl Watch {
             }
             // All replicas that reported the key must answer, because the others may not have the change yet.
             let mut tally = self.quorum(cx);
-            tally.also(Tally::new(vec![(reporters.keys().copied().collect(), small(reporters.len()))]));
+            tally.also(Tally::new(vec![(reporters.keys().copied().collect(), saturating_u8(reporters.len()))]));
             let place = Place { key: key.clone(), ..self.place.clone() };
             for node in &owners {
                 cx.ask(*node, ReplicaRequest::Watch(WatchAsk::Show { place: place.clone() }));
             }
-            self.reading.insert(key, Reading { reporters, tally, shown: BTreeSet::new() });
+            self.reading.insert(key, KeyRead { reporters, tally, shown: BTreeSet::new() });
         }
         if !self.reading.is_empty() {
             return Step::Pending;
@@ -345,10 +345,10 @@ impl Watch {
         }
         reading.tally.answer(from);
         reading.shown.insert(object);
-        if reading.tally.verdict() != Verdict::Reached {
+        if reading.tally.verdict() != QuorumVerdict::Reached {
             return Step::Pending;
         }
-        let Some(Reading { shown, .. }) = self.reading.remove(&key) else { return Step::Pending };
+        let Some(KeyRead { shown, .. }) = self.reading.remove(&key) else { return Step::Pending };
         let place = Place { key, ..self.place.clone() };
         let Ok(row) = cx.shared_rows.merged(cx.around.context_keys, self.conflict, (place, shown)) else {
             // A replica has shown bytes that are no object.
@@ -374,7 +374,7 @@ impl Watch {
     }
 
     fn answer(&mut self, result: Result<Changes, RequestError>) -> Step {
-        self.stage = Stage::Answered;
+        self.stage = WatchStage::Answered;
         Step::Answer(result.map(ClientResponse::Changes))
     }
 
@@ -386,7 +386,7 @@ impl Watch {
             let numbers = ring.numbers(self.partition.class);
             let met_by_reads = if self.seen.is_none() { numbers.n - numbers.r + 1 } else { 0 };
             let primaries = ring.preference(self.partition).primaries.iter().copied().collect();
-            (primaries, small(numbers.pulls()).max(met_by_reads))
+            (primaries, saturating_u8(numbers.pulls()).max(met_by_reads))
         };
         Tally::new(cx.around.rings.iter().map(layout).collect())
     }
@@ -407,10 +407,6 @@ fn askable(around: ClusterView<'_>, partition: Partition) -> Vec<NodeId> {
     let mut owners = around.rings.owners(partition);
     owners.retain(|node| around.alive.contains(node) && !around.replaced.contains_key(node));
     owners
-}
-
-fn small(count: usize) -> u8 {
-    u8::try_from(count).unwrap_or(u8::MAX)
 }
 
 const CURSOR_VERSION: u8 = 1;

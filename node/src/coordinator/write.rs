@@ -5,7 +5,7 @@
 //! `binding`.
 //! A sloppy write asks a fallback to hold it for each primary that is missing for the quorum.
 //! After its answer the write waits, without its bytes, until all replicas have answered. A primary that did not
-//! acknowledge the write is then owed it by one that did.
+//! acknowledge the write gets it later from one that did.
 //! Source: docs/design/requests.md#writes. Invariant: once a replica may have accepted the write, the answer is
 //! success or `unknown`, never a refusal.
 
@@ -16,31 +16,31 @@ mod settling;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::{Context, EncodedContext};
 use shoal_protocol::client::{self, ClientResponse, KeyspaceInfo, Written};
-use shoal_protocol::error::RequestError;
+use shoal_protocol::error::{RequestError, saturating_u8};
 use shoal_protocol::id::{Actor, NodeId, Partition};
 use shoal_protocol::object::Object;
 use shoal_protocol::peer::{Applied, PeerResponse};
 use shoal_protocol::sorted::SortedSet;
 use shoal_protocol::time::{Hlc, Instant};
 
-use super::acks::Acks;
-use super::doors::Doors;
-use super::entry::{Entry, Errand};
-use super::quorum::{Tally, Verdict};
+use super::acks::WriteAcks;
+use super::admitters::Admitters;
+use super::payload::{Payload, WriteRole};
+use super::quorum::{QuorumVerdict, Tally};
 use super::stand_ins::StandIns;
-use super::{ClusterView, Step, StepContext, door};
+use super::{ClusterView, Step, StepContext, validate};
 
 #[derive(Debug)]
 pub(crate) struct Write {
     place: Place,
     partition: Partition,
     w: Option<u8>,
-    entry: Entry,
+    payload: Payload,
     /// The delta's context and hlc, known once it is bound.
     bound: Option<(Context, Hlc)>,
     weak: bool,
     /// The replicas that can admit the write.
-    doors: Doors,
+    admitters: Admitters,
     /// Replicas that were asked to bind the operation and have not answered. They have applied nothing.
     binders: SortedSet<NodeId>,
     primaries: Vec<NodeId>,
@@ -53,7 +53,7 @@ pub(crate) struct Write {
     /// Replicas that refused because of a differing view. They are asked again.
     behind: SortedSet<NodeId>,
     tally: Tally,
-    acks: Acks,
+    acks: WriteAcks,
     /// Whether some replica has accepted the write, or may have.
     may_be_stored: bool,
     /// Whether a replica refused because its disk is nearly full.
@@ -77,10 +77,10 @@ enum WriteStage {
 impl Write {
     /// Creates a write from a delta that the session of the client's connection has bound.
     pub(crate) fn bound(around: ClusterView<'_>, session: Actor, write: client::Write) -> Result<Self, RequestError> {
-        let info = door::keyspace(around, write.place.keyspace)?;
-        let delta = door::delta(around, session, &write.place, (&write.delta, &write.contexts))?;
-        let wanted = door::Wanted { w: write.w, quorum: write.quorum };
-        let mut op = Self::new(around, info, (write.place, wanted), Entry::Bound { delta: write.delta })?;
+        let info = validate::keyspace(around, write.place.keyspace)?;
+        let delta = validate::delta(around, session, &write.place, (&write.delta, &write.contexts))?;
+        let wanted = validate::Wanted { w: write.w, quorum: write.quorum };
+        let mut op = Self::new(around, info, (write.place, wanted), Payload::Bound { delta: write.delta })?;
         op.bound = Some((delta.context().clone(), delta.hlc_max()));
         Ok(op)
     }
@@ -88,18 +88,18 @@ impl Write {
     fn new(
         around: ClusterView<'_>,
         info: &KeyspaceInfo,
-        (place, wanted): (Place, door::Wanted),
-        entry: Entry,
+        (place, wanted): (Place, validate::Wanted),
+        payload: Payload,
     ) -> Result<Self, RequestError> {
-        let partition = door::place(info, &place)?;
-        let (tally, weak) = door::quorum(around.rings, partition, wanted.w, |numbers| numbers.w)?;
+        let partition = validate::place(info, &place)?;
+        let (tally, weak) = validate::quorum(around.rings, partition, wanted.w, |numbers| numbers.w)?;
         let primaries = around.rings.owners(partition);
-        let doors = Doors::of(around, &primaries);
+        let admitters = Admitters::of(around, &primaries);
         let mode = wanted.quorum.unwrap_or(info.spec.quorum);
         let stand_ins = StandIns::of(around, mode, (partition, &primaries));
         let (replied, needed) = tally.reach(|node| around.alive.contains(node));
         // Only a primary can bind an operation.
-        let cannot_bind = matches!(entry, Entry::Unbound { .. }) && !doors.has_more();
+        let cannot_bind = matches!(payload, Payload::Unbound { .. }) && !admitters.has_more();
         if usize::from(replied) + stand_ins.left() < usize::from(needed) || cannot_bind {
             return Err(RequestError::Unavailable { replied, needed });
         }
@@ -112,14 +112,14 @@ impl Write {
             place,
             partition,
             w: wanted.w,
-            entry,
+            payload,
             bound: None,
             weak,
-            doors,
+            admitters,
             binders: SortedSet::new(),
             waiting: SortedSet::new(),
             behind: SortedSet::new(),
-            acks: Acks::default(),
+            acks: WriteAcks::default(),
             may_be_stored: false,
             is_full: false,
             is_unfit: false,
@@ -132,16 +132,16 @@ impl Write {
         if self.has_answered() {
             return;
         }
-        if let Ok((tally, _)) = door::quorum(cx.around.rings, self.partition, self.w, |numbers| numbers.w) {
+        if let Ok((tally, _)) = validate::quorum(cx.around.rings, self.partition, self.w, |numbers| numbers.w) {
             self.tally.also(tally);
         }
-        let is_through = self.doors.at().is_none() && self.may_be_stored;
+        let is_admitted = self.admitters.at().is_none() && self.may_be_stored;
         for node in cx.around.rings.owners(self.partition) {
             if self.primaries.contains(&node) {
                 continue;
             }
             self.primaries.push(node);
-            if !is_through {
+            if !is_admitted {
                 self.others.insert(node);
             } else if cx.around.alive.contains(&node) {
                 self.send(cx, node);
@@ -152,7 +152,7 @@ impl Write {
     }
 
     pub(crate) fn start(&mut self, cx: &mut StepContext<'_>) -> Step {
-        let step = self.next_door(cx);
+        let step = self.ask_next_admitter(cx);
         self.settle(cx, false);
         step
     }
@@ -167,19 +167,19 @@ impl Write {
             (response, true) => self.bound_late(cx, from, &response),
             (PeerResponse::Bound { delta, .. }, false) => self.bound_by(cx, from, delta),
             (PeerResponse::Admitted, false) => {
-                self.through(cx, from);
+                self.admitted_by(cx, from);
                 self.decide(cx)
             }
             (PeerResponse::Applied(applied), false) => {
-                self.through(cx, from);
+                self.admitted_by(cx, from);
                 self.acked(cx, from, applied);
                 self.decide(cx)
             }
             (PeerResponse::Minted { delta, applied }, false) => match Object::decode(&delta) {
                 Ok(object) => {
                     self.bound = Some((object.context().clone(), object.hlc_max()));
-                    self.entry = Entry::Bound { delta };
-                    self.through(cx, from);
+                    self.payload = Payload::Bound { delta };
+                    self.admitted_by(cx, from);
                     self.acked(cx, from, applied);
                     self.decide(cx)
                 }
@@ -206,9 +206,9 @@ impl Write {
             self.send(cx, node);
         }
         let now = cx.around.now.instant;
-        let is_open = self.doors.until().is_none_or(|until| until > now);
+        let is_open = self.admitters.until().is_none_or(|until| until > now);
         let step = if is_open { self.decide(cx) } else { self.pass_by(cx) };
-        if let Some(at) = self.doors.until().or(self.patience).filter(|at| *at > now) {
+        if let Some(at) = self.admitters.until().or(self.patience).filter(|at| *at > now) {
             cx.wake_at(at);
         }
         step
@@ -225,7 +225,7 @@ impl Write {
         Step::Answer(verdict)
     }
 
-    /// Ends the write at its deadline. Missing acks become debts.
+    /// Ends the write at its deadline. Missing acks are noted for handoff.
     pub(crate) fn expired(&mut self, cx: &mut StepContext<'_>) -> Step {
         let verdict = Err(self.outcome_unknown());
         self.stage = self.stage.max(WriteStage::Answered);
@@ -270,12 +270,12 @@ impl Write {
         self.behind.remove(&node);
         self.may_be_stored |= !self.binders.remove(&node);
         self.lose(node);
-        self.doors.close(node);
-        if self.doors.at() == Some(node) {
-            return match self.entry {
-                Entry::Bound { .. } => self.next_door(cx),
-                Entry::Unbound { .. } if !self.may_be_stored => self.next_door(cx),
-                Entry::Unbound { .. } | Entry::Sent => self.answer(Err(self.outcome_unknown())),
+        self.admitters.close(node);
+        if self.admitters.at() == Some(node) {
+            return match self.payload {
+                Payload::Bound { .. } => self.ask_next_admitter(cx),
+                Payload::Unbound { .. } if !self.may_be_stored => self.ask_next_admitter(cx),
+                Payload::Unbound { .. } | Payload::Sent => self.answer(Err(self.outcome_unknown())),
             };
         }
         self.decide(cx)
@@ -307,16 +307,16 @@ impl Write {
     }
 
     fn decide(&mut self, cx: &mut StepContext<'_>) -> Step {
-        if self.has_answered() || self.doors.at().is_some() {
+        if self.has_answered() || self.admitters.at().is_some() {
             return Step::Pending;
         }
         self.ask_stand_ins(cx);
         match self.tally.verdict() {
-            Verdict::Pending => Step::Pending,
+            QuorumVerdict::Pending => Step::Pending,
             // No replica has accepted the write yet. The missing answers decide whether it is refused or unknown.
-            Verdict::Impossible if !self.may_be_stored && !self.waiting.is_empty() => Step::Pending,
-            Verdict::Impossible => self.answer(Err(self.outcome_unknown())),
-            Verdict::Reached => {
+            QuorumVerdict::Impossible if !self.may_be_stored && !self.waiting.is_empty() => Step::Pending,
+            QuorumVerdict::Impossible => self.answer(Err(self.outcome_unknown())),
+            QuorumVerdict::Reached => {
                 let (context, hlc) = self.bound.clone().unwrap_or_default();
                 self.answer(Ok(ClientResponse::Written(Written {
                     acks: self.tally.answered_count(),
@@ -331,20 +331,20 @@ impl Write {
 
     fn answer(&mut self, result: Result<ClientResponse, RequestError>) -> Step {
         self.stage = self.stage.max(WriteStage::Answered);
-        self.doors.leave();
+        self.admitters.leave();
         Step::Answer(result)
     }
 
     /// Returns the number of acks that came from stand-ins.
     fn fallbacks_count(&self) -> u8 {
         let stood_in = |node: &&NodeId| self.stand_ins.holds_for(**node) && !self.acks.has(**node);
-        u8::try_from(self.primaries.iter().filter(stood_in).count()).unwrap_or(u8::MAX)
+        saturating_u8(self.primaries.iter().filter(stood_in).count())
     }
 
     /// Asks fallbacks to stand in for primaries that will not answer, if the quorum cannot be reached without them.
     /// Once `patience` is over, they also stand in for primaries that have not answered yet.
     fn ask_stand_ins(&mut self, cx: &mut StepContext<'_>) {
-        if self.stand_ins.left() == 0 || !matches!(self.entry, Entry::Bound { .. }) {
+        if self.stand_ins.left() == 0 || !matches!(self.payload, Payload::Bound { .. }) {
             return;
         }
         let is_patient = self.patience.is_some_and(|until| until > cx.around.now.instant);
@@ -353,9 +353,9 @@ impl Write {
             let missing = usize::from(self.tally.needed().saturating_sub(self.tally.answered_count()));
             let is_slow = !is_patient && self.waiting.contains(&primary) && self.stand_ins.open_count() < missing;
             let is_needed = match verdict {
-                Verdict::Reached => false,
-                Verdict::Impossible => !self.waiting.contains(&primary) || is_slow,
-                Verdict::Pending => is_slow,
+                QuorumVerdict::Reached => false,
+                QuorumVerdict::Impossible => !self.waiting.contains(&primary) || is_slow,
+                QuorumVerdict::Pending => is_slow,
             };
             if !is_needed || self.acks.has(primary) {
                 continue;
@@ -369,17 +369,17 @@ impl Write {
     }
 
     fn send(&mut self, cx: &mut StepContext<'_>, node: NodeId) {
-        let errand = match self.stand_ins.primary_of(node) {
-            Some(target) => Errand::Hold { target },
-            None if self.is_unbound() && node != cx.around.me => Errand::Bind,
-            None if self.doors.at() == Some(node) => Errand::Admit,
-            None => Errand::Apply,
+        let role = match self.stand_ins.primary_of(node) {
+            Some(target) => WriteRole::Hold { target },
+            None if self.is_unbound() && node != cx.around.me => WriteRole::Bind,
+            None if self.admitters.at() == Some(node) => WriteRole::Admit,
+            None => WriteRole::Apply,
         };
-        if matches!(errand, Errand::Bind) {
+        if matches!(role, WriteRole::Bind) {
             self.binders.insert(node);
         }
         // `None` if every replica was sent the write already.
-        let Some(request) = self.entry.request(&self.place, errand) else { return };
+        let Some(request) = self.payload.request(&self.place, role) else { return };
         self.waiting.insert(node);
         cx.ask(node, request);
     }

@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, VecDeque};
 use shoal_protocol::id::NodeId;
 use shoal_protocol::time::Instant;
 
-use super::errand::{DeliveryId, HandoffRow};
+use super::handoff_effect::{DeliveryId, HandoffRow};
 
 /// An object to be delivered.
 #[derive(Clone, Debug)]
-pub(super) struct Gift {
+pub(super) struct OutgoingRow {
     /// The node that receives the object.
     pub(super) to: NodeId,
     /// The node for which the receiver is to keep the object as a hint; `None` if the receiver is to merge it
@@ -23,12 +23,12 @@ pub(super) struct Gift {
 /// The state of a page's delivery.
 #[derive(Debug, Default)]
 pub(super) struct Delivery {
-    waiting: VecDeque<Gift>,
+    waiting: VecDeque<OutgoingRow>,
     /// Objects that were sent and are not confirmed: size in bytes, and time of sending.
     open: BTreeMap<DeliveryId, (usize, Instant)>,
 }
 
-impl Gift {
+impl OutgoingRow {
     /// Returns the size in bytes, including the names.
     pub(super) fn bytes(&self) -> usize {
         self.row.place.collection.len() + self.row.place.key.len() + self.row.delta.len()
@@ -36,20 +36,20 @@ impl Gift {
 }
 
 impl Delivery {
-    pub(super) fn new(gifts: impl IntoIterator<Item = Gift>) -> Self {
-        Self { waiting: gifts.into_iter().collect(), open: BTreeMap::new() }
+    pub(super) fn new(outgoing: impl IntoIterator<Item = OutgoingRow>) -> Self {
+        Self { waiting: outgoing.into_iter().collect(), open: BTreeMap::new() }
     }
 
     /// Returns the object to send next, if fewer than `window` are unconfirmed.
-    pub(super) fn next(&self, window: usize) -> Option<&Gift> {
+    pub(super) fn next(&self, window: usize) -> Option<&OutgoingRow> {
         self.waiting.front().filter(|_| self.open.len() < window)
     }
 
     /// Takes the next object for sending under the name `id`.
-    pub(super) fn send(&mut self, now: Instant, id: DeliveryId) -> Option<Gift> {
-        let gift = self.waiting.pop_front()?;
-        self.open.insert(id, (gift.bytes(), now));
-        Some(gift)
+    pub(super) fn send(&mut self, now: Instant, id: DeliveryId) -> Option<OutgoingRow> {
+        let outgoing = self.waiting.pop_front()?;
+        self.open.insert(id, (outgoing.bytes(), now));
+        Some(outgoing)
     }
 
     /// Handles a confirmation. Returns the object's size in bytes and when it was sent.

@@ -16,15 +16,15 @@ use shoal_protocol::object::Digest;
 use shoal_protocol::peer::{PeerRequest, PeerResponse};
 use shoal_protocol::repair::{BUCKETS_COUNT, RepairAnswer, RepairAsk, bucket_of};
 
-use super::budget::Moved;
 use super::objects::Objects;
-use super::stream::{Paged, Position, Stream};
+use super::rate_limit::Moved;
+use super::stream::{Paged, RowStream, StreamPosition};
 use super::tree::{LEAVES, empty, fanout};
 use crate::storage::RowKey;
 
 /// The node that is asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Side {
+pub(super) enum ExchangeSide {
     /// This node.
     Here,
     /// The peer.
@@ -33,7 +33,7 @@ pub(super) enum Side {
 
 /// The kind of question that an answer belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Question {
+pub(super) enum DescentQuestion {
     Nodes,
     Keys,
     Object(u32),
@@ -42,36 +42,36 @@ pub(super) enum Question {
 
 /// The next step of a comparison.
 #[derive(Debug)]
-pub(super) enum Step {
+pub(super) enum DescentStep {
     /// Ask one of the sides.
-    Ask { side: Side, question: Question, request: Box<PeerRequest> },
+    Ask { side: ExchangeSide, question: DescentQuestion, request: Box<PeerRequest> },
     /// Write a page into the rows.
     Ingest { rows: Vec<(RowKey, Bytes)> },
 }
 
 /// The same question asked on both sides, with the answers.
 #[derive(Debug)]
-pub(super) struct Pair<T> {
+pub(super) struct AnswerPair<T> {
     asked: [bool; 2],
     answers: [Option<T>; 2],
 }
 
-impl<T> Default for Pair<T> {
+impl<T> Default for AnswerPair<T> {
     fn default() -> Self {
         Self { asked: [false; 2], answers: [None, None] }
     }
 }
 
-impl<T> Pair<T> {
+impl<T> AnswerPair<T> {
     /// Returns a side that was not asked yet, and counts it as asked.
-    pub(super) fn unasked(&mut self) -> Option<Side> {
-        let side = [Side::There, Side::Here].into_iter().find(|side| !self.asked[*side as usize])?;
+    pub(super) fn unasked(&mut self) -> Option<ExchangeSide> {
+        let side = [ExchangeSide::There, ExchangeSide::Here].into_iter().find(|side| !self.asked[*side as usize])?;
         self.asked[side as usize] = true;
         Some(side)
     }
 
     /// Adds an answer. Returns both, this node's first, once the second one is there.
-    pub(super) fn answered(&mut self, side: Side, answer: T) -> Option<(T, T)> {
+    pub(super) fn answered(&mut self, side: ExchangeSide, answer: T) -> Option<(T, T)> {
         self.answers[side as usize] = Some(answer);
         match self.answers.each_mut() {
             [Some(_), Some(_)] => self.answers[0].take().zip(self.answers[1].take()),
@@ -84,26 +84,26 @@ impl<T> Pair<T> {
 pub(super) struct Descent {
     partition: Partition,
     keyspaces: BTreeSet<KeyspaceId>,
-    stage: Stage,
+    stage: DescentStage,
     /// Whether rows can still be copied as a stream. A descent does this once at most.
     may_stream: bool,
-    position: Option<Position>,
+    position: Option<StreamPosition>,
     /// The root that both sides had when they were last equal, if it is known.
     since: Option<u64>,
 }
 
 #[derive(Debug)]
-enum Stage {
-    Nodes { level: u8, nodes: Vec<u16>, pair: Pair<Vec<u64>> },
-    Keys { buckets: Vec<u16>, pair: Pair<Listed> },
+enum DescentStage {
+    Nodes { level: u8, nodes: Vec<u16>, pair: AnswerPair<Vec<u64>> },
+    Keys { buckets: Vec<u16>, pair: AnswerPair<KeyListing> },
     Objects { rest: Vec<u16>, objects: Objects },
-    Stream(Stream),
+    Stream(RowStream),
     Over { is_clean: bool },
 }
 
 /// Keys of some buckets. Keys of buckets after `through` are missing.
 #[derive(Debug)]
-struct Listed {
+struct KeyListing {
     keys: BTreeMap<RowKey, Digest>,
     through: u16,
 }
@@ -115,9 +115,9 @@ impl Descent {
     pub(super) fn new(
         partition: Partition,
         keyspaces: BTreeSet<KeyspaceId>,
-        (position, since): (Option<Position>, Option<u64>),
+        (position, since): (Option<StreamPosition>, Option<u64>),
     ) -> Self {
-        let stage = Stage::root();
+        let stage = DescentStage::root();
         let mut descent = Self { partition, keyspaces, stage, may_stream: true, position, since };
         if descent.position.is_some() {
             descent.stream();
@@ -126,83 +126,102 @@ impl Descent {
     }
 
     /// Returns the next step, or `None` while answers are missing.
-    pub(super) fn next(&mut self) -> Option<Step> {
+    pub(super) fn next(&mut self) -> Option<DescentStep> {
         let partition = self.partition;
         match &mut self.stage {
-            Stage::Nodes { level, nodes, pair } => {
+            DescentStage::Nodes { level, nodes, pair } => {
                 let side = pair.unasked()?;
                 let ask = RepairAsk::Nodes { partition, level: *level, nodes: nodes.clone() };
-                Some(Step::Ask { side, question: Question::Nodes, request: Box::new(PeerRequest::Repair(ask)) })
+                Some(DescentStep::Ask {
+                    side,
+                    question: DescentQuestion::Nodes,
+                    request: Box::new(PeerRequest::Repair(ask)),
+                })
             }
-            Stage::Keys { buckets, pair } => {
+            DescentStage::Keys { buckets, pair } => {
                 let side = pair.unasked()?;
                 let since = self.since;
                 let ask = RepairAsk::Keys { partition, buckets: buckets.clone(), since };
-                Some(Step::Ask { side, question: Question::Keys, request: Box::new(PeerRequest::Repair(ask)) })
+                Some(DescentStep::Ask {
+                    side,
+                    question: DescentQuestion::Keys,
+                    request: Box::new(PeerRequest::Repair(ask)),
+                })
             }
-            Stage::Objects { objects, .. } => objects.next(),
-            Stage::Stream(stream) => stream.next(),
-            Stage::Over { .. } => None,
+            DescentStage::Objects { objects, .. } => objects.next(),
+            DescentStage::Stream(stream) => stream.next(),
+            DescentStage::Over { .. } => None,
         }
     }
 
     /// Returns whether both sides are equal now; `None` while the descent continues.
     pub(super) fn verdict(&self) -> Option<bool> {
         match self.stage {
-            Stage::Over { is_clean } => Some(is_clean),
-            Stage::Nodes { .. } | Stage::Keys { .. } | Stage::Objects { .. } | Stage::Stream(_) => None,
+            DescentStage::Over { is_clean } => Some(is_clean),
+            DescentStage::Nodes { .. }
+            | DescentStage::Keys { .. }
+            | DescentStage::Objects { .. }
+            | DescentStage::Stream(_) => None,
         }
     }
 
     /// Returns the last row of an unfinished stream.
-    pub(super) fn position(&self) -> Option<&Position> {
+    pub(super) fn position(&self) -> Option<&StreamPosition> {
         self.position.as_ref()
     }
 
     /// Handles an answer. Returns what it moved.
-    pub(super) fn answered(&mut self, side: Side, question: Question, response: PeerResponse) -> Moved {
+    pub(super) fn answered(&mut self, side: ExchangeSide, question: DescentQuestion, response: PeerResponse) -> Moved {
         match (&mut self.stage, question, response) {
-            (Stage::Nodes { pair, .. }, Question::Nodes, PeerResponse::Repair(RepairAnswer::Nodes(hashes))) => {
+            (
+                DescentStage::Nodes { pair, .. },
+                DescentQuestion::Nodes,
+                PeerResponse::Repair(RepairAnswer::Nodes(hashes)),
+            ) => {
                 let moved = Moved { bytes: hashes.len() as u64 * HASH_BYTES, objects: 0 };
                 if let Some(both) = pair.answered(side, hashes) {
                     self.descend(&both);
                 }
                 moved
             }
-            (Stage::Keys { pair, .. }, Question::Keys, PeerResponse::Repair(RepairAnswer::Keys { keys, through })) => {
+            (
+                DescentStage::Keys { pair, .. },
+                DescentQuestion::Keys,
+                PeerResponse::Repair(RepairAnswer::Keys { keys, through }),
+            ) => {
                 let bytes = |key: &RowKey| key.as_bytes().len() + size_of::<Digest>();
                 let partition = self.partition;
                 let keys: BTreeMap<_, _> =
                     keys.into_iter().map(|(place, digest)| (RowKey::new(partition, &place), digest)).collect();
                 let moved = Moved { bytes: keys.keys().map(bytes).sum::<usize>() as u64, objects: 0 };
-                if let Some(both) = pair.answered(side, Listed { keys, through }) {
+                if let Some(both) = pair.answered(side, KeyListing { keys, through }) {
                     self.compare_keys(both);
                 }
                 moved
             }
-            (Stage::Objects { objects, .. }, Question::Object(number), response) => {
+            (DescentStage::Objects { objects, .. }, DescentQuestion::Object(number), response) => {
                 let moved = objects.answered(number, &response);
                 self.finish_objects();
                 moved
             }
-            (Stage::Stream(stream), Question::Page, response) => match stream.answered(response) {
+            (DescentStage::Stream(stream), DescentQuestion::Page, response) => match stream.answered(response) {
                 Paged::Good(moved) => {
                     self.advance_stream();
                     moved
                 }
                 Paged::Refused => {
-                    self.stage = Stage::root();
+                    self.stage = DescentStage::root();
                     Moved::default()
                 }
                 Paged::Malformed => self.give_up(),
             },
             (
-                Stage::Nodes { .. }
-                | Stage::Keys { .. }
-                | Stage::Objects { .. }
-                | Stage::Stream(_)
-                | Stage::Over { .. },
-                Question::Nodes | Question::Keys | Question::Object(_) | Question::Page,
+                DescentStage::Nodes { .. }
+                | DescentStage::Keys { .. }
+                | DescentStage::Objects { .. }
+                | DescentStage::Stream(_)
+                | DescentStage::Over { .. },
+                DescentQuestion::Nodes | DescentQuestion::Keys | DescentQuestion::Object(_) | DescentQuestion::Page,
                 _,
             ) => self.give_up(),
         }
@@ -210,7 +229,7 @@ impl Descent {
 
     /// Continues the stream after a page was made durable.
     pub(super) fn ingested(&mut self) {
-        if let Stage::Stream(stream) = &mut self.stage {
+        if let DescentStage::Stream(stream) = &mut self.stage {
             stream.ingested();
             self.advance_stream();
         }
@@ -218,27 +237,27 @@ impl Descent {
 
     /// Ends the descent as failed, for example because a question got no answer.
     pub(super) fn give_up(&mut self) -> Moved {
-        self.stage = Stage::Over { is_clean: false };
+        self.stage = DescentStage::Over { is_clean: false };
         Moved::default()
     }
 
     fn stream(&mut self) {
         self.may_stream = false;
-        self.stage = Stage::Stream(Stream::new(self.partition, &self.keyspaces, self.position.as_ref()));
+        self.stage = DescentStage::Stream(RowStream::new(self.partition, &self.keyspaces, self.position.as_ref()));
         self.advance_stream();
     }
 
     fn advance_stream(&mut self) {
-        if let Stage::Stream(stream) = &self.stage {
+        if let DescentStage::Stream(stream) = &self.stage {
             self.position = stream.position();
             if stream.is_over() {
-                self.stage = Stage::root();
+                self.stage = DescentStage::root();
             }
         }
     }
 
     fn descend(&mut self, (here, there): &(Vec<u64>, Vec<u64>)) {
-        let Stage::Nodes { level, nodes, .. } = &self.stage else { return };
+        let DescentStage::Nodes { level, nodes, .. } = &self.stage else { return };
         let Some(fanout) = fanout(*level).filter(|fanout| {
             let expected = nodes.len() * usize::from(*fanout);
             here.len() == expected && there.len() == expected
@@ -253,18 +272,18 @@ impl Descent {
         let is_empty_here = here.iter().all(|hash| *hash == empty(level));
         if differing.is_empty() {
             // The difference has disappeared since the parents were compared.
-            self.stage = Stage::Over { is_clean: true };
+            self.stage = DescentStage::Over { is_clean: true };
         } else if self.may_stream && (level == 1 && is_empty_here || differing.len() > STREAM_BUCKETS_MIN) {
             self.stream();
         } else if level < LEAVES {
-            self.stage = Stage::Nodes { level, nodes: differing, pair: Pair::default() };
+            self.stage = DescentStage::Nodes { level, nodes: differing, pair: AnswerPair::default() };
         } else {
-            self.stage = Stage::Keys { buckets: differing, pair: Pair::default() };
+            self.stage = DescentStage::Keys { buckets: differing, pair: AnswerPair::default() };
         }
     }
 
-    fn compare_keys(&mut self, (here, there): (Listed, Listed)) {
-        let Stage::Keys { buckets, .. } = &self.stage else { return };
+    fn compare_keys(&mut self, (here, there): (KeyListing, KeyListing)) {
+        let DescentStage::Keys { buckets, .. } = &self.stage else { return };
         let through = here.through.min(there.through);
         let rest: Vec<u16> = buckets.iter().filter(|bucket| **bucket > through).copied().collect();
         let was_asked = |key: &RowKey| buckets.binary_search(&bucket_of(&key.place())).is_ok();
@@ -275,25 +294,25 @@ impl Descent {
         let [here, there] = [here, there].map(|listed| {
             listed.keys.into_iter().filter(|(key, _)| bucket_of(&key.place()) <= through).collect::<BTreeMap<_, _>>()
         });
-        self.stage = Stage::Objects { rest, objects: Objects::between(here, there, self.since.is_some()) };
+        self.stage = DescentStage::Objects { rest, objects: Objects::between(here, there, self.since.is_some()) };
         self.finish_objects();
     }
 
     /// Once all objects are compared, continues with the buckets that did not fit into the last answer.
     fn finish_objects(&mut self) {
-        let Stage::Objects { rest, objects } = &mut self.stage else { return };
+        let DescentStage::Objects { rest, objects } = &mut self.stage else { return };
         let Some(is_clean) = objects.verdict() else { return };
         self.stage = if rest.is_empty() || !is_clean {
-            Stage::Over { is_clean }
+            DescentStage::Over { is_clean }
         } else {
-            Stage::Keys { buckets: std::mem::take(rest), pair: Pair::default() }
+            DescentStage::Keys { buckets: std::mem::take(rest), pair: AnswerPair::default() }
         };
     }
 }
 
-impl Stage {
+impl DescentStage {
     fn root() -> Self {
-        Self::Nodes { level: 0, nodes: vec![0], pair: Pair::default() }
+        Self::Nodes { level: 0, nodes: vec![0], pair: AnswerPair::default() }
     }
 }
 

@@ -12,9 +12,9 @@ use shoal_protocol::id::{Class, KeyspaceId, Partition};
 use shoal_protocol::peer::{PeerRequest, PeerResponse};
 use shoal_protocol::repair::{ROOTS_MAX, RepairAnswer, RepairAsk, Root};
 
-use super::budget::Moved;
-use super::descent::{Descent, Pair, Question, Side, Step};
-use super::stream::Position;
+use super::descent::{AnswerPair, Descent, DescentQuestion, DescentStep, ExchangeSide};
+use super::rate_limit::Moved;
+use super::stream::StreamPosition;
 use crate::storage::RowKey;
 
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub(super) struct Exchange {
     /// Partitions with different roots, for which no descent has begun.
     differing: VecDeque<Partition>,
     descents: BTreeMap<Partition, Descent>,
-    verdicts: Vec<(Partition, Verdict)>,
+    verdicts: Vec<(Partition, PartitionVerdict)>,
     /// Partitions that the peer compares, too.
     mutual: BTreeSet<Partition>,
     /// Roots of the partitions that were equal on both sides, in this exchange or in an earlier one with the
@@ -48,12 +48,12 @@ pub(super) struct Plan {
 #[derive(Debug)]
 struct Roots {
     partitions: Vec<Partition>,
-    pair: Pair<Vec<Option<Root>>>,
+    pair: AnswerPair<Vec<Option<Root>>>,
 }
 
 /// The result for one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum PartitionVerdict {
     /// Both sides are equal, or were made equal.
     Clean,
     /// The peer does not hold the partition, or is still catching up.
@@ -68,13 +68,13 @@ pub(super) enum Verdict {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Tag {
     Roots,
-    Descent(Partition, Question),
+    Descent(Partition, DescentQuestion),
 }
 
 /// The next step of an exchange.
 #[derive(Debug)]
-pub(super) enum Action {
-    Ask { side: Side, tag: Tag, request: Box<PeerRequest> },
+pub(super) enum ExchangeAction {
+    Ask { side: ExchangeSide, tag: Tag, request: Box<PeerRequest> },
     Ingest { partition: Partition, rows: Vec<(RowKey, Bytes)> },
 }
 
@@ -84,7 +84,7 @@ pub(super) struct Streams {
     /// The keyspaces of each class.
     pub(super) keyspaces: BTreeMap<Class, BTreeSet<KeyspaceId>>,
     /// Where to continue the streams that were interrupted.
-    pub(super) positions: BTreeMap<Partition, Position>,
+    pub(super) positions: BTreeMap<Partition, StreamPosition>,
     /// Partitions that are being compared with another peer. They wait, so that the same rows are not copied
     /// twice.
     pub(super) busy: BTreeSet<Partition>,
@@ -105,7 +105,7 @@ impl Exchange {
     }
 
     /// Returns the next step, or `None` while answers are missing.
-    pub(super) fn next(&mut self, streams: &Streams) -> Option<Action> {
+    pub(super) fn next(&mut self, streams: &Streams) -> Option<ExchangeAction> {
         while self.descents.len() < DESCENTS_MAX
             && let Some(at) = self.differing.iter().position(|partition| !streams.busy.contains(partition))
             && let Some(partition) = self.differing.remove(at)
@@ -119,25 +119,27 @@ impl Exchange {
         }
         for (partition, descent) in &mut self.descents {
             match descent.next() {
-                Some(Step::Ask { side, question, request }) => {
-                    return Some(Action::Ask { side, tag: Tag::Descent(*partition, question), request });
+                Some(DescentStep::Ask { side, question, request }) => {
+                    return Some(ExchangeAction::Ask { side, tag: Tag::Descent(*partition, question), request });
                 }
-                Some(Step::Ingest { rows }) => return Some(Action::Ingest { partition: *partition, rows }),
+                Some(DescentStep::Ingest { rows }) => {
+                    return Some(ExchangeAction::Ingest { partition: *partition, rows });
+                }
                 None => {}
             }
         }
         if self.roots.is_none() && self.differing.is_empty() && !self.todo.is_empty() {
             let partitions = self.todo.drain(..self.todo.len().min(ROOTS_MAX)).collect();
-            self.roots = Some(Roots { partitions, pair: Pair::default() });
+            self.roots = Some(Roots { partitions, pair: AnswerPair::default() });
         }
         let Roots { partitions, pair } = self.roots.as_mut()?;
         let side = pair.unasked()?;
         let ask = RepairAsk::Roots { partitions: partitions.clone() };
-        Some(Action::Ask { side, tag: Tag::Roots, request: Box::new(PeerRequest::Repair(ask)) })
+        Some(ExchangeAction::Ask { side, tag: Tag::Roots, request: Box::new(PeerRequest::Repair(ask)) })
     }
 
     /// Handles an answer. Returns what it moved.
-    pub(super) fn answered(&mut self, side: Side, tag: Tag, response: PeerResponse) -> Moved {
+    pub(super) fn answered(&mut self, side: ExchangeSide, tag: Tag, response: PeerResponse) -> Moved {
         match tag {
             Tag::Roots => {
                 let Some(Roots { partitions, pair }) = &mut self.roots else { return Moved::default() };
@@ -191,7 +193,7 @@ impl Exchange {
         let roots = self.roots.take().into_iter().flat_map(|roots| roots.partitions);
         let descents = std::mem::take(&mut self.descents).into_keys();
         let left = self.todo.drain(..).chain(self.differing.drain(..));
-        self.verdicts.extend(left.chain(roots).chain(descents).map(|partition| (partition, Verdict::Failed)));
+        self.verdicts.extend(left.chain(roots).chain(descents).map(|partition| (partition, PartitionVerdict::Failed)));
     }
 
     /// Returns the partitions that descents are comparing now.
@@ -200,12 +202,12 @@ impl Exchange {
     }
 
     /// Returns where the stream of a partition is to continue; `None` if there is no unfinished one.
-    pub(super) fn position(&self, partition: Partition) -> Option<Position> {
+    pub(super) fn position(&self, partition: Partition) -> Option<StreamPosition> {
         self.descents.get(&partition).and_then(Descent::position).cloned()
     }
 
     /// Returns the new verdicts since the last call.
-    pub(super) fn verdicts(&mut self) -> Vec<(Partition, Verdict)> {
+    pub(super) fn verdicts(&mut self) -> Vec<(Partition, PartitionVerdict)> {
         std::mem::take(&mut self.verdicts)
     }
 
@@ -219,14 +221,14 @@ impl Exchange {
             match (here, there) {
                 (Some(here), Some(there)) if here.hash == there.hash => {
                     self.equal.insert(partition, here.hash);
-                    self.verdicts.push((partition, Verdict::Clean));
+                    self.verdicts.push((partition, PartitionVerdict::Clean));
                 }
                 (Some(here), Some(there)) if self.mutual.contains(&partition) && lacks_most(there, here) => {
-                    self.verdicts.push((partition, Verdict::Fills));
+                    self.verdicts.push((partition, PartitionVerdict::Fills));
                 }
                 (Some(_), Some(_)) => self.differing.push_back(partition),
-                (None, _) => self.verdicts.push((partition, Verdict::Failed)),
-                (Some(_), None) => self.verdicts.push((partition, Verdict::Absent)),
+                (None, _) => self.verdicts.push((partition, PartitionVerdict::Failed)),
+                (Some(_), None) => self.verdicts.push((partition, PartitionVerdict::Absent)),
             }
         }
     }
@@ -234,7 +236,7 @@ impl Exchange {
     fn settle(&mut self, partition: Partition) {
         let Some(is_clean) = self.descents.get(&partition).and_then(Descent::verdict) else { return };
         self.descents.remove(&partition);
-        self.verdicts.push((partition, if is_clean { Verdict::Clean } else { Verdict::Failed }));
+        self.verdicts.push((partition, if is_clean { PartitionVerdict::Clean } else { PartitionVerdict::Failed }));
     }
 }
 

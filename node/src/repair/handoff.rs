@@ -1,8 +1,8 @@
-//! Handoff: delivers writes that other nodes have missed. They come from the change feed (debts) or from
+//! Handoff: delivers writes that other nodes have missed. They come from the change feed or from
 //! hints.
 //!
 //! Shape: each target has at most one job at a time. A job reads a page and sends every object in it. When
-//! all receivers have synced their objects, it reads the next page. After the last page, a debt is paid;
+//! all receivers have synced their objects, it reads the next page. After the last page, a cursor in the feed is removed;
 //! hints are deleted up to the lsn at which the job began. A job that fails or makes no progress is dropped,
 //! and a new one begins later: delivering an object twice changes nothing.
 //! Source: Dynamo §4.6; docs/design/repair.md#handoff.
@@ -10,7 +10,7 @@
 //! node that takes over the hint, has synced it. Writes that arrive while a job runs are left for the next
 //! one.
 
-mod owed;
+mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,29 +19,29 @@ use bytes::Bytes;
 use shoal_protocol::id::{Lsn, NodeId, Partition};
 use shoal_protocol::time::Instant;
 
-use super::budget::{Budget, Moved};
-use super::debts::Debts;
-use super::delivery::{Delivery, Gift};
-use super::errand::{
+use super::delivery::{Delivery, OutgoingRow};
+use super::handoff_effect::{
     DeliveryId, DeliveryOutcome, HandoffEffect, HandoffFigures, HandoffLimits, HandoffRow, HintsPage, JobId,
 };
 use super::hints::{HeldHints, Hints};
+use super::missed_writes::MissedWrites;
 use super::pace::Pace;
+use super::rate_limit::{Moved, RateLimit};
 use crate::storage::{FeedPage, data_partition};
 
-/// The hints and debts of this node, and the jobs that deliver them.
+/// The hints and missed writes of this node, and the jobs that deliver them.
 #[derive(Debug)]
 pub struct Handoff {
-    debts: Debts,
+    missed_writes: MissedWrites,
     hints: Hints,
     limits: HandoffLimits,
-    budget: Budget,
-    jobs: BTreeMap<JobId, Job>,
+    budget: RateLimit,
+    jobs: BTreeMap<JobId, HandoffJob>,
     /// How many objects each target takes at once.
     paces: BTreeMap<NodeId, Pace>,
     /// When the next job may begin for a target.
     rest: BTreeMap<NodeId, Instant>,
-    /// Targets that can take their debts and hints now.
+    /// Targets that can take their missed writes and hints now.
     reachable: BTreeSet<NodeId>,
     /// Whether other nodes take over the hints for unreachable targets, because this node is being drained or
     /// leaves.
@@ -52,33 +52,33 @@ pub struct Handoff {
 }
 
 #[derive(Debug)]
-struct Job {
+struct HandoffJob {
     target: NodeId,
     partition: Partition,
-    source: Source,
-    stage: Stage,
+    source: JobSource,
+    stage: JobStage,
     /// When the job last made progress.
     since: Instant,
 }
 
 /// The source of a job's objects, and the progress of reading it.
 #[derive(Debug)]
-enum Source {
-    Debt { from: Lsn, through: Lsn, finished: bool },
+enum JobSource {
+    Feed { from: Lsn, through: Lsn, finished: bool },
     Hints { held: HeldHints, through: Option<Lsn>, next: Option<(Bytes, Bytes)> },
 }
 
-impl Source {
+impl JobSource {
     const fn is_hints(&self) -> bool {
         match self {
             Self::Hints { .. } => true,
-            Self::Debt { .. } => false,
+            Self::Feed { .. } => false,
         }
     }
 }
 
 #[derive(Debug)]
-enum Stage {
+enum JobStage {
     Reading,
     Giving(Delivery),
     Dropping,
@@ -88,10 +88,10 @@ impl Handoff {
     #[must_use]
     pub fn new(limits: HandoffLimits) -> Self {
         Self {
-            debts: Debts::default(),
+            missed_writes: MissedWrites::default(),
             hints: Hints::new(limits),
             limits,
-            budget: Budget::new(limits.bytes_per_s as u64, u64::MAX),
+            budget: RateLimit::new(limits.bytes_per_s as u64, u64::MAX),
             jobs: BTreeMap::new(),
             paces: BTreeMap::new(),
             rest: BTreeMap::new(),
@@ -106,14 +106,13 @@ impl Handoff {
     /// Notes that `target` may have missed changes of `partition` after `after`, an lsn of this node's change
     /// feed.
     pub fn note_missed_write(&mut self, now: Instant, target: NodeId, partition: Partition, after: Lsn) {
-        self.debts.note_missed_write(target, partition, after);
+        self.missed_writes.note_missed_write(target, partition, after);
         self.wake_for(now, target);
     }
 
-    /// Drops the debts for which `is_owed` is false. New holders of a partition pull it, so they need no
-    /// debts.
-    pub fn retain_missed_writes(&mut self, is_owed: impl Fn(NodeId, Partition) -> bool) {
-        self.debts.keep(is_owed);
+    /// Drops the missed writes for which `is_needed` is false. New holders of a partition pull it, so they need no handoff.
+    pub fn retain_missed_writes(&mut self, is_needed: impl Fn(NodeId, Partition) -> bool) {
+        self.missed_writes.keep(is_needed);
     }
 
     /// Counts one more hint of `bytes` if the limits allow it. Returns whether they do.
@@ -136,7 +135,7 @@ impl Handoff {
     /// Ends the jobs of a store that was opened again, and drops the counts of its hints, which the node then
     /// searches for anew.
     pub fn reopened(&mut self, now: Instant, is_of_store: impl Fn(Partition) -> bool) {
-        let of_store = |job: &Job| is_of_store(job.partition);
+        let of_store = |job: &HandoffJob| is_of_store(job.partition);
         let jobs: Vec<JobId> = self.jobs.iter().filter(|(_, job)| of_store(job)).map(|(id, _)| *id).collect();
         jobs.into_iter().for_each(|job| self.fail(now, job));
         self.hints.forget(is_of_store);
@@ -159,7 +158,7 @@ impl Handoff {
     /// Returns the nodes that may have missed changes.
     #[must_use]
     pub fn missed_write_targets(&self) -> Vec<NodeId> {
-        self.debts.targets()
+        self.missed_writes.targets()
     }
 
     /// Whether no hints are left, neither waiting nor being delivered.
@@ -172,8 +171,8 @@ impl Handoff {
     pub fn figures(&self, now: Instant) -> HandoffFigures {
         let (waiting, oldest) = self.hints.pending();
         let held = self.jobs.values().filter_map(|job| match &job.source {
-            Source::Hints { held, .. } => Some((held.count(), held.oldest())),
-            Source::Debt { .. } => None,
+            JobSource::Hints { held, .. } => Some((held.count(), held.oldest())),
+            JobSource::Feed { .. } => None,
         });
         let (count, oldest) = held.fold((waiting, oldest), |(count, oldest), (more, at)| {
             (count + more, Some(oldest.map_or(at, |oldest| oldest.min(at))))
@@ -182,7 +181,7 @@ impl Handoff {
             hints_pending: count,
             hints_bytes: self.hints.bytes(),
             hints_oldest_s: oldest.map_or(0, |oldest| now.since(oldest).as_secs()),
-            missed_writes: self.debts.len() as u64,
+            missed_writes: self.missed_writes.len() as u64,
             ..self.figures
         }
     }
@@ -204,7 +203,7 @@ impl Handoff {
         if self.reachable == reachable {
             return;
         }
-        let goes_on = |job: &Job| reachable.contains(&job.target) || self.hands_on && job.source.is_hints();
+        let goes_on = |job: &HandoffJob| reachable.contains(&job.target) || self.hands_on && job.source.is_hints();
         let lost: Vec<JobId> = self.jobs.iter().filter(|(_, job)| !goes_on(job)).map(|(id, _)| *id).collect();
         lost.into_iter().for_each(|job| self.fail(now, job));
         self.reachable = reachable;
@@ -216,7 +215,7 @@ impl Handoff {
         if self.wake.is_none_or(|at| at > now) {
             return;
         }
-        let is_stuck = |job: &Job| job.since + STUCK <= now;
+        let is_stuck = |job: &HandoffJob| job.since + STUCK <= now;
         let stuck: Vec<JobId> = self.jobs.iter().filter(|(_, job)| is_stuck(job)).map(|(id, _)| *id).collect();
         stuck.into_iter().for_each(|job| self.fail(now, job));
         self.rest.retain(|_, at| *at > now);
@@ -233,16 +232,16 @@ impl Handoff {
     /// Handles a page of a change feed.
     pub fn feed_read(&mut self, now: Instant, id: JobId, page: FeedPage, out: &mut Vec<HandoffEffect>) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
-        let Source::Debt { from, through, finished } = &mut job.source else { return };
+        let JobSource::Feed { from, through, finished } = &mut job.source else { return };
         let is_lost = page.floor > *from || !page.damaged.is_empty();
         (*through, *finished) = (page.next, page.finished);
         let to = job.target;
-        let gifts = page.changes.into_iter().map(|change| Gift {
+        let outgoing = page.changes.into_iter().map(|change| OutgoingRow {
             to,
             hold_for: None,
             row: HandoffRow { place: change.key.place(), delta: change.object },
         });
-        job.stage = Stage::Giving(Delivery::new(gifts));
+        job.stage = JobStage::Giving(Delivery::new(outgoing));
         job.since = now;
         if is_lost {
             self.figures.missed_writes_lost += 1;
@@ -254,17 +253,17 @@ impl Handoff {
     /// Handles a page of hints.
     pub fn hints_read(&mut self, now: Instant, id: JobId, page: HintsPage, out: &mut Vec<HandoffEffect>) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
-        let Source::Hints { through, next, .. } = &mut job.source else { return };
+        let JobSource::Hints { through, next, .. } = &mut job.source else { return };
         through.get_or_insert(page.at);
         *next = page.next;
         let target = job.target;
         let HintsPage { receivers, hold_for, .. } = page;
         let is_nobodys = receivers.is_empty() && !page.rows.is_empty();
-        let gifts = page.rows.into_iter().flat_map(|row| {
-            let gift = move |to: &NodeId| Gift { to: *to, hold_for, row: row.clone() };
-            receivers.iter().map(gift).collect::<Vec<_>>()
+        let outgoing = page.rows.into_iter().flat_map(|row| {
+            let outgoing = move |to: &NodeId| OutgoingRow { to: *to, hold_for, row: row.clone() };
+            receivers.iter().map(outgoing).collect::<Vec<_>>()
         });
-        job.stage = Stage::Giving(Delivery::new(gifts));
+        job.stage = JobStage::Giving(Delivery::new(outgoing));
         job.since = now;
         if page.is_damaged {
             self.figures.missed_writes_lost += 1;
@@ -279,9 +278,9 @@ impl Handoff {
 
     /// Handles the answer to the delivery of an object.
     pub fn given(&mut self, now: Instant, id: DeliveryId, outcome: DeliveryOutcome, out: &mut Vec<HandoffEffect>) {
-        let is_its = |job: &Job| matches!(&job.stage, Stage::Giving(delivery) if delivery.is_open(id));
+        let is_its = |job: &HandoffJob| matches!(&job.stage, JobStage::Giving(delivery) if delivery.is_open(id));
         let Some((&job_id, job)) = self.jobs.iter_mut().find(|(_, job)| is_its(job)) else { return };
-        let Stage::Giving(delivery) = &mut job.stage else { return };
+        let JobStage::Giving(delivery) = &mut job.stage else { return };
         let Some((bytes, sent_at)) = delivery.taken(id) else { return };
         job.since = now;
         if outcome == DeliveryOutcome::Taken {
@@ -304,7 +303,9 @@ impl Handoff {
 
     /// Ends a job after its hints were deleted.
     pub fn dropped(&mut self, now: Instant, id: JobId) {
-        let Some(Job { target, source: Source::Hints { held, .. }, .. }) = self.jobs.remove(&id) else { return };
+        let Some(HandoffJob { target, source: JobSource::Hints { held, .. }, .. }) = self.jobs.remove(&id) else {
+            return;
+        };
         self.hints.given(target, held);
         self.plan(now);
     }
@@ -318,15 +319,15 @@ impl Handoff {
     fn begin(&mut self, now: Instant, target: NodeId, out: &mut Vec<HandoffEffect>) {
         let id = JobId(self.fresh());
         let is_reachable = self.reachable.contains(&target);
-        if let Some((partition, from)) = if is_reachable { self.debts.begin(target) } else { None } {
-            let source = Source::Debt { from, through: from, finished: false };
-            self.jobs.insert(id, Job { target, partition, source, stage: Stage::Reading, since: now });
+        if let Some((partition, from)) = if is_reachable { self.missed_writes.begin(target) } else { None } {
+            let source = JobSource::Feed { from, through: from, finished: false };
+            self.jobs.insert(id, HandoffJob { target, partition, source, stage: JobStage::Reading, since: now });
             out.push(HandoffEffect::ReadFeed { job: id, partition, after: from });
         } else if let Some(partition) = self.hints.first(target)
             && let Some(held) = self.hints.take((target, partition))
         {
-            let source = Source::Hints { held, through: None, next: None };
-            self.jobs.insert(id, Job { target, partition, source, stage: Stage::Reading, since: now });
+            let source = JobSource::Hints { held, through: None, next: None };
+            self.jobs.insert(id, HandoffJob { target, partition, source, stage: JobStage::Reading, since: now });
             out.push(HandoffEffect::ReadHints { job: id, target, partition, after: None });
         }
     }
@@ -335,9 +336,9 @@ impl Handoff {
     /// continues with the next page.
     fn give(&mut self, now: Instant, id: JobId, out: &mut Vec<HandoffEffect>) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
-        let Stage::Giving(delivery) = &mut job.stage else { return };
+        let JobStage::Giving(delivery) = &mut job.stage else { return };
         let window = self.paces.entry(job.target).or_default().window();
-        while let Some(bytes) = delivery.next(window).map(Gift::bytes) {
+        while let Some(bytes) = delivery.next(window).map(OutgoingRow::bytes) {
             let ready_at = self.budget.ready_at(now);
             if ready_at > now {
                 self.wake = Some(self.wake.map_or(ready_at, |wake| wake.min(ready_at)));
@@ -346,7 +347,7 @@ impl Handoff {
             self.budget.spend(Moved { bytes: bytes as u64, objects: 1 });
             self.next_id += 1;
             let id = DeliveryId(self.next_id);
-            if let Some(Gift { to, hold_for, row }) = delivery.send(now, id) {
+            if let Some(OutgoingRow { to, hold_for, row }) = delivery.send(now, id) {
                 job.since = now;
                 out.push(HandoffEffect::Give { id, to, hold_for, row });
             }
@@ -361,12 +362,12 @@ impl Handoff {
         let Some(job) = self.jobs.get_mut(&id) else { return };
         let (target, partition) = (job.target, job.partition);
         match &mut job.source {
-            Source::Debt { from, through, finished } => {
-                let is_paid = self.debts.pay((target, partition), (*from, *through), *finished);
-                match if is_paid { None } else { self.debts.read_on(target, partition) } {
+            JobSource::Feed { from, through, finished } => {
+                let is_caught_up = self.missed_writes.advance((target, partition), (*from, *through), *finished);
+                match if is_caught_up { None } else { self.missed_writes.read_on(target, partition) } {
                     Some(after) => {
                         *from = after;
-                        job.stage = Stage::Reading;
+                        job.stage = JobStage::Reading;
                         out.push(HandoffEffect::ReadFeed { job: id, partition, after });
                     }
                     None => {
@@ -375,21 +376,21 @@ impl Handoff {
                     }
                 }
             }
-            Source::Hints { through, next: None, .. } => {
+            JobSource::Hints { through, next: None, .. } => {
                 let through = through.unwrap_or_default();
-                job.stage = Stage::Dropping;
+                job.stage = JobStage::Dropping;
                 out.push(HandoffEffect::DropHints { job: id, target, partition, through });
             }
-            Source::Hints { next: after @ Some(_), .. } => {
-                job.stage = Stage::Reading;
+            JobSource::Hints { next: after @ Some(_), .. } => {
+                job.stage = JobStage::Reading;
                 out.push(HandoffEffect::ReadHints { job: id, target, partition, after: after.take() });
             }
         }
     }
 
     fn fail(&mut self, now: Instant, id: JobId) {
-        let Some(Job { target, partition, source, .. }) = self.jobs.remove(&id) else { return };
-        if let Source::Hints { held, .. } = source {
+        let Some(HandoffJob { target, partition, source, .. }) = self.jobs.remove(&id) else { return };
+        if let JobSource::Hints { held, .. } = source {
             self.hints.put_back((target, partition), held);
         }
         self.rest.insert(target, now + RETRY);
@@ -398,18 +399,18 @@ impl Handoff {
     /// Returns the reachable targets for which there is something to deliver and no job.
     fn startable(&self) -> BTreeSet<NodeId> {
         let is_busy = |target: &NodeId| self.jobs.values().any(|job| job.target == *target);
-        let debts = self.debts.targets().into_iter().filter(|target| self.reachable.contains(target));
+        let missed_writes = self.missed_writes.targets().into_iter().filter(|target| self.reachable.contains(target));
         let can_have = |target: &NodeId| self.hands_on || self.reachable.contains(target);
         let hints = self.hints.targets().into_iter().filter(can_have);
-        let all: BTreeSet<NodeId> = debts.chain(hints).collect();
+        let all: BTreeSet<NodeId> = missed_writes.chain(hints).collect();
         all.into_iter().filter(|target| !self.rest.contains_key(target) && !is_busy(target)).collect()
     }
 
     /// Computes when `tick` must be called next.
     fn plan(&mut self, now: Instant) {
-        let window = |job: &Job| self.paces.get(&job.target).copied().unwrap_or_default().window();
+        let window = |job: &HandoffJob| self.paces.get(&job.target).copied().unwrap_or_default().window();
         let is_held_up =
-            |job: &Job| matches!(&job.stage, Stage::Giving(delivery) if delivery.next(window(job)).is_some());
+            |job: &HandoffJob| matches!(&job.stage, JobStage::Giving(delivery) if delivery.next(window(job)).is_some());
         let open = self.jobs.values().any(is_held_up).then(|| self.budget.ready_at(now));
         let stuck = self.jobs.values().map(|job| job.since + STUCK);
         let rested = self.rest.iter().filter(|(target, _)| self.hands_on || self.reachable.contains(target));

@@ -19,14 +19,14 @@ use crate::storage::RowKey;
 /// The damaged rows that are being restored.
 #[derive(Debug, Default)]
 pub(super) struct Heals {
-    jobs: BTreeMap<RowKey, Job>,
+    jobs: BTreeMap<RowKey, HealJob>,
     /// Rows found damaged, without those that this node no longer has to hold.
     damaged_count: u64,
     healed_count: u64,
 }
 
 #[derive(Debug, Default)]
-struct Job {
+struct HealJob {
     /// Whether the partition's refill count is durable.
     is_counted: bool,
     answers: BTreeMap<NodeId, Object>,
@@ -63,7 +63,7 @@ impl Heals {
         for key in keys {
             let partition = key.partition();
             if self.jobs.len() < JOBS_MAX && !self.jobs.contains_key(&key) {
-                self.jobs.insert(key, Job::default());
+                self.jobs.insert(key, HealJob::default());
                 self.damaged_count += 1;
                 partitions.insert(partition);
             }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::time::Instant;
 
-use super::errand::HandoffLimits;
+use super::handoff_effect::HandoffLimits;
 
 #[derive(Debug)]
 pub(super) struct Hints {

@@ -8,8 +8,8 @@ use shoal_protocol::object::Object;
 use shoal_protocol::peer::{PeerRequest, PeerResponse};
 use shoal_protocol::time::Instant;
 
-use super::budget::Moved;
 use super::heal::Holding;
+use super::rate_limit::Moved;
 use crate::storage::{RowKey, VerifyReport};
 
 /// Settings of repair.

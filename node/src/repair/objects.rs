@@ -14,23 +14,23 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Digest, Object, merge};
 use shoal_protocol::peer::{ApplyCause, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
 
-use super::budget::Moved;
-use super::descent::{Question, Side, Step};
+use super::descent::{DescentQuestion, DescentStep, ExchangeSide};
+use super::rate_limit::Moved;
 use crate::storage::RowKey;
 
 #[derive(Debug, Default)]
 pub(super) struct Objects {
-    todo: VecDeque<(RowKey, Found)>,
+    todo: VecDeque<(RowKey, FoundOn)>,
     cases: BTreeMap<u32, Case>,
     /// Questions that open cases ask next.
-    asks: VecDeque<Step>,
+    asks: VecDeque<DescentStep>,
     cases_count: u32,
     has_failed: bool,
 }
 
 /// The sides that have a row for a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Found {
+enum FoundOn {
     Here,
     There,
     /// The peer has one; this node may have one, too.
@@ -63,11 +63,11 @@ impl Objects {
         for (key, digest) in here {
             match there.remove(&key) {
                 Some(theirs) if theirs == digest => {}
-                None if !are_changes => todo.push_back((key, Found::Here)),
-                Some(_) | None => todo.push_back((key, Found::Both(digest))),
+                None if !are_changes => todo.push_back((key, FoundOn::Here)),
+                Some(_) | None => todo.push_back((key, FoundOn::Both(digest))),
             }
         }
-        let found = if are_changes { Found::ThereAtLeast } else { Found::There };
+        let found = if are_changes { FoundOn::ThereAtLeast } else { FoundOn::There };
         todo.extend(there.into_keys().map(|key| (key, found)));
         Self { todo, ..Self::default() }
     }
@@ -78,24 +78,26 @@ impl Objects {
     }
 
     /// Returns the next question.
-    pub(super) fn next(&mut self) -> Option<Step> {
+    pub(super) fn next(&mut self) -> Option<DescentStep> {
         if self.asks.is_empty() && self.cases.len() < CASES_MAX {
             let (key, found) = self.todo.pop_front()?;
             self.cases_count = self.cases_count.wrapping_add(1);
             let number = self.cases_count;
             let (case, ask) = match found {
-                Found::Here => {
-                    (Case::Reading { key: key.clone(), theirs: Box::default() }, get(Side::Here, number, &key, None))
+                FoundOn::Here => (
+                    Case::Reading { key: key.clone(), theirs: Box::default() },
+                    get(ExchangeSide::Here, number, &key, None),
+                ),
+                FoundOn::There => {
+                    (Case::Fetching { key: key.clone(), is_here: false }, get(ExchangeSide::There, number, &key, None))
                 }
-                Found::There => {
-                    (Case::Fetching { key: key.clone(), is_here: false }, get(Side::There, number, &key, None))
+                FoundOn::ThereAtLeast => {
+                    (Case::Fetching { key: key.clone(), is_here: true }, get(ExchangeSide::There, number, &key, None))
                 }
-                Found::ThereAtLeast => {
-                    (Case::Fetching { key: key.clone(), is_here: true }, get(Side::There, number, &key, None))
-                }
-                Found::Both(digest) => {
-                    (Case::Fetching { key: key.clone(), is_here: true }, get(Side::There, number, &key, Some(digest)))
-                }
+                FoundOn::Both(digest) => (
+                    Case::Fetching { key: key.clone(), is_here: true },
+                    get(ExchangeSide::There, number, &key, Some(digest)),
+                ),
             };
             self.cases.insert(number, case);
             return Some(ask);
@@ -125,7 +127,7 @@ impl Objects {
             // This node's own row is damaged and will be restored (`heal`). The peer's object is merged
             // nevertheless.
             (Case::Reading { key, theirs }, PeerResponse::Refused(Refusal::NotSynced)) if !theirs.is_vacant() => {
-                self.apply(number, &key, vec![(Side::Here, theirs.encode())]);
+                self.apply(number, &key, vec![(ExchangeSide::Here, theirs.encode())]);
             }
             (Case::Fetching { .. } | Case::Reading { .. } | Case::Joining { .. }, _) => self.has_failed = true,
         }
@@ -134,9 +136,9 @@ impl Objects {
 
     fn fetched(&mut self, number: u32, (key, is_here): (RowKey, bool), (object, digest): (&Bytes, Digest)) {
         match Object::decode_shared(object) {
-            Ok(_) if !is_here => self.apply(number, &key, vec![(Side::Here, object.clone())]),
+            Ok(_) if !is_here => self.apply(number, &key, vec![(ExchangeSide::Here, object.clone())]),
             Ok(theirs) => {
-                self.asks.push_back(get(Side::Here, number, &key, Some(digest)));
+                self.asks.push_back(get(ExchangeSide::Here, number, &key, Some(digest)));
                 self.cases.insert(number, Case::Reading { key, theirs: Box::new(theirs) });
             }
             Err(_) => self.has_failed = true,
@@ -151,19 +153,19 @@ impl Objects {
         let joined = merge(&ours, &theirs);
         let mut lacks = Vec::new();
         if joined != ours {
-            lacks.push((Side::Here, theirs.delta_for(&ours).encode()));
+            lacks.push((ExchangeSide::Here, theirs.delta_for(&ours).encode()));
         }
         let mut moved = Moved::default();
         if joined != *theirs {
             let delta = ours.delta_for(&theirs).encode();
             moved.add(Moved { bytes: delta.len() as u64, objects: 1 });
-            lacks.push((Side::There, delta));
+            lacks.push((ExchangeSide::There, delta));
         }
         self.apply(number, key, lacks);
         moved
     }
 
-    fn apply(&mut self, number: u32, key: &RowKey, lacks: Vec<(Side, Bytes)>) {
+    fn apply(&mut self, number: u32, key: &RowKey, lacks: Vec<(ExchangeSide, Bytes)>) {
         if lacks.is_empty() {
             return;
         }
@@ -172,14 +174,14 @@ impl Objects {
             let request =
                 PeerRequest::Replica(ReplicaRequest::Apply { place: key.place(), delta, cause: ApplyCause::Exchange });
             let request = Box::new(request);
-            self.asks.push_back(Step::Ask { side, question: Question::Object(number), request });
+            self.asks.push_back(DescentStep::Ask { side, question: DescentQuestion::Object(number), request });
         }
     }
 }
 
-fn get(side: Side, number: u32, key: &RowKey, have: Option<Digest>) -> Step {
+fn get(side: ExchangeSide, number: u32, key: &RowKey, have: Option<Digest>) -> DescentStep {
     let request = Box::new(PeerRequest::Replica(ReplicaRequest::Get { place: key.place(), have }));
-    Step::Ask { side, question: Question::Object(number), request }
+    DescentStep::Ask { side, question: DescentQuestion::Object(number), request }
 }
 
 /// Most open cases. Guess: enough to hide a round trip, and few enough that a failure wastes little.

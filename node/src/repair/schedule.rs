@@ -17,20 +17,20 @@ use rand_core::{Rng, SeedableRng};
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::time::Instant;
 
-use super::exchange::Verdict;
+use super::exchange::PartitionVerdict;
 
 #[derive(Debug)]
 pub(super) struct Schedule {
     period: Duration,
     rng: ChaCha8Rng,
-    peers: BTreeMap<NodeId, Peer>,
-    wanted: BTreeMap<(Partition, NodeId), Pull>,
+    peers: BTreeMap<NodeId, PeerSchedule>,
+    wanted: BTreeMap<(Partition, NodeId), WantedPull>,
     /// Peers that handoff is delivering to.
     given_to: BTreeSet<NodeId>,
 }
 
 #[derive(Debug, Default)]
-struct Peer {
+struct PeerSchedule {
     is_alive: bool,
     /// The partitions that both nodes hold.
     shared: BTreeMap<Partition, Clean>,
@@ -54,7 +54,7 @@ pub struct Clean {
 
 /// A comparison that a transition waits for.
 #[derive(Clone, Copy, Debug)]
-struct Pull {
+struct WantedPull {
     /// The last exchange that began before the pull was wanted. It does not count, and neither do earlier
     /// ones.
     after: u64,
@@ -75,7 +75,7 @@ impl Schedule {
         }
         for (node, partitions) in shared {
             let due_at = now + self.soonish();
-            let peer = self.peers.entry(*node).or_insert_with(|| Peer { due_at, ..Peer::default() });
+            let peer = self.peers.entry(*node).or_insert_with(|| PeerSchedule { due_at, ..PeerSchedule::default() });
             for partition in partitions {
                 if !peer.shared.contains_key(partition) {
                     peer.shared.insert(*partition, Clean { since: now, at: None });
@@ -86,7 +86,7 @@ impl Schedule {
     }
 
     /// Plans an exchange of all shared partitions with a peer that can be reached again.
-    pub(super) fn came(&mut self, now: Instant, node: NodeId) {
+    pub(super) fn peer_reachable(&mut self, now: Instant, node: NodeId) {
         let due_at = now + self.soonish();
         let peer = self.peers.entry(node).or_default();
         peer.is_alive = true;
@@ -95,7 +95,7 @@ impl Schedule {
     }
 
     /// Stops exchanges with a peer that can no longer be reached.
-    pub(super) fn went(&mut self, node: NodeId) {
+    pub(super) fn peer_unreachable(&mut self, node: NodeId) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.is_alive = false;
         }
@@ -119,7 +119,7 @@ impl Schedule {
         self.wanted.retain(|pull, _| pulls.contains(pull));
         for (partition, node) in pulls {
             if let Entry::Vacant(new) = self.wanted.entry((*partition, *node)) {
-                new.insert(Pull { after: last, is_done: false });
+                new.insert(WantedPull { after: last, is_done: false });
                 self.hurry(now, *node, [*partition]);
             }
         }
@@ -165,24 +165,24 @@ impl Schedule {
     }
 
     /// Handles the verdict on a partition. Returns whether a pull is done by it.
-    pub(super) fn judge(
+    pub(super) fn record_verdict(
         &mut self,
         now: Instant,
         (node, number): (NodeId, u64),
-        (partition, verdict): (Partition, Verdict),
+        (partition, verdict): (Partition, PartitionVerdict),
     ) -> bool {
         let is_wanted = self.is_wanted(partition, node);
         let peer = self.peers.entry(node).or_default();
         let is_again = match verdict {
-            Verdict::Clean => {
+            PartitionVerdict::Clean => {
                 peer.failures_count = 0;
                 if let Some(clean) = peer.shared.get_mut(&partition) {
                     clean.at = Some(now);
                 }
                 false
             }
-            Verdict::Absent => is_wanted,
-            Verdict::Failed | Verdict::Fills => true,
+            PartitionVerdict::Absent => is_wanted,
+            PartitionVerdict::Failed | PartitionVerdict::Fills => true,
         };
         if is_again {
             let retry_after = self.jittered(RETRY);
@@ -193,7 +193,7 @@ impl Schedule {
             }
             peer.soon.insert(partition);
         }
-        if verdict != Verdict::Clean {
+        if verdict != PartitionVerdict::Clean {
             return false;
         }
         match self.wanted.get_mut(&(partition, node)) {
@@ -211,7 +211,7 @@ impl Schedule {
 
     /// Returns when each partition was last equal on this node and on each peer that shares it.
     pub(super) fn clean(&self) -> impl Iterator<Item = (Partition, NodeId, Clean)> {
-        let of = |(node, peer): (&NodeId, &'_ Peer)| {
+        let of = |(node, peer): (&NodeId, &'_ PeerSchedule)| {
             let node = *node;
             peer.shared.iter().map(move |(partition, clean)| (*partition, node, *clean)).collect::<Vec<_>>()
         };
@@ -229,7 +229,7 @@ impl Schedule {
     }
 }
 
-impl Peer {
+impl PeerSchedule {
     fn next_at(&self) -> Option<Instant> {
         let routine = (!self.shared.is_empty()).then_some(self.due_at);
         let soon = (!self.soon.is_empty()).then_some(self.soon_at);
@@ -274,14 +274,14 @@ mod tests {
         let mut schedule = schedule();
         let (now, soon) = (Instant(0), Instant(SOON_US_MAX));
         assert_eq!(schedule.take(soon, NOBODY), None);
-        schedule.came(now, A);
+        schedule.peer_reachable(now, A);
         assert_eq!(schedule.take(soon, NOBODY), Some((A, vec![partition(1), partition(2)])));
         assert_eq!(schedule.take(soon, NOBODY), None);
         let next = schedule.next_at(NOBODY).unwrap();
         assert!((PERIOD.mul_f64(0.75)..=PERIOD.mul_f64(1.25)).contains(&next.since(soon)));
-        schedule.went(A);
+        schedule.peer_unreachable(A);
         assert_eq!(schedule.next_at(NOBODY), None);
-        schedule.came(soon, A);
+        schedule.peer_reachable(soon, A);
         assert!(schedule.next_at(NOBODY) >= Some(soon + GAP_MIN));
         assert_eq!(schedule.next_at(|node| node == A), None);
     }
@@ -290,7 +290,7 @@ mod tests {
     fn a_peer_that_is_given_what_it_missed_is_compared_afterwards() {
         let mut schedule = schedule();
         let soon = Instant(SOON_US_MAX);
-        schedule.came(Instant(0), A);
+        schedule.peer_reachable(Instant(0), A);
         schedule.wait_for(BTreeSet::from([A]));
         assert_eq!((schedule.next_at(NOBODY), schedule.take(soon, NOBODY)), (None, None));
         schedule.wait_for(BTreeSet::new());
@@ -301,19 +301,19 @@ mod tests {
     fn a_pull_is_done_by_a_comparison_that_began_after_it_was_wanted_and_only_once() {
         let mut schedule = schedule();
         let now = Instant(5_000_000);
-        schedule.came(Instant(0), A);
+        schedule.peer_reachable(Instant(0), A);
         schedule.take(now, NOBODY);
         let pulls = BTreeSet::from([(partition(2), A)]);
         schedule.want(now, 7, &pulls);
-        assert!(!schedule.judge(now, (A, 7), (partition(2), Verdict::Clean)), "it began before");
+        assert!(!schedule.record_verdict(now, (A, 7), (partition(2), PartitionVerdict::Clean)), "it began before");
         assert_eq!(schedule.take(now, NOBODY), Some((A, vec![partition(2)])));
-        assert!(!schedule.judge(now, (A, 8), (partition(2), Verdict::Absent)));
+        assert!(!schedule.record_verdict(now, (A, 8), (partition(2), PartitionVerdict::Absent)));
         assert_eq!(schedule.take(now, NOBODY), None, "not at once again");
         let later = schedule.next_at(NOBODY).unwrap();
         assert_eq!(schedule.take(later, NOBODY), Some((A, vec![partition(2)])));
-        assert!(schedule.judge(later, (A, 9), (partition(2), Verdict::Clean)));
+        assert!(schedule.record_verdict(later, (A, 9), (partition(2), PartitionVerdict::Clean)));
         schedule.want(later, 9, &pulls);
-        assert!(!schedule.judge(later, (A, 10), (partition(2), Verdict::Clean)), "it was done");
+        assert!(!schedule.record_verdict(later, (A, 10), (partition(2), PartitionVerdict::Clean)), "it was done");
         assert_eq!(schedule.pulls(), (1, 1));
         schedule.want(later, 10, &BTreeSet::new());
         schedule.want(later, 10, &pulls);
@@ -323,12 +323,12 @@ mod tests {
     #[test]
     fn failures_are_tried_again_later_and_later() {
         let mut schedule = schedule();
-        schedule.came(Instant(0), A);
+        schedule.peer_reachable(Instant(0), A);
         let mut now = Instant(5_000_000);
         schedule.take(now, NOBODY);
         let mut waits = Vec::new();
         for number in 0..9 {
-            schedule.judge(now, (A, number), (partition(1), Verdict::Failed));
+            schedule.record_verdict(now, (A, number), (partition(1), PartitionVerdict::Failed));
             let next = schedule.next_at(NOBODY).unwrap();
             waits.push(next.since(now));
             now = next;

@@ -49,7 +49,7 @@ pub enum ServeEffect<T> {
 pub struct RowServer<T> {
     cells: BTreeMap<CellId, Cell>,
     cells_count: u8,
-    questions: BTreeMap<QuestionId, Question<T>>,
+    questions: BTreeMap<QuestionId, OpenQuery<T>>,
     questions_count: u64,
     /// Partitions with digests that must still be read, each with the question that needs them.
     unread: VecDeque<(QuestionId, Partition)>,
@@ -87,7 +87,7 @@ impl Cell {
 }
 
 #[derive(Debug)]
-struct Question<T> {
+struct OpenQuery<T> {
     from: T,
     about: About,
 }
@@ -180,7 +180,7 @@ impl<T: Clone> RowServer<T> {
                 About::Keys { partition }
             }
         };
-        self.questions.insert(id, Question { from, about });
+        self.questions.insert(id, OpenQuery { from, about });
         self.read_next(out);
     }
 
@@ -242,7 +242,7 @@ impl<T: Clone> RowServer<T> {
             }
             Some(About::Nodes { level, nodes, .. }) => {
                 let (level, nodes) = (*level, std::mem::take(nodes));
-                if let Some(Question { from, .. }) = self.questions.remove(&id) {
+                if let Some(OpenQuery { from, .. }) = self.questions.remove(&id) {
                     answer_nodes(from, &tree, (level, &nodes), out);
                 }
             }
@@ -253,7 +253,7 @@ impl<T: Clone> RowServer<T> {
 
     /// Handles the keys that a question asked for.
     pub fn keys_read(&mut self, id: QuestionId, keys: BucketKeys, out: &mut Vec<ServeEffect<T>>) {
-        let Some(Question { from, .. }) = self.questions.remove(&id) else { return };
+        let Some(OpenQuery { from, .. }) = self.questions.remove(&id) else { return };
         let BucketKeys { keys, through, damaged, .. } = keys;
         if !damaged.is_empty() {
             // The list is incomplete. The peer compares the partition again later, when the row is restored.
@@ -300,7 +300,7 @@ impl<T: Clone> RowServer<T> {
             About::Nodes { partition, .. } | About::Keys { partition } => is_there(partition),
             About::Sizes { unlisted, .. } => unlisted.contains(&cell),
         });
-        for (_, Question { from, .. }) in lost {
+        for (_, OpenQuery { from, .. }) in lost {
             refuse(from, Refusal::Storage, out);
         }
         self.read_next(out);
@@ -310,7 +310,7 @@ impl<T: Clone> RowServer<T> {
     fn look(&mut self, id: QuestionId, (cell, filled): (CellId, &Filled), out: &mut Vec<ServeEffect<T>>) {
         let count = self.cells_count;
         let Some(state) = self.cells.get(&cell) else { return };
-        let Some(Question { about, .. }) = self.questions.get_mut(&id) else { return };
+        let Some(OpenQuery { about, .. }) = self.questions.get_mut(&id) else { return };
         if let About::Sizes { partitions, sizes, unlisted } = about {
             unlisted.remove(&cell);
             sizes.extend(
@@ -350,12 +350,12 @@ impl<T: Clone> RowServer<T> {
     }
 
     fn finish(&mut self, id: QuestionId, out: &mut Vec<ServeEffect<T>>) {
-        let is_done = |question: &mut Question<T>| match &question.about {
+        let is_done = |question: &mut OpenQuery<T>| match &question.about {
             About::Roots { unlisted, unread, .. } => unlisted.is_empty() && unread.is_empty(),
             About::Sizes { unlisted, .. } => unlisted.is_empty(),
             About::Nodes { .. } | About::Keys { .. } => false,
         };
-        let Some((_, Question { from, about })) = self.questions.extract_if(id..=id, |_, q| is_done(q)).next() else {
+        let Some((_, OpenQuery { from, about })) = self.questions.extract_if(id..=id, |_, q| is_done(q)).next() else {
             return;
         };
         let answer = match about {

@@ -14,24 +14,24 @@ use shoal_protocol::id::{KeyspaceId, Partition};
 use shoal_protocol::object::Object;
 use shoal_protocol::peer::{PeerRequest, PeerResponse, PeerScan, ReplicaRequest};
 
-use super::budget::Moved;
-use super::descent::{Question, Side, Step};
+use super::descent::{DescentQuestion, DescentStep, ExchangeSide};
+use super::rate_limit::Moved;
 use crate::storage::RowKey;
 
 /// Where to continue a stream: after this row of this keyspace; `None` is the beginning of the keyspace.
-pub(super) type Position = (KeyspaceId, Option<(Bytes, Bytes)>);
+pub(super) type StreamPosition = (KeyspaceId, Option<(Bytes, Bytes)>);
 
 #[derive(Debug)]
-pub(super) struct Stream {
+pub(super) struct RowStream {
     partition: Partition,
     /// The keyspaces that are left, the current one first.
     keyspaces: Vec<KeyspaceId>,
     after: Option<(Bytes, Bytes)>,
-    state: State,
+    state: StreamState,
 }
 
 #[derive(Debug)]
-enum State {
+enum StreamState {
     Idle,
     Asked,
     /// A page has arrived, and is to be written.
@@ -56,24 +56,24 @@ pub(super) enum Paged {
     Malformed,
 }
 
-impl Stream {
+impl RowStream {
     /// Begins a stream of these keyspaces, at a position if there is one.
-    pub(super) fn new(partition: Partition, keyspaces: &BTreeSet<KeyspaceId>, from: Option<&Position>) -> Self {
+    pub(super) fn new(partition: Partition, keyspaces: &BTreeSet<KeyspaceId>, from: Option<&StreamPosition>) -> Self {
         let left = keyspaces.iter().filter(|id| from.is_none_or(|(at, _)| *at <= **id)).copied();
         let keyspaces: Vec<KeyspaceId> = left.collect();
         let after = from.filter(|(at, _)| keyspaces.first() == Some(at)).and_then(|(_, after)| after.clone());
-        Self { partition, keyspaces, after, state: State::Idle }
+        Self { partition, keyspaces, after, state: StreamState::Idle }
     }
 
     /// Returns where to continue; `None` when all rows were copied.
-    pub(super) fn position(&self) -> Option<Position> {
+    pub(super) fn position(&self) -> Option<StreamPosition> {
         Some((*self.keyspaces.first()?, self.after.clone()))
     }
 
-    pub(super) fn next(&mut self) -> Option<Step> {
+    pub(super) fn next(&mut self) -> Option<DescentStep> {
         let keyspace = *self.keyspaces.first()?;
-        match std::mem::replace(&mut self.state, State::Asked) {
-            State::Idle => {
+        match std::mem::replace(&mut self.state, StreamState::Asked) {
+            StreamState::Idle => {
                 let scan = PeerScan {
                     partition: self.partition,
                     keyspace,
@@ -85,13 +85,13 @@ impl Stream {
                     bytes_max: BYTES_MAX,
                 };
                 let request = Box::new(PeerRequest::Replica(ReplicaRequest::Scan(scan)));
-                Some(Step::Ask { side: Side::There, question: Question::Page, request })
+                Some(DescentStep::Ask { side: ExchangeSide::There, question: DescentQuestion::Page, request })
             }
-            State::Page(rows, after) => {
-                self.state = State::Ingesting(after);
-                Some(Step::Ingest { rows })
+            StreamState::Page(rows, after) => {
+                self.state = StreamState::Ingesting(after);
+                Some(DescentStep::Ingest { rows })
             }
-            other @ (State::Asked | State::Ingesting(_)) => {
+            other @ (StreamState::Asked | StreamState::Ingesting(_)) => {
                 self.state = other;
                 None
             }
@@ -121,7 +121,7 @@ impl Stream {
             return Paged::Malformed;
         }
         let objects = page.len() as u64;
-        self.state = if page.is_empty() { State::Idle } else { State::Page(page, after) };
+        self.state = if page.is_empty() { StreamState::Idle } else { StreamState::Page(page, after) };
         if objects == 0 {
             self.keyspaces.remove(0);
             self.after = None;
@@ -131,10 +131,10 @@ impl Stream {
 
     /// Continues after the page was made durable.
     pub(super) fn ingested(&mut self) {
-        let State::Ingesting(after) = &mut self.state else { return };
+        let StreamState::Ingesting(after) = &mut self.state else { return };
         self.after = after.row.take();
         let finished = after.finished;
-        self.state = State::Idle;
+        self.state = StreamState::Idle;
         if finished {
             self.keyspaces.remove(0);
             self.after = None;

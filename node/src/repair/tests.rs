@@ -189,7 +189,7 @@ impl Rig {
                     let is_shown = at == index || self.sides[at].is_synced;
                     let refused = PeerResponse::Refused(Refusal::NotSynced);
                     let response = if is_shown { self.sides[at].answer(&request) } else { refused };
-                    self.tell(at, (index, ask), response);
+                    self.answer_asker(at, (index, ask), response);
                 }
             }
             RepairEffect::Ingest { ask, rows, .. } => {
@@ -227,7 +227,7 @@ impl Rig {
         side.server.ask(from, ask, &shown, &mut effects);
         while let Some(effect) = effects.pop() {
             match effect {
-                ServeEffect::Answer { to, response } => self.tell(at, to, response),
+                ServeEffect::Answer { to, response } => self.answer_asker(at, to, response),
                 ServeEffect::Flush { question, .. } => self.sides[at].server.flushed(question, &mut effects),
                 ServeEffect::List(cell) => {
                     let size = |key: &RowKey| (key.partition(), shoal_protocol::healing::Amount::default());
@@ -256,7 +256,7 @@ impl Rig {
         }
     }
 
-    fn tell(&mut self, at: usize, (index, ask): (usize, RequestId), response: PeerResponse) {
+    fn answer_asker(&mut self, at: usize, (index, ask): (usize, RequestId), response: PeerResponse) {
         if at != index {
             self.bytes += shoal_protocol::codec::encode(&response).len() as u64;
             if at == 1 && self.lost.is_some_and(|lost| lost(&response)) {

@@ -19,12 +19,12 @@ use shoal_protocol::peer::StoreGeneration;
 
 use crate::storage::PersistTicket;
 
-type Counts = BTreeMap<(NodeId, Partition), StoreGeneration>;
+type RefillCounts = BTreeMap<(NodeId, Partition), StoreGeneration>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Refills {
-    noted: Counts,
-    durable: Counts,
+    noted: RefillCounts,
+    durable: RefillCounts,
     floors: BTreeMap<Partition, DotFloor>,
     writing: Option<PersistTicket>,
 }
@@ -47,7 +47,7 @@ pub struct DotFloor {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Stored(Vec<(NodeId, Partition, StoreGeneration)>, Vec<(Partition, DotFloor)>);
+struct RefillsBlob(Vec<(NodeId, Partition, StoreGeneration)>, Vec<(Partition, DotFloor)>);
 
 /// The format of version 1.
 #[derive(Serialize, Deserialize)]
@@ -60,15 +60,16 @@ impl Refills {
         let Some(stored) = stored else { return Ok(Self::default()) };
         let (&version, body) = stored.split_first().ok_or_else(|| damaged("empty".into()))?;
         let bad = |error: codec::CodecError| damaged(error.to_string());
-        let Stored(entries, floors) = match version {
+        let RefillsBlob(entries, floors) = match version {
             VERSION => codec::decode(body).map_err(bad)?,
             VERSION_WITHOUT_FLOORS => {
                 let StoredCounts(entries) = codec::decode(body).map_err(bad)?;
-                Stored(entries, Vec::new())
+                RefillsBlob(entries, Vec::new())
             }
             newer => return Err(damaged(format!("version {newer}; this build knows {VERSION}"))),
         };
-        let noted: Counts = entries.into_iter().map(|(node, partition, store)| ((node, partition), store)).collect();
+        let noted: RefillCounts =
+            entries.into_iter().map(|(node, partition, store)| ((node, partition), store)).collect();
         let opened = Self { durable: noted.clone(), noted, floors: floors.into_iter().collect(), writing: None };
         if version == VERSION && opened.bytes() != stored {
             return Err(damaged("not canonical".into()));
@@ -108,7 +109,7 @@ impl Refills {
         let counts = self.noted.iter().map(|(&(node, partition), &store)| (node, partition, store)).collect();
         let floors = self.floors.iter().map(|(partition, floor)| (*partition, *floor)).collect();
         let mut bytes = vec![VERSION];
-        bytes.extend_from_slice(&codec::encode(&Stored(counts, floors)));
+        bytes.extend_from_slice(&codec::encode(&RefillsBlob(counts, floors)));
         bytes.into()
     }
 
@@ -194,7 +195,7 @@ mod tests {
 
     #[test]
     fn damaged_refill_counts_are_refused() {
-        assert_eq!(Refills::open(None).unwrap().noted, Counts::new());
+        assert_eq!(Refills::open(None).unwrap().noted, RefillCounts::new());
         let mut refills = Refills::default();
         refills.note(NODE, PARTITION, store_generation(0, 5, 2));
         let mut bytes = refills.bytes().to_vec();

@@ -7,7 +7,7 @@ use shoal_protocol::peer::ApplyCause;
 pub struct Repaired {
     /// Sent because a read found this replica behind.
     pub read_repair: RepairCount,
-    /// Writes that this replica had missed, and that another node owed it or kept as a hint.
+    /// Writes that this replica had missed, and that another node delivered from its change feed or from a hint.
     pub handoff: RepairCount,
     /// Found by a comparison of hash trees.
     pub exchange: RepairCount,

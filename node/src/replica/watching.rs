@@ -23,18 +23,18 @@ use crate::storage::{Changed, WatchId};
 
 /// Questions that wait for a change.
 #[derive(Debug)]
-pub(super) struct Watches<T> {
+pub(super) struct WatchAskers<T> {
     askers: BTreeMap<WatchId, (T, Instant)>,
     ends: BTreeSet<(Instant, WatchId)>,
 }
 
-impl<T> Default for Watches<T> {
+impl<T> Default for WatchAskers<T> {
     fn default() -> Self {
         Self { askers: BTreeMap::new(), ends: BTreeSet::new() }
     }
 }
 
-impl<T> Watches<T> {
+impl<T> WatchAskers<T> {
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.ends.first().map(|(at, _)| *at)
     }

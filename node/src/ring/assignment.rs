@@ -16,11 +16,11 @@
 use std::collections::VecDeque;
 
 use super::rendezvous::Score;
-use super::shares::{Holder, Shares};
+use super::shares::{ShareHolder, Shares};
 
 /// The flow. Nodes, partitions and zones are numbered.
 pub(super) struct Assignment<'a> {
-    holders: &'a [Holder],
+    holders: &'a [ShareHolder],
     shares: &'a Shares,
     /// By node and partition.
     scores: &'a [Vec<Score>],
@@ -47,7 +47,7 @@ enum Stop {
 impl<'a> Assignment<'a> {
     /// Assigns `replicas` owners to each of `partitions_count` partitions.
     pub(super) fn of(
-        holders: &'a [Holder],
+        holders: &'a [ShareHolder],
         shares: &'a Shares,
         scores: &'a [Vec<Score>],
         (replicas, partitions_count): (usize, usize),
@@ -241,7 +241,7 @@ mod tests {
     const PARTITIONS: usize = 4;
 
     /// Returns all pairs of owners that the zone cap allows, among four nodes.
-    fn choices(holders: &[Holder], zone_cap: usize) -> Vec<Vec<usize>> {
+    fn choices(holders: &[ShareHolder], zone_cap: usize) -> Vec<Vec<usize>> {
         let pairs = (0..4).flat_map(|a| (a + 1..4).map(move |b| vec![a, b]));
         pairs.filter(|pair| zone_cap > 1 || holders[pair[0]].zone != holders[pair[1]].zone).collect()
     }
@@ -267,7 +267,7 @@ mod tests {
         let mut feasible = 0;
         for case in 0..300 {
             let zones = if case % 2 == 0 { [0, 0, 1, 1] } else { [0, 1, 2, 2] };
-            let holders = zones.map(|zone| Holder { zone, weight: 1 });
+            let holders = zones.map(|zone| ShareHolder { zone, weight: 1 });
             let caps: Vec<usize> = (0..4).map(|_| 1 + (rng.next_u64() % 4) as usize).collect();
             let zone_cap = 1 + (rng.next_u64() % 2) as usize;
             let shares = Shares { zone_cap, caps, unusable: Vec::new() };
@@ -287,7 +287,7 @@ mod tests {
 
     #[test]
     fn replicas_that_fit_under_no_cap_go_above_one() {
-        let holders = [0, 0, 1].map(|zone| Holder { zone, weight: 1 });
+        let holders = [0, 0, 1].map(|zone| ShareHolder { zone, weight: 1 });
         let shares = Shares { zone_cap: 1, caps: vec![1, 1, 1], unusable: Vec::new() };
         let scores = [1, 2, 3].map(|score| vec![Score(score); 2]);
         let assignment = Assignment::of(&holders, &shares, &scores, (2, 2));

@@ -14,7 +14,7 @@ use shoal_protocol::layout::Intent;
 
 use super::assignment::Assignment;
 use super::rendezvous::Score;
-use super::shares::{Holder, Shares};
+use super::shares::{ShareHolder, Shares};
 
 /// The nodes of one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,8 +48,8 @@ impl Placement {
         let nodes = intent.holders();
         let zones: BTreeSet<&str> = nodes.iter().map(|(_, role)| role.zone.as_str()).collect();
         let zone_index = |zone: &str| zones.iter().take_while(|&&z| z < zone).count();
-        let holders: Vec<Holder> =
-            nodes.iter().map(|(_, role)| Holder { zone: zone_index(&role.zone), weight: role.weight }).collect();
+        let holders: Vec<ShareHolder> =
+            nodes.iter().map(|(_, role)| ShareHolder { zone: zone_index(&role.zone), weight: role.weight }).collect();
         let replicas = usize::from(class.n).min(nodes.len());
         let shares = Shares::of(&holders, zones.len(), replicas, usize::from(partitions_count));
         let ids: Vec<NodeId> = nodes.iter().map(|&(node, _)| node).collect();
@@ -83,7 +83,7 @@ impl Placement {
 }
 
 /// Returns the owners of a partition, and all other nodes as its fallbacks.
-fn list(ids: &[NodeId], holders: &[Holder], assignment: &Assignment<'_>, partition: usize) -> PreferenceList {
+fn list(ids: &[NodeId], holders: &[ShareHolder], assignment: &Assignment<'_>, partition: usize) -> PreferenceList {
     let owners = assignment.owners(partition);
     let has_primary = |node: usize| owners.iter().any(|&owner| holders[owner].zone == holders[node].zone);
     let mut others = assignment.ranked(partition);
@@ -139,11 +139,11 @@ mod tests {
     /// Returns the ids and the shares of all nodes, in id order.
     fn shares(intent: &Intent, n: u8) -> (Vec<NodeId>, Shares) {
         let zones: BTreeSet<String> = intent.nodes.values().map(|role| role.zone.clone()).collect();
-        let holder = |role: &NodeRole| Holder {
+        let holder = |role: &NodeRole| ShareHolder {
             zone: zones.iter().position(|zone| *zone == role.zone).unwrap(),
             weight: role.weight,
         };
-        let holders: Vec<Holder> = intent.nodes.values().map(holder).collect();
+        let holders: Vec<ShareHolder> = intent.nodes.values().map(holder).collect();
         let replicas = usize::from(n).min(holders.len());
         (intent.nodes.keys().copied().collect(), Shares::of(&holders, zones.len(), replicas, usize::from(Q)))
     }

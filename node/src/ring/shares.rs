@@ -9,7 +9,7 @@
 
 /// A node of the layout, as input for shares.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Holder {
+pub(super) struct ShareHolder {
     /// Number of its zone.
     pub(super) zone: usize,
     /// At least 1.
@@ -29,12 +29,12 @@ pub(super) struct Shares {
 
 impl Shares {
     /// Computes the shares of `replicas` x `partitions` slots; `replicas` is at most the number of holders.
-    pub(super) fn of(holders: &[Holder], zones_count: usize, replicas: usize, partitions: usize) -> Self {
+    pub(super) fn of(holders: &[ShareHolder], zones_count: usize, replicas: usize, partitions: usize) -> Self {
         let zone_cap = zone_cap(holders, zones_count, replicas);
         let total = fixed(replicas * partitions);
         let fair = fill(holders, &vec![fixed(zone_cap * partitions); zones_count], fixed(partitions), total);
         let weights: u128 = holders.iter().map(|h| u128::from(h.weight)).sum();
-        let proportional = |h: &Holder| total / weights * u128::from(h.weight);
+        let proportional = |h: &ShareHolder| total / weights * u128::from(h.weight);
         Self {
             zone_cap,
             caps: fair.iter().map(|&share| cap(share).min(partitions)).collect(),
@@ -47,7 +47,7 @@ impl Shares {
     }
 }
 
-fn zone_cap(holders: &[Holder], zones_count: usize, replicas: usize) -> usize {
+fn zone_cap(holders: &[ShareHolder], zones_count: usize, replicas: usize) -> usize {
     let mut sizes = vec![0; zones_count];
     for holder in holders {
         sizes[holder.zone] += 1;
@@ -60,13 +60,13 @@ fn zone_cap(holders: &[Holder], zones_count: usize, replicas: usize) -> usize {
 }
 
 /// Grows all shares in proportion to the weights. Full nodes and the nodes of full zones stop growing.
-fn fill(holders: &[Holder], zone_max: &[u128], node_max: u128, total: u128) -> Vec<u128> {
+fn fill(holders: &[ShareHolder], zone_max: &[u128], node_max: u128, total: u128) -> Vec<u128> {
     let mut fair: Vec<Option<u128>> = vec![None; holders.len()];
     while fair.iter().any(Option::is_none) {
         // The slots of nodes that have stopped growing, and the weight of the others: in one zone, or in
         // total.
         let open = |zone: Option<usize>| {
-            let inside = |&(_, h): &(usize, &Holder)| zone.is_none_or(|z| h.zone == z);
+            let inside = |&(_, h): &(usize, &ShareHolder)| zone.is_none_or(|z| h.zone == z);
             let (mut taken, mut weight) = (0, 0);
             for (i, holder) in holders.iter().enumerate().filter(inside) {
                 match fair[i] {
@@ -124,8 +124,8 @@ fn cap(share: u128) -> usize {
 mod tests {
     use super::*;
 
-    fn holders(nodes: &[(usize, u32)]) -> Vec<Holder> {
-        nodes.iter().map(|&(zone, weight)| Holder { zone, weight }).collect()
+    fn holders(nodes: &[(usize, u32)]) -> Vec<ShareHolder> {
+        nodes.iter().map(|&(zone, weight)| ShareHolder { zone, weight }).collect()
     }
 
     #[test]

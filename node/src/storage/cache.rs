@@ -21,7 +21,7 @@ use super::memtable::DECODED_BYTES;
 /// One object, as this store has it.
 #[derive(Clone, Debug)]
 pub(super) struct VisibleObject {
-    pub(super) held: Held,
+    pub(super) held: CachedForms,
     /// Lsn of the newest delta in it.
     pub(super) lsn: Lsn,
     pub(super) digest: Option<Digest>,
@@ -29,12 +29,12 @@ pub(super) struct VisibleObject {
 
 /// An object in one form, or temporarily in both.
 #[derive(Clone, Debug)]
-pub(super) struct Held {
+pub(super) struct CachedForms {
     encoded: Option<Bytes>,
     decoded: Option<Box<Object>>,
 }
 
-impl Held {
+impl CachedForms {
     /// Holds canonical bytes. They must decode.
     pub(super) fn encoded(bytes: Bytes) -> Self {
         Self { encoded: Some(bytes), decoded: None }
@@ -124,7 +124,7 @@ pub(super) enum Cached {
 }
 
 /// Result of joining a delta into a cached object.
-pub(super) struct Joined {
+pub(super) struct CacheJoin {
     /// The whole object, if it is not much larger than the delta.
     pub(super) whole: Option<Bytes>,
     /// Dots of values that lost in an `lww` keyspace, and were dropped.
@@ -132,7 +132,7 @@ pub(super) struct Joined {
 }
 
 #[derive(Clone, Debug)]
-struct Slot {
+struct CacheSlot {
     cached: Cached,
     bytes: usize,
     touched: bool,
@@ -140,7 +140,7 @@ struct Slot {
     number: u64,
 }
 
-impl Slot {
+impl CacheSlot {
     fn size(&self, key: &RowKey) -> usize {
         let held = match &self.cached {
             Cached::Object(visible) => visible.held.size(),
@@ -152,7 +152,7 @@ impl Slot {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cache {
-    slots: BTreeMap<RowKey, Slot>,
+    slots: BTreeMap<RowKey, CacheSlot>,
     clock: VecDeque<(RowKey, u64)>,
     numbers_count: u64,
     bytes: usize,
@@ -173,7 +173,7 @@ impl Cache {
         self.numbers_count += 1;
         let number = self.numbers_count;
         // Touched, so that the hand skips it once: the object was read because a request needs it.
-        let mut slot = Slot { cached, bytes: 0, touched: true, number };
+        let mut slot = CacheSlot { cached, bytes: 0, touched: true, number };
         slot.bytes = slot.size(&key);
         self.bytes += slot.bytes;
         if let Some(old) = self.slots.insert(key.clone(), slot) {
@@ -184,7 +184,7 @@ impl Cache {
     }
 
     /// Joins `delta` into the object of `key`, if it is cached.
-    pub(super) fn join(&mut self, key: &RowKey, (delta, lsn): (&Object, Lsn), is_lww: bool) -> Option<Joined> {
+    pub(super) fn join(&mut self, key: &RowKey, (delta, lsn): (&Object, Lsn), is_lww: bool) -> Option<CacheJoin> {
         let slot = self.slots.get_mut(key)?;
         let Cached::Object(visible) = &mut slot.cached else { return None };
         let object = visible.held.change();
@@ -199,7 +199,7 @@ impl Cache {
         visible.digest = None;
         let size = slot.size(key);
         self.bytes = self.bytes - std::mem::replace(&mut slot.bytes, size) + size;
-        Some(Joined { whole, lost })
+        Some(CacheJoin { whole, lost })
     }
 
     pub(super) fn remove(&mut self, key: &RowKey) {
@@ -255,7 +255,7 @@ impl Cache {
 const SWEPT_MIN: usize = 1_000;
 /// Flat cost of a slot in bytes: its place in a tree that is two thirds full, its clock entry, and the
 /// allocator's overhead.
-const SLOT_BYTES: usize = (size_of::<RowKey>() + size_of::<Slot>()) * 3 / 2 + size_of::<(RowKey, u64)>() + 96;
+const SLOT_BYTES: usize = (size_of::<RowKey>() + size_of::<CacheSlot>()) * 3 / 2 + size_of::<(RowKey, u64)>() + 96;
 /// An object up to this many times as heavy as the delta is logged as a whole. Guess: the log grows by it,
 /// but only by this factor.
 const WHOLE_WEIGHT_MAX: usize = 2;

@@ -4,7 +4,7 @@
 //! it has the whole object, from a memtable the join of its deltas. A reader that has the object as of some
 //! lsn, and joins all later changes of the key, has the current object.
 //! Source: docs/design/storage.md#change-feed.
-//! Invariants: a page has no change above `Progress::feed_limit`, so a reader that continues from `next`
+//! Invariants: a page has no change above `StoreProgress::feed_limit`, so a reader that continues from `next`
 //! misses nothing. Below `floor`, entries were removed, and the reader must compare digests instead.
 
 use std::collections::BTreeMap;
@@ -51,15 +51,15 @@ impl Feeds {
 pub(super) fn join_feed(request: &FeedRequest, read: FeedRows, memtables: Parts<&Memtable>, limit: Lsn) -> FeedPage {
     // If the page of rows is unfinished, later rows were not read yet.
     let horizon = if read.finished { limit } else { read.through.min(limit) };
-    let mut changes: BTreeMap<Lsn, Change<'_>> = BTreeMap::new();
+    let mut changes: BTreeMap<Lsn, FeedChange<'_>> = BTreeMap::new();
     for memtable in memtables.into_iter().flatten() {
         // One more than fits, which shows that the page is unfinished.
         let held = memtable.changes(request.partition, request.after, request.rows_max + 1);
-        changes.extend(held.into_iter().map(|(key, entry)| (entry.lsn, Change::Held(key, entry))));
+        changes.extend(held.into_iter().map(|(key, entry)| (entry.lsn, FeedChange::Held(key, entry))));
     }
     // A row that was just flushed is still in a memtable, with the same lsn. The row has the whole object, so
     // it wins.
-    changes.extend(read.rows.into_iter().map(|change| (change.lsn, Change::Row(change))));
+    changes.extend(read.rows.into_iter().map(|change| (change.lsn, FeedChange::Row(change))));
     let next = horizon.max(request.after);
     let mut page = FeedPage { changes: Vec::new(), damaged: read.damaged, next, floor: read.floor, finished: true };
     let mut bytes = 0;
@@ -79,12 +79,12 @@ pub(super) fn join_feed(request: &FeedRequest, read: FeedRows, memtables: Parts<
     page
 }
 
-enum Change<'a> {
+enum FeedChange<'a> {
     Row(FeedRow),
     Held(&'a RowKey, &'a MemtableEntry),
 }
 
-impl Change<'_> {
+impl FeedChange<'_> {
     fn encode(&self) -> FeedRow {
         match self {
             Self::Row(change) => change.clone(),

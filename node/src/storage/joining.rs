@@ -13,7 +13,7 @@ use shoal_protocol::id::Lsn;
 use shoal_protocol::object::{Object, merge};
 
 use super::Store;
-use super::cache::Joined;
+use super::cache::CacheJoin;
 use super::effect::{LogEffect, LogRecord, StoreEffect};
 use super::key::RowKey;
 use super::memtable::Delta;
@@ -43,7 +43,7 @@ impl Store {
         let Logged { bytes, heals } = logged;
         let is_lww = self.rules.lww.contains(&key.keyspace());
         let bytes = match self.cache.join(key, (delta, lsn), is_lww) {
-            Some(Joined { whole: Some(whole), lost }) => {
+            Some(CacheJoin { whole: Some(whole), lost }) => {
                 self.memtables.hold(key, &whole, (lsn, heals));
                 if lost.is_empty() { bytes } else { whole }
             }

@@ -45,7 +45,7 @@ pub struct Delta<'a> {
 /// The joined deltas of one object.
 #[derive(Clone, Debug)]
 pub struct MemtableEntry {
-    held: Held,
+    held: EntryForm,
     /// Number of deltas joined, up to 255.
     joined_count: u8,
     /// Lsn of the newest delta.
@@ -55,7 +55,7 @@ pub struct MemtableEntry {
 }
 
 #[derive(Clone, Debug)]
-enum Held {
+enum EntryForm {
     /// A copy, because a slice would keep the whole received buffer in memory.
     Encoded(Box<[u8]>),
     Decoded(Box<Object>),
@@ -78,7 +78,7 @@ impl Memtable {
     pub(super) fn hold(&mut self, key: &RowKey, whole: &[u8], (lsn, heals): (Lsn, bool)) {
         self.last = self.last.max(lsn);
         self.orders.note(key, lsn);
-        let mut entry = MemtableEntry { held: Held::Encoded(whole.into()), joined_count: 1, lsn, heals };
+        let mut entry = MemtableEntry { held: EntryForm::Encoded(whole.into()), joined_count: 1, lsn, heals };
         self.bytes += entry.bytes();
         match self.entries.entry(key.clone()) {
             btree_map::Entry::Vacant(vacant) => {
@@ -104,8 +104,12 @@ impl Memtable {
                 let removal = lost.and_then(|lost| removal(delta.object.lww_losers(), lost));
                 let bytes = removal
                     .map_or_else(|| delta.bytes.into(), |removal| merge(delta.object, &removal).encode()[..].into());
-                let entry =
-                    MemtableEntry { held: Held::Encoded(bytes), joined_count: 1, lsn: delta.lsn, heals: delta.heals };
+                let entry = MemtableEntry {
+                    held: EntryForm::Encoded(bytes),
+                    joined_count: 1,
+                    lsn: delta.lsn,
+                    heals: delta.heals,
+                };
                 self.bytes += key.as_bytes().len() + entry.bytes();
                 vacant.insert(entry);
                 self.orders.note(key, delta.lsn);
@@ -193,8 +197,8 @@ impl MemtableEntry {
     #[must_use]
     pub fn object(&self) -> Cow<'_, Object> {
         match &self.held {
-            Held::Encoded(bytes) => Cow::Owned(decoded(bytes)),
-            Held::Decoded(object) => Cow::Borrowed(object),
+            EntryForm::Encoded(bytes) => Cow::Owned(decoded(bytes)),
+            EntryForm::Decoded(object) => Cow::Borrowed(object),
         }
     }
 
@@ -202,8 +206,8 @@ impl MemtableEntry {
     #[must_use]
     pub fn encoded(&self) -> Cow<'_, [u8]> {
         match &self.held {
-            Held::Encoded(bytes) => Cow::Borrowed(bytes),
-            Held::Decoded(object) => Cow::Owned(object.encode().into()),
+            EntryForm::Encoded(bytes) => Cow::Borrowed(bytes),
+            EntryForm::Decoded(object) => Cow::Owned(object.encode().into()),
         }
     }
 
@@ -216,14 +220,14 @@ impl MemtableEntry {
             }
         };
         match &mut self.held {
-            Held::Decoded(object) => merge_into(object),
-            Held::Encoded(bytes) => {
+            EntryForm::Decoded(object) => merge_into(object),
+            EntryForm::Encoded(bytes) => {
                 let mut object = decoded(bytes);
                 merge_into(&mut object);
                 self.held = if self.joined_count <= ENCODED_JOINS_MAX {
-                    Held::Encoded(object.encode()[..].into())
+                    EntryForm::Encoded(object.encode()[..].into())
                 } else {
-                    Held::Decoded(Box::new(object))
+                    EntryForm::Decoded(Box::new(object))
                 };
             }
         }
@@ -233,8 +237,8 @@ impl MemtableEntry {
     fn bytes(&self) -> usize {
         ENTRY_BYTES
             + match &self.held {
-                Held::Encoded(bytes) => bytes.len(),
-                Held::Decoded(object) => object.weight() + DECODED_BYTES,
+                EntryForm::Encoded(bytes) => bytes.len(),
+                EntryForm::Decoded(object) => object.weight() + DECODED_BYTES,
             }
     }
 }

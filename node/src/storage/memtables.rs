@@ -21,7 +21,7 @@ use super::memtable::{Delta, Memtable, MemtableEntry};
 #[derive(Debug)]
 pub(super) struct Memtables {
     active: Memtable,
-    frozen: Option<Frozen>,
+    frozen: Option<FrozenMemtable>,
     /// Length of the log.
     log_end: u64,
     /// Length of the log when `active` began.
@@ -30,7 +30,7 @@ pub(super) struct Memtables {
 }
 
 #[derive(Debug)]
-struct Frozen {
+struct FrozenMemtable {
     /// Entries not yet passed to the flush.
     rest: Memtable,
     /// The piece being flushed.
@@ -137,7 +137,7 @@ impl Memtables {
     pub(super) fn freeze(&mut self) {
         if self.frozen.is_none() && !self.active.is_empty() {
             let rest = std::mem::take(&mut self.active);
-            self.frozen = Some(Frozen { rest, piece: None, pieces_count: 0, log_from: self.active_from });
+            self.frozen = Some(FrozenMemtable { rest, piece: None, pieces_count: 0, log_from: self.active_from });
             self.active_from = self.log_end;
         }
     }

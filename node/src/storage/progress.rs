@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use shoal_protocol::id::Lsn;
 
 #[derive(Debug)]
-pub(super) struct Progress {
+pub(super) struct StoreProgress {
     pub(super) serving: bool,
     /// The last record passed to the log.
     appended: Lsn,
@@ -43,7 +43,7 @@ impl RowsAt {
     }
 }
 
-impl Progress {
+impl StoreProgress {
     /// Starts from a store found on disk: everything through `last` is durable.
     pub(super) fn new(last: Lsn, rows: RowsAt) -> Self {
         Self { serving: true, appended: last, ingested: last, ingesting: VecDeque::new(), durable: last, rows }
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn ingested_objects_are_durable_only_after_all_earlier_records() {
-        let mut progress = Progress::new(Lsn(10), RowsAt::default());
+        let mut progress = StoreProgress::new(Lsn(10), RowsAt::default());
         progress.append(Lsn(11));
         progress.ingest(Lsn(12), Lsn(15));
         progress.ingested();
@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn a_feed_stops_before_objects_that_are_still_being_ingested() {
-        let mut progress = Progress::new(Lsn(10), RowsAt::default());
+        let mut progress = StoreProgress::new(Lsn(10), RowsAt::default());
         progress.ingest(Lsn(11), Lsn(15));
         progress.append(Lsn(16));
         progress.synced(Lsn(16));

@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Kind of a sealed value. The checksum covers it, so that a value of one kind is not accepted as another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum SealedKind {
     Row = 1,
     // 2 was the kind of log records before the log had its own format. It stays unused.
     State = 3,
@@ -24,7 +24,7 @@ pub(super) enum Kind {
 }
 
 /// Joins the parts of a body and puts their checksum first.
-pub(super) fn seal(kind: Kind, key: &[u8], body: &[&[u8]]) -> Vec<u8> {
+pub(super) fn seal(kind: SealedKind, key: &[u8], body: &[&[u8]]) -> Vec<u8> {
     let mut sealed = Vec::with_capacity(CHECKSUM_BYTES + body.iter().map(|part| part.len()).sum::<usize>());
     sealed.extend_from_slice(&[0; CHECKSUM_BYTES]);
     body.iter().for_each(|part| sealed.extend_from_slice(part));
@@ -34,7 +34,7 @@ pub(super) fn seal(kind: Kind, key: &[u8], body: &[&[u8]]) -> Vec<u8> {
 }
 
 /// Returns the body of a sealed value; `None` if it is damaged.
-pub(super) fn unseal<'a>(kind: Kind, key: &[u8], sealed: &'a [u8]) -> Option<&'a [u8]> {
+pub(super) fn unseal<'a>(kind: SealedKind, key: &[u8], sealed: &'a [u8]) -> Option<&'a [u8]> {
     let (found, body) = sealed.split_at_checked(CHECKSUM_BYTES)?;
     (found == checksum(kind, key, body)).then_some(body)
 }
@@ -52,12 +52,12 @@ pub(super) struct Row<'a> {
 impl<'a> Row<'a> {
     pub(super) fn encode(&self, key: &[u8]) -> Vec<u8> {
         let (lsn, digest) = (self.lsn.0.to_be_bytes(), self.digest.0.to_be_bytes());
-        seal(Kind::Row, key, &[&[ROW_VERSION, u8::from(self.partial)], &lsn, &digest, self.object])
+        seal(SealedKind::Row, key, &[&[ROW_VERSION, u8::from(self.partial)], &lsn, &digest, self.object])
     }
 
     /// Decodes a row; `None` if it is damaged.
     pub(super) fn decode(key: &[u8], value: &'a [u8]) -> Option<Self> {
-        let (head, object) = unseal(Kind::Row, key, value)?.split_at_checked(ROW_HEAD_BYTES)?;
+        let (head, object) = unseal(SealedKind::Row, key, value)?.split_at_checked(ROW_HEAD_BYTES)?;
         let (&[version, flags], rest) = head.split_first_chunk::<2>()?;
         let (lsn, digest) = rest.split_first_chunk::<8>()?;
         (version == ROW_VERSION && flags <= 1).then_some(Self {
@@ -71,8 +71,8 @@ impl<'a> Row<'a> {
 
 /// Computes the checksum with XXH3, which costs a tenth of blake3. It must detect decay, not malice. The meta
 /// file keeps blake3, because it names the format of the other files.
-fn checksum(kind: Kind, key: &[u8], body: &[u8]) -> [u8; CHECKSUM_BYTES] {
-    if kind != Kind::Meta {
+fn checksum(kind: SealedKind, key: &[u8], body: &[u8]) -> [u8; CHECKSUM_BYTES] {
+    if kind != SealedKind::Meta {
         let of_key = xxh3_64_with_seed(key, kind as u64);
         return xxh3_64_with_seed(body, of_key).to_be_bytes();
     }

@@ -60,21 +60,26 @@ impl Scans {
 }
 
 /// The memtables, and whether the keyspace keeps only the last writer's value.
-pub(super) struct Tables<'a> {
+pub(super) struct ScanMemtables<'a> {
     pub(super) memtables: Parts<&'a Memtable>,
     pub(super) lww: bool,
 }
 
 /// The row and the memtable entries of one key.
 #[derive(Default)]
-struct Found<'a> {
+struct KeyParts<'a> {
     row: Option<&'a ScannedRow>,
     entries: Parts<&'a MemtableEntry>,
 }
 
 /// Builds the page of visible objects from `read` and the memtables. Takes an object that would have to be
 /// joined from the cache, if it is there.
-pub(super) fn join_page(request: &ScanRequest, read: &ScannedRows, tables: &Tables<'_>, cache: &mut Cache) -> ScanPage {
+pub(super) fn join_page(
+    request: &ScanRequest,
+    read: &ScannedRows,
+    tables: &ScanMemtables<'_>,
+    cache: &mut Cache,
+) -> ScanPage {
     let (found, mut finished) = gather(request, read, tables);
     let mut page = ScanPage { nameless_count: read.nameless_count, ..ScanPage::default() };
     let mut bytes = 0;
@@ -102,9 +107,9 @@ pub(super) fn join_page(request: &ScanRequest, read: &ScannedRows, tables: &Tabl
 fn gather<'a>(
     request: &ScanRequest,
     read: &'a ScannedRows,
-    tables: &Tables<'a>,
-) -> (BTreeMap<RowKey, Found<'a>>, bool) {
-    let mut found: BTreeMap<RowKey, Found<'a>> = BTreeMap::new();
+    tables: &ScanMemtables<'a>,
+) -> (BTreeMap<RowKey, KeyParts<'a>>, bool) {
+    let mut found: BTreeMap<RowKey, KeyParts<'a>> = BTreeMap::new();
     for row in &read.rows {
         found.entry(row.key.clone()).or_default().row = Some(row);
     }
@@ -139,7 +144,7 @@ fn nearer(reverse: bool, a: Option<RowKey>, b: Option<RowKey>) -> Option<RowKey>
 }
 
 /// Returns an object from the cache, if it has entries in a memtable.
-fn at_hand(key: &RowKey, found: &Found<'_>, cache: &mut Cache) -> Option<(Bytes, Lsn)> {
+fn at_hand(key: &RowKey, found: &KeyParts<'_>, cache: &mut Cache) -> Option<(Bytes, Lsn)> {
     let is_joined = found.entries.iter().flatten().next().is_some();
     match is_joined.then(|| cache.get(key)).flatten()? {
         Cached::Object(visible) => Some((visible.held.bytes(), visible.lsn)),
@@ -149,7 +154,7 @@ fn at_hand(key: &RowKey, found: &Found<'_>, cache: &mut Cache) -> Option<(Bytes,
 
 /// Joins a row with its memtable entries and returns canonical bytes. `None` if the row is damaged and no
 /// entry repairs it.
-fn visible(found: &Found<'_>, lww: bool) -> Option<(Bytes, Lsn)> {
+fn visible(found: &KeyParts<'_>, lww: bool) -> Option<(Bytes, Lsn)> {
     let entries = found.entries.iter().flatten();
     if found.row.is_some_and(|row| row.damaged) && !entries.clone().any(|entry| entry.heals) {
         return None;

@@ -42,16 +42,16 @@ pub struct Changed {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Watches {
+pub(super) struct FeedWatches {
     next: u64,
-    by_partition: BTreeMap<Partition, BTreeMap<WatchId, Watch>>,
+    by_partition: BTreeMap<Partition, BTreeMap<WatchId, FeedWatch>>,
     /// Watches that will read their feed once it is complete up to an lsn.
     due: BTreeSet<(Lsn, WatchId)>,
     reading: BTreeMap<FeedId, WatchId>,
 }
 
 #[derive(Debug)]
-struct Watch {
+struct FeedWatch {
     /// The key, or the common prefix of the collection's keys.
     key: RowKey,
     is_collection: bool,
@@ -62,13 +62,13 @@ struct Watch {
     is_asleep: bool,
 }
 
-impl Watch {
+impl FeedWatch {
     fn is_of(&self, key: &RowKey) -> bool {
         if self.is_collection { key.as_bytes().starts_with(self.key.as_bytes()) } else { *key == self.key }
     }
 }
 
-impl Watches {
+impl FeedWatches {
     /// Wakes the watches of a delta that was joined or will be ingested.
     pub(super) fn joined(&mut self, key: &RowKey, lsn: Lsn) {
         if self.by_partition.is_empty() {
@@ -89,11 +89,11 @@ impl Watches {
         *self = Self { next: self.next, ..Self::default() };
     }
 
-    fn get(&self, id: WatchId) -> Option<&Watch> {
+    fn get(&self, id: WatchId) -> Option<&FeedWatch> {
         self.by_partition.get(&id.partition)?.get(&id)
     }
 
-    fn remove(&mut self, id: WatchId) -> Option<Watch> {
+    fn remove(&mut self, id: WatchId) -> Option<FeedWatch> {
         let watches = self.by_partition.get_mut(&id.partition)?;
         let watch = watches.remove(&id)?;
         if watches.is_empty() {
@@ -136,7 +136,7 @@ impl Store {
         // Deltas that are joined but not synced yet would be missing in a page read now, so wait for them.
         let joined = self.progress.given();
         let (key, is_collection) = (RowKey::new(partition, place), place.key.is_empty());
-        let watch = Watch { key, is_collection, through: after, joined, is_asleep: false };
+        let watch = FeedWatch { key, is_collection, through: after, joined, is_asleep: false };
         self.watches.by_partition.entry(partition).or_default().insert(id, watch);
         self.watches.due.insert((joined, id));
         self.read_for_watches(out);

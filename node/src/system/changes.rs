@@ -17,11 +17,11 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::Rng;
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceSpec};
-use shoal_protocol::error::RequestError;
+use shoal_protocol::error::{RequestError, saturating_u8};
 use shoal_protocol::id::{Actor, KeyspaceId, NodeId, RequestId};
 use shoal_protocol::time::{Hlc, Instant, WallTime};
 
-use super::keyspaces::{Marker, Record};
+use super::keyspaces::{KeyspaceRecord, Marker};
 use super::state::SystemState;
 
 /// A client's command about a keyspace.
@@ -49,12 +49,12 @@ pub struct KeyspaceCall {
 }
 
 #[derive(Clone, Debug)]
-struct Pending {
+struct PendingChange {
     request: RequestId,
     deadline: Instant,
     /// The keyspace when the change began.
     info: KeyspaceInfo,
-    step: Step,
+    step: ChangeStage,
     /// Nodes known to hold the step durably, with the incarnation of their store.
     stored: BTreeMap<NodeId, Actor>,
     /// The verdict was sent. An established keyspace is followed on until a majority holds it, even after the
@@ -63,23 +63,23 @@ struct Pending {
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+enum ChangeStage {
     Propose,
     Establish,
     Set { change: KeyspaceChange, marker: Marker },
     Drop,
 }
 
-impl Pending {
+impl PendingChange {
     /// Returns whether `state` has the result of this step.
     fn is_in(&self, state: &SystemState) -> bool {
         let record = state.keyspaces.records.get(&self.info.id);
         state.is_dropped(self.info.id)
             || match &self.step {
-                Step::Propose => record.is_some(),
-                Step::Establish => record.is_some_and(|record| record.is_established),
-                Step::Set { change, marker } => record.is_some_and(|record| record.has(*change, *marker)),
-                Step::Drop => false,
+                ChangeStage::Propose => record.is_some(),
+                ChangeStage::Establish => record.is_some_and(|record| record.is_established),
+                ChangeStage::Set { change, marker } => record.is_some_and(|record| record.has(*change, *marker)),
+                ChangeStage::Drop => false,
             }
     }
 
@@ -87,19 +87,19 @@ impl Pending {
     fn advance(&mut self, now: Instant, state: &mut SystemState) -> Option<KeyspaceResult> {
         let id = self.info.id;
         let (stored, needed) = state.majority(&self.stored);
-        let (acked, needed_u8) = (saturated(stored), saturated(needed));
+        let (acked, needed_u8) = (saturating_u8(stored), saturating_u8(needed));
         let unknown = || (now >= self.deadline).then_some(Err(RequestError::Unknown { acked, needed: needed_u8 }));
         match self.step {
-            Step::Drop if stored >= needed => Some(Ok(self.info.clone())),
-            Step::Drop => unknown(),
-            Step::Propose | Step::Establish | Step::Set { .. } if state.is_dropped(id) => {
+            ChangeStage::Drop if stored >= needed => Some(Ok(self.info.clone())),
+            ChangeStage::Drop => unknown(),
+            ChangeStage::Propose | ChangeStage::Establish | ChangeStage::Set { .. } if state.is_dropped(id) => {
                 Some(Err(RequestError::KeyspaceGone { id }))
             }
-            Step::Establish | Step::Set { .. } if stored >= needed => {
+            ChangeStage::Establish | ChangeStage::Set { .. } if stored >= needed => {
                 state.keyspaces.records.get(&id).map(|record| Ok(record.info(id)))
             }
-            Step::Establish | Step::Set { .. } => unknown(),
-            Step::Propose => {
+            ChangeStage::Establish | ChangeStage::Set { .. } => unknown(),
+            ChangeStage::Propose => {
                 let outcome = self.rivalry(state, now >= self.deadline);
                 if let Rivalry::Lost = outcome {
                     state.keyspaces.drop(id);
@@ -111,7 +111,7 @@ impl Pending {
                 }
                 if matches!(outcome, Rivalry::Alone) && stored >= needed {
                     state.keyspaces.establish(id);
-                    self.step = Step::Establish;
+                    self.step = ChangeStage::Establish;
                     self.stored.clear();
                 }
                 None
@@ -146,7 +146,7 @@ pub(super) struct Changes {
     node: NodeId,
     store: Actor,
     hlc: Hlc,
-    pending: Vec<Pending>,
+    pending: Vec<PendingChange>,
     /// Whether the state is known to be the store's latest. In an older copy, a keyspace that was established
     /// since may only be proposed.
     is_proven: bool,
@@ -195,7 +195,7 @@ impl Changes {
             Ok((info, None)) => Some(Ok(info)),
             Ok((info, Some(step))) => {
                 let (request, deadline, stored) = (change.request, change.deadline, BTreeMap::new());
-                self.pending.push(Pending { request, deadline, info, step, stored, is_answered: false });
+                self.pending.push(PendingChange { request, deadline, info, step, stored, is_answered: false });
                 None
             }
         }
@@ -229,7 +229,7 @@ impl Changes {
                 if !std::mem::replace(&mut pending.is_answered, true) {
                     verdicts.push((pending.request, verdict));
                 }
-                is_unknown && matches!(pending.step, Step::Establish)
+                is_unknown && matches!(pending.step, ChangeStage::Establish)
             }
             None => true,
         });
@@ -247,7 +247,7 @@ impl Changes {
 
     /// Returns whether this store established the keyspace and no majority is known to hold it yet.
     pub(super) fn is_spreading(&self, id: KeyspaceId) -> bool {
-        self.pending.iter().any(|pending| pending.info.id == id && matches!(pending.step, Step::Establish))
+        self.pending.iter().any(|pending| pending.info.id == id && matches!(pending.step, ChangeStage::Establish))
     }
 
     fn create(
@@ -256,7 +256,7 @@ impl Changes {
         spec: KeyspaceSpec,
         state: &mut SystemState,
         rng: &mut ChaCha8Rng,
-    ) -> Result<(KeyspaceInfo, Option<Step>), RequestError> {
+    ) -> Result<(KeyspaceInfo, Option<ChangeStage>), RequestError> {
         check(&name, &spec)?;
         if !state.keyspaces.named(&name).is_empty() {
             return Err(RequestError::KeyspaceExists { name });
@@ -270,16 +270,17 @@ impl Changes {
         while state.keyspaces.records.contains_key(&id) || state.is_dropped(id) {
             id = KeyspaceId(rng.next_u64());
         }
-        let record = Record::proposed(name, spec, self.node, Marker(self.hlc, self.store));
+        let record = KeyspaceRecord::proposed(name, spec, self.node, Marker(self.hlc, self.store));
         let info = record.info(id);
         state.keyspaces.records.insert(id, record);
-        Ok((info, Some(Step::Propose)))
+        Ok((info, Some(ChangeStage::Propose)))
     }
 
     /// Returns proposals that this store made before a restart. No caller waits for them, and only this store
     /// could establish them.
     fn left_over(&self, state: &SystemState) -> Vec<KeyspaceId> {
-        let is_mine = |record: &Record| self.is_proven && record.created.1 == self.store && !record.is_established;
+        let is_mine =
+            |record: &KeyspaceRecord| self.is_proven && record.created.1 == self.store && !record.is_established;
         let is_pending = |id: &KeyspaceId| self.pending.iter().any(|pending| pending.info.id == *id);
         let records = state.keyspaces.records.iter();
         records.filter(|(id, record)| is_mine(record) && !is_pending(id)).map(|(&id, _)| id).collect()
@@ -291,7 +292,7 @@ fn set(
     change: KeyspaceChange,
     marker: Marker,
     state: &mut SystemState,
-) -> Result<(KeyspaceInfo, Option<Step>), RequestError> {
+) -> Result<(KeyspaceInfo, Option<ChangeStage>), RequestError> {
     if change.ttl_s == Some(Some(0)) {
         return Err(RequestError::BadRequest { reason: ZERO_TTL.into() });
     }
@@ -302,17 +303,17 @@ fn set(
     if let Some(record) = state.keyspaces.records.get_mut(&info.id) {
         record.set(change, marker);
     }
-    Ok((info, Some(Step::Set { change, marker })))
+    Ok((info, Some(ChangeStage::Set { change, marker })))
 }
 
-fn drop_all(name: KeyspaceName, state: &mut SystemState) -> Result<(KeyspaceInfo, Option<Step>), RequestError> {
+fn drop_all(name: KeyspaceName, state: &mut SystemState) -> Result<(KeyspaceInfo, Option<ChangeStage>), RequestError> {
     let found: Vec<KeyspaceInfo> = state.keyspaces.named(&name).into_iter().map(|(id, r)| r.info(id)).collect();
     let established = state.keyspace_by_name(&name);
     let info = established.or_else(|| found.first().cloned()).ok_or(RequestError::UnknownKeyspace { name })?;
     for keyspace in found {
         state.keyspaces.drop(keyspace.id);
     }
-    Ok((info, Some(Step::Drop)))
+    Ok((info, Some(ChangeStage::Drop)))
 }
 
 fn check(name: &KeyspaceName, spec: &KeyspaceSpec) -> Result<(), RequestError> {
@@ -329,10 +330,6 @@ fn check(name: &KeyspaceName, spec: &KeyspaceSpec) -> Result<(), RequestError> {
         return Ok(());
     };
     Err(RequestError::BadRequest { reason: reason.into() })
-}
-
-fn saturated(count: usize) -> u8 {
-    u8::try_from(count).unwrap_or(u8::MAX)
 }
 
 /// Most keyspaces ever created, including dropped ones: their ids stay in every node's state.

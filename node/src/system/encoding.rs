@@ -23,7 +23,7 @@ use shoal_protocol::time::Hlc;
 use super::credentials::Credentials;
 use super::founding::{Founding, Proposal, ProposalId};
 use super::keys::{ClusterKeys, SessionKey};
-use super::keyspaces::{Keyspaces, Marker, Record};
+use super::keyspaces::{KeyspaceRecord, KeyspaceTable, Marker};
 use super::layouts::{Fenced, StoresId, Synced};
 use super::state::SystemState;
 
@@ -131,8 +131,8 @@ pub(super) fn decode(bytes: &[u8]) -> Result<SystemState, StateError> {
         given_up: wire.given_up.into_iter().collect(),
         incarnations: wire.incarnations.into_iter().map(|(node, marker)| (node, register(marker))).collect(),
         rejoined: set(wire.rejoined),
-        keyspaces: Keyspaces {
-            records: wire.records.into_iter().map(|(id, record)| (id, Record::from(record))).collect(),
+        keyspaces: KeyspaceTable {
+            records: wire.records.into_iter().map(|(id, record)| (id, KeyspaceRecord::from(record))).collect(),
             dropped: set(wire.dropped),
         },
         credentials: Credentials {
@@ -175,8 +175,8 @@ impl From<WireProposal> for Proposal {
     }
 }
 
-impl From<&Record> for WireRecord {
-    fn from(record: &Record) -> Self {
+impl From<&KeyspaceRecord> for WireRecord {
+    fn from(record: &KeyspaceRecord) -> Self {
         Self {
             name: record.name.clone(),
             created_as: record.created_as,
@@ -189,7 +189,7 @@ impl From<&Record> for WireRecord {
     }
 }
 
-impl From<WireRecord> for Record {
+impl From<WireRecord> for KeyspaceRecord {
     fn from(wire: WireRecord) -> Self {
         let (quorum, ttl_s) = (wire.quorum, wire.ttl_s);
         Self {

@@ -19,7 +19,7 @@ use shoal_protocol::layout::{Intent, Layout, NodeRole, StoreMark};
 
 use super::founding::Proposal;
 use super::keys::ClusterKeys;
-use super::peers::Peers;
+use super::peers::SystemPeers;
 use super::state::SystemState;
 
 /// Configuration of forming a cluster.
@@ -104,7 +104,7 @@ impl Formation {
     }
 
     /// Votes or proposes if it is time to. Returns whether `state` changed.
-    pub(super) fn advance(&self, state: &mut SystemState, peers: &Peers, rng: &mut ChaCha8Rng) -> bool {
+    pub(super) fn advance(&self, state: &mut SystemState, peers: &SystemPeers, rng: &mut ChaCha8Rng) -> bool {
         if let Some((round, id)) = state.founding.votable(self.node, self.store) {
             state.founding.votes.entry(self.store).or_default().insert(round, id);
             return true;
@@ -122,7 +122,7 @@ impl Formation {
     }
 
     /// Returns what forming the cluster waits for.
-    pub(super) fn standing(&self, state: &SystemState, peers: &Peers) -> Standing {
+    pub(super) fn standing(&self, state: &SystemState, peers: &SystemPeers) -> Standing {
         let founding = &state.founding;
         if founding.formed().is_some() {
             return Standing::Formed;
@@ -137,13 +137,13 @@ impl Formation {
     }
 
     /// Returns the members of a proposal: this node, and the reachable peers whose state was read.
-    fn members<'a>(&'a self, peers: &'a Peers) -> impl Iterator<Item = (NodeId, NodeRole, Actor)> + 'a {
+    fn members<'a>(&'a self, peers: &'a SystemPeers) -> impl Iterator<Item = (NodeId, NodeRole, Actor)> + 'a {
         let others = peers.by_id.iter().filter(|(_, peer)| peer.is_up && peer.has_answered);
         let others = others.map(|(&node, peer)| (node, peer.role.clone(), peer.incarnation));
         others.chain([(self.node, self.role.clone(), self.store)])
     }
 
-    fn may_propose(&self, state: &SystemState, peers: &Peers) -> Result<(), Standing> {
+    fn may_propose(&self, state: &SystemState, peers: &SystemPeers) -> Result<(), Standing> {
         let config = &self.config;
         if config.expect <= 1 && config.seeds.is_empty() && !config.found_alone {
             return Err(Standing::NotAskedToFound);
@@ -164,7 +164,7 @@ impl Formation {
         }
     }
 
-    fn first_layout(&self, peers: &Peers) -> Layout {
+    fn first_layout(&self, peers: &SystemPeers) -> Layout {
         let (mut intent, mut stores) = (Intent::default(), BTreeMap::new());
         for (node, role, store) in self.members(peers) {
             intent.nodes.insert(node, role);

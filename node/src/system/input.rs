@@ -109,7 +109,7 @@ pub enum SystemEffect {
     /// Answer a peer.
     Answer {
         to: NodeId,
-        /// The request of `Asked`.
+        /// The request of `OpenSystemAsk`.
         request: RequestId,
         answer: SystemAnswer,
     },

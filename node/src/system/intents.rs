@@ -16,12 +16,12 @@ use std::collections::BTreeMap;
 
 use shoal_protocol::access::Credential;
 use shoal_protocol::cluster::RoleChange;
-use shoal_protocol::error::RequestError;
+use shoal_protocol::error::{RequestError, saturating_u8};
 use shoal_protocol::id::{Actor, CredentialId, NodeId, RequestId};
 use shoal_protocol::layout::{Intent, NodeRole, NodeState, ZONE_BYTES_MAX};
 use shoal_protocol::time::Instant;
 
-use super::peers::Peers;
+use super::peers::SystemPeers;
 use super::state::SystemState;
 
 /// An operator's command.
@@ -63,36 +63,35 @@ pub struct IntentCall {
 }
 
 #[derive(Clone, Debug)]
-struct Pending {
+struct PendingIntent {
     request: RequestId,
     deadline: Instant,
-    step: Step,
+    step: IntentStage,
     /// Nodes that have completed the step, with the incarnation of their store.
     stores: BTreeMap<NodeId, Actor>,
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+enum IntentStage {
     /// Waits for the states of a majority, requested in this round or later.
     Hear { round: u64, command: IntentCommand },
     /// Waits until a majority holds the change durably.
     Store(Sought),
 }
 
-impl Pending {
+impl PendingIntent {
     /// Returns the verdict when there is one. May start the next step in `state`.
     fn advance(
         &mut self,
         now: Instant,
         state: &mut SystemState,
-        peers: &mut Peers,
+        peers: &mut SystemPeers,
     ) -> Option<Result<(), RequestError>> {
         let (acked, needed) = state.majority(&self.stores);
-        let small = |count: usize| u8::try_from(count).unwrap_or(u8::MAX);
         match &self.step {
-            Step::Hear { command, .. } if acked >= needed || !command.follows_others() => {
+            IntentStage::Hear { command, .. } if acked >= needed || !command.follows_others() => {
                 match apply(command.clone(), state, peers) {
-                    Ok(sought) => self.step = Step::Store(sought),
+                    Ok(sought) => self.step = IntentStage::Store(sought),
                     Err(error) => return Some(Err(error)),
                 }
                 self.stores.clear();
@@ -101,17 +100,18 @@ impl Pending {
                 peers.all_differ();
                 None
             }
-            Step::Hear { .. } => {
-                let unavailable = RequestError::Unavailable { replied: small(acked), needed: small(needed) };
+            IntentStage::Hear { .. } => {
+                let unavailable =
+                    RequestError::Unavailable { replied: saturating_u8(acked), needed: saturating_u8(needed) };
                 (now >= self.deadline).then_some(Err(unavailable))
             }
-            Step::Store(sought) => {
+            IntentStage::Store(sought) => {
                 let is_missing = |node| !self.stores.contains_key(&node);
                 let is_awaited = sought.is_for_all() && now < self.deadline && peers.answering().any(is_missing);
                 if acked >= needed && !is_awaited {
                     return Some(Ok(()));
                 }
-                let unknown = RequestError::Unknown { acked: small(acked), needed: small(needed) };
+                let unknown = RequestError::Unknown { acked: saturating_u8(acked), needed: saturating_u8(needed) };
                 (now >= self.deadline).then_some(Err(unknown))
             }
         }
@@ -159,7 +159,7 @@ impl Sought {
 /// Changes begun by this node that have no verdict yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Intents {
-    pending: Vec<Pending>,
+    pending: Vec<PendingIntent>,
     /// Number of changes begun so far. An answer to a question of this round is newer than all of them.
     round: u64,
 }
@@ -172,8 +172,8 @@ impl Intents {
             return Err(RequestError::NotServing { reason: "the cluster is not formed yet".into() });
         }
         self.round += 1;
-        let step = Step::Hear { round: self.round, command };
-        self.pending.push(Pending { request, deadline, step, stores: BTreeMap::new() });
+        let step = IntentStage::Hear { round: self.round, command };
+        self.pending.push(PendingIntent { request, deadline, step, stores: BTreeMap::new() });
         Ok(())
     }
 
@@ -185,13 +185,13 @@ impl Intents {
 
     /// Returns whether a change still waits for such answers.
     pub(super) fn is_hearing(&self) -> bool {
-        self.pending.iter().any(|pending| matches!(pending.step, Step::Hear { .. }))
+        self.pending.iter().any(|pending| matches!(pending.step, IntentStage::Hear { .. }))
     }
 
     /// Notes that the state of `node`, requested in round `asked_in`, was joined.
     pub(super) fn heard(&mut self, node: NodeId, store: Actor, asked_in: u64) {
         for pending in &mut self.pending {
-            if matches!(pending.step, Step::Hear { round, .. } if round <= asked_in) {
+            if matches!(pending.step, IntentStage::Hear { round, .. } if round <= asked_in) {
                 pending.stores.insert(node, store);
             }
         }
@@ -200,7 +200,7 @@ impl Intents {
     /// Notes that `node`, under this incarnation, holds `state` durably.
     pub(super) fn stored(&mut self, node: NodeId, store: Actor, state: &SystemState) {
         for pending in &mut self.pending {
-            if matches!(&pending.step, Step::Store(sought) if sought.is_in(state)) {
+            if matches!(&pending.step, IntentStage::Store(sought) if sought.is_in(state)) {
                 pending.stores.insert(node, store);
             }
         }
@@ -212,14 +212,14 @@ impl Intents {
         &mut self,
         now: Instant,
         state: &mut SystemState,
-        peers: &mut Peers,
+        peers: &mut SystemPeers,
         verdicts: &mut Vec<(RequestId, Result<(), RequestError>)>,
     ) -> bool {
         let mut has_changed = false;
         self.pending.retain_mut(|pending| {
-            let was_hearing = matches!(pending.step, Step::Hear { .. });
+            let was_hearing = matches!(pending.step, IntentStage::Hear { .. });
             let verdict = pending.advance(now, state, peers);
-            has_changed |= was_hearing && matches!(pending.step, Step::Store(_));
+            has_changed |= was_hearing && matches!(pending.step, IntentStage::Store(_));
             verdict.is_none_or(|verdict| {
                 verdicts.push((pending.request, verdict));
                 false
@@ -247,7 +247,7 @@ enum When {
 }
 
 /// Applies a command to `state`, or refuses it.
-fn apply(command: IntentCommand, state: &mut SystemState, peers: &Peers) -> Result<Sought, RequestError> {
+fn apply(command: IntentCommand, state: &mut SystemState, peers: &SystemPeers) -> Result<Sought, RequestError> {
     match command {
         IntentCommand::Register(credential) => Ok(Sought::Credential(state.credentials.add(credential)?)),
         IntentCommand::Revoke(id) => {
@@ -297,7 +297,12 @@ fn assign(roles: BTreeMap<NodeId, NodeRole>, when: When, state: &mut SystemState
 }
 
 /// Computes the new role of a node.
-fn changed(node: NodeId, change: RoleChange, state: &SystemState, peers: &Peers) -> Result<NodeRole, RequestError> {
+fn changed(
+    node: NodeId,
+    change: RoleChange,
+    state: &SystemState,
+    peers: &SystemPeers,
+) -> Result<NodeRole, RequestError> {
     let RoleChange { zone, weight, leaving } = change;
     if zone.as_ref().is_some_and(|zone| zone.len() > ZONE_BYTES_MAX) {
         return Err(RequestError::BadRequest {

@@ -16,7 +16,7 @@ use shoal_protocol::id::NodeId;
 use shoal_protocol::layout::NodeRole;
 use shoal_protocol::time::Instant;
 
-use super::peers::Peers;
+use super::peers::SystemPeers;
 use super::state::SystemState;
 
 /// Treatment of a node that no layout lists.
@@ -62,7 +62,7 @@ impl Joining {
     }
 
     /// Stages new nodes, or publishes them after `GATHER`. Returns whether `state` changed.
-    pub(super) fn advance(&mut self, now: Instant, state: &mut SystemState, peers: &Peers) -> bool {
+    pub(super) fn advance(&mut self, now: Instant, state: &mut SystemState, peers: &SystemPeers) -> bool {
         let changes = self.newcomers(state, peers);
         if changes.is_empty() {
             self.since = None;
@@ -80,7 +80,7 @@ impl Joining {
     }
 
     /// Returns the new nodes, if it is this node's turn to admit them.
-    fn newcomers(&self, state: &SystemState, peers: &Peers) -> BTreeMap<NodeId, NodeRole> {
+    fn newcomers(&self, state: &SystemState, peers: &SystemPeers) -> BTreeMap<NodeId, NodeRole> {
         let Some(target) = state.target() else { return BTreeMap::new() };
         let up = || peers.by_id.iter().filter(|(_, peer)| peer.is_up).map(|(&node, peer)| (node, &peer.role));
         let is_up = |node: &NodeId| *node == self.node || peers.by_id.get(node).is_some_and(|peer| peer.is_up);

@@ -23,7 +23,7 @@ pub(super) struct Marker(pub(super) Hlc, pub(super) Actor);
 
 /// One keyspace.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Record {
+pub(super) struct KeyspaceRecord {
     pub(super) name: KeyspaceName,
     /// The settings at creation. The registers below replace `quorum` and `ttl_s`.
     pub(super) created_as: KeyspaceSpec,
@@ -34,7 +34,7 @@ pub(super) struct Record {
     pub(super) ttl_s: LWWReg<Option<u32>, Marker>,
 }
 
-impl Record {
+impl KeyspaceRecord {
     pub(super) fn proposed(name: KeyspaceName, spec: KeyspaceSpec, creator: NodeId, created: Marker) -> Self {
         Self {
             name,
@@ -76,12 +76,12 @@ impl Record {
 
 /// All keyspaces, and the ids of dropped ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Keyspaces {
-    pub(super) records: BTreeMap<KeyspaceId, Record>,
+pub(super) struct KeyspaceTable {
+    pub(super) records: BTreeMap<KeyspaceId, KeyspaceRecord>,
     pub(super) dropped: GSet<KeyspaceId>,
 }
 
-impl Keyspaces {
+impl KeyspaceTable {
     pub(super) fn join(&mut self, other: &Self) {
         self.dropped.merge(other.dropped.clone());
         for (id, record) in &other.records {
@@ -102,7 +102,7 @@ impl Keyspaces {
     }
 
     /// Returns the established and proposed records of a name, the oldest first.
-    pub(super) fn named(&self, name: &KeyspaceName) -> Vec<(KeyspaceId, &Record)> {
+    pub(super) fn named(&self, name: &KeyspaceName) -> Vec<(KeyspaceId, &KeyspaceRecord)> {
         let mut found: Vec<_> = self.records.iter().filter(|(_, r)| r.name == *name).map(|(&id, r)| (id, r)).collect();
         found.sort_by_key(|&(id, record)| (record.created, id));
         found

@@ -11,7 +11,7 @@ use shoal_protocol::layout::NodeRole;
 use shoal_protocol::time::Instant;
 
 #[derive(Clone, Debug)]
-pub(super) struct Peer {
+pub(super) struct SystemPeer {
     /// Role in a first layout.
     pub(super) role: NodeRole,
     pub(super) incarnation: Actor,
@@ -20,11 +20,11 @@ pub(super) struct Peer {
     /// Fingerprint of the state that the peer was last known to hold.
     pub(super) known: Option<SystemId>,
     /// The open question.
-    pub(super) asked: Option<Asked>,
+    pub(super) asked: Option<OpenSystemAsk>,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Asked {
+pub(super) struct OpenSystemAsk {
     pub(super) about: SystemId,
     /// When the question expires.
     pub(super) until: Instant,
@@ -32,14 +32,14 @@ pub(super) struct Asked {
 
 /// All peers that this process has met.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Peers {
-    pub(super) by_id: BTreeMap<NodeId, Peer>,
+pub(super) struct SystemPeers {
+    pub(super) by_id: BTreeMap<NodeId, SystemPeer>,
     last_compared: Option<NodeId>,
 }
 
-impl Peers {
+impl SystemPeers {
     pub(super) fn up(&mut self, node: NodeId, role: NodeRole, incarnation: Actor) {
-        let fresh = Peer { role, incarnation, is_up: true, has_answered: false, known: None, asked: None };
+        let fresh = SystemPeer { role, incarnation, is_up: true, has_answered: false, known: None, asked: None };
         let peer = self.by_id.entry(node).or_insert_with(|| fresh.clone());
         if peer.incarnation == incarnation {
             peer.is_up = true;
@@ -78,8 +78,8 @@ impl Peers {
     /// Selects the peers to send the state `mine` to: reachable, without an open question, and not known to
     /// hold it.
     pub(super) fn begin_push(&mut self, mine: SystemId, now: Instant) -> Vec<NodeId> {
-        let asked = Asked { about: mine, until: now + ANSWER_TIMEOUT };
-        let behind = |peer: &Peer| peer.is_up && peer.asked.is_none() && peer.known != Some(mine);
+        let asked = OpenSystemAsk { about: mine, until: now + ANSWER_TIMEOUT };
+        let behind = |peer: &SystemPeer| peer.is_up && peer.asked.is_none() && peer.known != Some(mine);
         let mut chosen = Vec::new();
         for (&node, peer) in self.by_id.iter_mut().filter(|(_, peer)| behind(peer)) {
             peer.asked = Some(asked);
@@ -94,7 +94,7 @@ impl Peers {
             self.by_id.iter().filter(|(_, peer)| peer.is_up && peer.asked.is_none()).map(|(&node, _)| node).collect();
         let next = free.iter().copied().find(|&node| Some(node) > self.last_compared).or(free.first().copied())?;
         self.last_compared = Some(next);
-        self.by_id.get_mut(&next)?.asked = Some(Asked { about: mine, until: now + ANSWER_TIMEOUT });
+        self.by_id.get_mut(&next)?.asked = Some(OpenSystemAsk { about: mine, until: now + ANSWER_TIMEOUT });
         Some(next)
     }
 

@@ -23,7 +23,7 @@ use super::credentials::Credentials;
 use super::encoding;
 use super::founding::Founding;
 use super::keys::ClusterKeys;
-use super::keyspaces::Keyspaces;
+use super::keyspaces::KeyspaceTable;
 use super::layouts::{Fenced, Synced};
 
 pub use super::encoding::StateError;
@@ -46,7 +46,7 @@ pub struct SystemState {
     pub(super) incarnations: BTreeMap<NodeId, Incarnation>,
     /// Replacement stores that have learned, from enough members, what their predecessors may have been told.
     pub(super) rejoined: GSet<Actor>,
-    pub(super) keyspaces: Keyspaces,
+    pub(super) keyspaces: KeyspaceTable,
     pub(super) credentials: Credentials,
 }
 
@@ -206,7 +206,7 @@ mod tests {
     use shoal_protocol::time::Hlc;
 
     use super::super::founding::Proposal;
-    use super::super::keyspaces::{Marker, Record};
+    use super::super::keyspaces::{KeyspaceRecord, Marker};
     use super::*;
 
     /// Changes three states at random, and sometimes joins one into another.
@@ -268,7 +268,7 @@ mod tests {
             }
             _ => {
                 let name = KeyspaceName::new(format!("k{}", rng.next_u64() % 3)).unwrap();
-                let record = Record::proposed(name, spec(), node, marker);
+                let record = KeyspaceRecord::proposed(name, spec(), node, marker);
                 state.keyspaces.records.insert(KeyspaceId(rng.next_u64()), record);
             }
         }
@@ -335,7 +335,8 @@ mod tests {
     fn the_view_ignores_keyspaces_and_the_fingerprint_does_not() {
         let mut state = SystemState::default();
         let empty = state.clone();
-        let record = Record::proposed(KeyspaceName::new("k").unwrap(), spec(), NodeId(1), Marker(Hlc(1), Actor(1)));
+        let record =
+            KeyspaceRecord::proposed(KeyspaceName::new("k").unwrap(), spec(), NodeId(1), Marker(Hlc(1), Actor(1)));
         state.keyspaces.records.insert(KeyspaceId(1), record);
         assert_eq!(state.view(), empty.view());
         assert_ne!(state.fingerprint(), empty.fingerprint());

@@ -6,33 +6,33 @@ use shoal_protocol::id::NodeId;
 use shoal_protocol::peer::Refusal;
 
 use super::Write;
-use crate::coordinator::entry::Entry;
-use crate::coordinator::quorum::Verdict;
+use crate::coordinator::payload::Payload;
+use crate::coordinator::quorum::QuorumVerdict;
 use crate::coordinator::{Step, StepContext, VIEW_RETRY};
 
 impl Write {
-    pub(super) fn next_door(&mut self, cx: &mut StepContext<'_>) -> Step {
-        if let Some(node) = self.doors.next(cx.around) {
+    pub(super) fn ask_next_admitter(&mut self, cx: &mut StepContext<'_>) -> Step {
+        if let Some(node) = self.admitters.next(cx.around) {
             self.send(cx, node);
-            self.doors.until().into_iter().for_each(|at| cx.wake_at(at));
+            self.admitters.until().into_iter().for_each(|at| cx.wake_at(at));
             Step::Pending
-        } else if self.doors.back() {
+        } else if self.admitters.back() {
             Step::Pending
         } else {
-            self.no_door(cx)
+            self.not_admitted(cx)
         }
     }
 
     /// Asks the next replica to admit the write, because the current one is too slow.
     pub(super) fn pass_by(&mut self, cx: &mut StepContext<'_>) -> Step {
-        self.doors.pass_by();
-        self.next_door(cx)
+        self.admitters.pass_by();
+        self.ask_next_admitter(cx)
     }
 
     /// Continues a write that no primary has admitted. Fallbacks can still hold a bound one, unless a primary has checked
     /// it and found it unfit: hints are not checked.
-    fn no_door(&mut self, cx: &mut StepContext<'_>) -> Step {
-        if matches!(self.entry, Entry::Bound { .. }) && self.stand_ins.left() > 0 && !self.is_unfit {
+    fn not_admitted(&mut self, cx: &mut StepContext<'_>) -> Step {
+        if matches!(self.payload, Payload::Bound { .. }) && self.stand_ins.left() > 0 && !self.is_unfit {
             for primary in std::mem::take(&mut self.others) {
                 self.tally.lose(primary);
             }
@@ -42,9 +42,9 @@ impl Write {
     }
 
     /// Notes that `node` has admitted the delta, and sends it to all others.
-    pub(super) fn through(&mut self, cx: &mut StepContext<'_>, node: NodeId) {
+    pub(super) fn admitted_by(&mut self, cx: &mut StepContext<'_>, node: NodeId) {
         self.may_be_stored = true;
-        if !self.doors.open(node) {
+        if !self.admitters.open(node) {
             return;
         }
         self.others.remove(&node);
@@ -81,24 +81,24 @@ impl Write {
             self.stand_ins.note_full();
         }
         self.is_unfit |= matches!(refusal, Refusal::Behind | Refusal::Malformed);
-        if self.doors.close(from) {
+        if self.admitters.close(from) {
             return Step::Pending;
         }
-        if self.doors.at() == Some(from) {
+        if self.admitters.at() == Some(from) {
             return match refusal {
                 Refusal::Full => {
                     self.others.remove(&from);
                     self.tally.lose(from);
                     self.is_full = true;
-                    if self.tally.verdict() == Verdict::Impossible && self.stand_ins.left() == 0 {
+                    if self.tally.verdict() == QuorumVerdict::Impossible && self.stand_ins.left() == 0 {
                         return self.answer(Err(self.outcome_unknown()));
                     }
-                    self.next_door(cx)
+                    self.ask_next_admitter(cx)
                 }
                 // A replica that was asked before may still admit the write, so this refusal is not final.
-                Refusal::Request(_) if self.doors.has_passed() && !self.is_unbound() => {
-                    self.doors.settle();
-                    self.next_door(cx)
+                Refusal::Request(_) if self.admitters.has_passed() && !self.is_unbound() => {
+                    self.admitters.settle();
+                    self.ask_next_admitter(cx)
                 }
                 // The refusal is final only if no replica can have accepted the write before.
                 Refusal::Request(error) if !self.may_be_stored => self.answer(Err(error)),
@@ -112,7 +112,7 @@ impl Write {
                 | Refusal::Malformed
                 | Refusal::Unsupported
                 | Refusal::Taken
-                | Refusal::OtherEpoch => self.next_door(cx),
+                | Refusal::OtherEpoch => self.ask_next_admitter(cx),
             };
         }
         self.lose(from);

@@ -16,31 +16,31 @@ use shoal_protocol::object::Object;
 use shoal_protocol::peer::{ApplyCause, PeerResponse, ReplicaRequest};
 use shoal_protocol::time::WallTime;
 
-use super::{Write, door};
-use crate::coordinator::entry::Entry;
+use super::{Write, validate};
+use crate::coordinator::payload::Payload;
 use crate::coordinator::{ClusterView, Step, StepContext};
 
 impl Write {
     /// Creates a write from an operation that no session has bound.
     pub(crate) fn minted(around: ClusterView<'_>, operate: Operate) -> Result<Self, RequestError> {
-        let info = door::keyspace(around, operate.place.keyspace)?;
-        let observed = operate.context.map(|context| door::open(around, &operate.place, &context)).transpose()?;
+        let info = validate::keyspace(around, operate.place.keyspace)?;
+        let observed = operate.context.map(|context| validate::open(around, &operate.place, &context)).transpose()?;
         let expires_at = info.spec.ttl_s.map(|s| WallTime(around.now.wall.0 + u64::from(s) * 1_000));
-        let entry = Entry::Unbound { operation: Box::new(operate.operation), observed, expires_at };
-        let wanted = door::Wanted { w: operate.w, quorum: operate.quorum };
-        Self::new(around, info, (operate.place, wanted), entry)
+        let payload = Payload::Unbound { operation: Box::new(operate.operation), observed, expires_at };
+        let wanted = validate::Wanted { w: operate.w, quorum: operate.quorum };
+        Self::new(around, info, (operate.place, wanted), payload)
     }
 
     pub(super) fn is_unbound(&self) -> bool {
-        matches!(self.entry, Entry::Unbound { .. })
+        matches!(self.payload, Payload::Unbound { .. })
     }
 
     /// Takes the delta that `node` has bound as the write, and sends it to all primaries.
     pub(super) fn bound_by(&mut self, cx: &mut StepContext<'_>, node: NodeId, delta: Bytes) -> Step {
         let Ok(object) = Object::decode(&delta) else { return self.gone(cx, node) };
         self.bound = Some((object.context().clone(), object.hlc_max()));
-        self.entry = Entry::Bound { delta };
-        self.doors.open(node);
+        self.payload = Payload::Bound { delta };
+        self.admitters.open(node);
         self.spread(cx);
         self.decide(cx)
     }
@@ -57,7 +57,7 @@ impl Write {
             let ranges = unused.context().ranges().filter(|(actor, _, _)| actor == author);
             ranges.for_each(|(actor, lo, hi)| dots.insert_range(actor, lo, hi));
             let (place, delta) = (self.place.clone(), Object::of_context(dots).encode());
-            cx.tell(node, ReplicaRequest::Apply { place, delta, cause: ApplyCause::Write });
+            cx.notify(node, ReplicaRequest::Apply { place, delta, cause: ApplyCause::Write });
         }
         if !self.is_unbound() {
             self.send(cx, node);

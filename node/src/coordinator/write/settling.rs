@@ -1,21 +1,22 @@
-//! Notes the debts of a write after its answer: the replicas that may miss it, and the replica that can deliver it.
+//! Settles a write after its answer: notes the replicas that may miss it, and the replica that can deliver it.
 
 use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::id::NodeId;
 
-use super::super::entry::Entry;
+use super::super::payload::Payload;
 use super::super::{MissedWrite, StepContext};
 use super::{Write, WriteStage};
 
 impl Write {
-    /// Notes the debts of an answered write once no more acks are expected. Until then, frees the delta if possible.
+    /// Notes the primaries that missed an answered write, once no more acks are expected. Until then, frees the delta
+    /// if possible.
     pub(super) fn settle(&mut self, cx: &mut StepContext<'_>, is_over: bool) {
         if self.stage != WriteStage::Answered {
             return;
         }
-        if self.behind.is_empty() && self.binders.is_empty() && self.doors.at().is_none() {
-            self.entry = Entry::Sent;
+        if self.behind.is_empty() && self.binders.is_empty() && self.admitters.at().is_none() {
+            self.payload = Payload::Sent;
             self.place = Place { collection: Bytes::new(), key: Bytes::new(), ..self.place };
             self.bound = None;
         }

@@ -27,14 +27,14 @@ pub struct StoppedStore<'a, D: Disk> {
     disk: &'a D,
     rows: RowsWriter,
     /// Content of the meta file.
-    pub identity: Identity,
+    pub identity: IdentityReport,
     /// Named blobs: the system state and other data of the node.
     pub blobs: BTreeMap<String, Bytes>,
 }
 
 /// Identity of a store.
 #[derive(Clone, Copy, Debug)]
-pub struct Identity {
+pub struct IdentityReport {
     /// Version of the data directory's format.
     pub format: u32,
     /// Id that the store's files have in common.
@@ -116,8 +116,8 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
         }
         let rows = open_database(disk, ROWS_FILE, CACHE_BYTES)?;
         let rows = in_file(ROWS_FILE, || RowsWriter::open(rows, identity.store_id, CACHE_BYTES))?;
-        let super::meta::Identity { format, store_id, node, cluster, place } = identity;
-        Ok(Self { disk, rows, identity: Identity { format, store_id, node, cluster, place, leases }, blobs })
+        let super::meta::StoreIdentity { format, store_id, node, cluster, place } = identity;
+        Ok(Self { disk, rows, identity: IdentityReport { format, store_id, node, cluster, place, leases }, blobs })
     }
 
     /// Counts the content.

@@ -7,7 +7,7 @@
 use super::log::Log;
 use super::meta::Meta;
 use super::room::RoomWatch;
-use super::rows::{RowsReader, RowsWriter, Rules};
+use super::rows::{RowRules, RowsReader, RowsWriter};
 use super::{Disk, guarded};
 use crate::storage::effect::{
     FeedRequest, Ingest, LogEffect, LogRecord, ReadEffect, RepairEvent, RowsEffect, StoreDone, StoreFailure,
@@ -226,11 +226,11 @@ fn ingest(rows: &mut RowsWriter, loads: Vec<Ingest>, rest: &mut Rest) -> Result<
     match loads.last() {
         // No key is in two of the loads.
         Some(Ingest { lww, digest_key, .. }) if all.is_sorted_by(|a, b| a.key < b.key) => {
-            written.push(rows.ingest(&all, Rules { lww, digest_key }, rest)?);
+            written.push(rows.ingest(&all, RowRules { lww, digest_key }, rest)?);
         }
         Some(_) | None => {
             for Ingest { rows: load, lww, digest_key, .. } in &loads {
-                written.push(rows.ingest(load, Rules { lww, digest_key }, rest)?);
+                written.push(rows.ingest(load, RowRules { lww, digest_key }, rest)?);
             }
         }
     }

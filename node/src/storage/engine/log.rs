@@ -32,7 +32,7 @@ use crate::storage::effect::{LogRecord, StoreFailure};
 
 use super::disk::Disk;
 use group::{GROUP_BYTES_MAX, Place, fitting, group_bytes};
-use segment::{Header, Segment, Unfinished};
+use segment::{Segment, SegmentHeader, Unfinished};
 
 pub use block::{BLOCK_BYTES, Blocks};
 pub use replay::{Damage, Damaged, Replayed};
@@ -281,7 +281,7 @@ impl<F: StorageBackend> Log<F> {
         };
         let segment = Segment { epoch: self.next_epoch, ..segment };
         self.next_epoch += 1;
-        let header = Header { store_id: self.store_id, epoch: segment.epoch, bytes, first, previous: self.last };
+        let header = SegmentHeader { store_id: self.store_id, epoch: segment.epoch, bytes, first, previous: self.last };
         let file = disk.open_log(&segment.name)?;
         file.write(0, &header.encode())?;
         file.sync_data()?;

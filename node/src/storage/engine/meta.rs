@@ -15,7 +15,7 @@ use shoal_protocol::id::{Actor, ClusterId, NodeId};
 use crate::storage::cell::{CellId, CellPlace};
 use crate::storage::effect::StoreFailure;
 use crate::storage::lease::StoreLeases;
-use crate::storage::row::{Kind, seal, unseal};
+use crate::storage::row::{SealedKind, seal, unseal};
 
 use super::failed;
 
@@ -26,7 +26,7 @@ const BLOB: &str = "blob/";
 
 /// Identity of the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Identity {
+pub(super) struct StoreIdentity {
     pub(super) format: u32,
     /// Drawn when the store was created; `rows.redb` contains it, too.
     pub(super) store_id: u64,
@@ -48,11 +48,11 @@ impl Meta {
     }
 
     /// Writes the initial content.
-    pub(super) fn begin(&self, identity: Identity, leases: StoreLeases) -> Result<(), StoreFailure> {
+    pub(super) fn begin(&self, identity: StoreIdentity, leases: StoreLeases) -> Result<(), StoreFailure> {
         self.put(&[(IDENTITY, &encode_identity(identity)), (LEASES, &encode_leases(leases))])
     }
 
-    pub(super) fn put_identity(&self, identity: Identity) -> Result<(), StoreFailure> {
+    pub(super) fn put_identity(&self, identity: StoreIdentity) -> Result<(), StoreFailure> {
         self.put(&[(IDENTITY, &encode_identity(identity))])
     }
 
@@ -65,14 +65,14 @@ impl Meta {
     }
 
     /// Reads and checks everything.
-    pub(super) fn read(&self) -> Result<(Identity, StoreLeases, BTreeMap<String, Bytes>), StoreFailure> {
+    pub(super) fn read(&self) -> Result<(StoreIdentity, StoreLeases, BTreeMap<String, Bytes>), StoreFailure> {
         let transaction = self.database.begin_read().map_err(failed)?;
         let table = transaction.open_table(META).map_err(failed)?;
         let (mut identity, mut leases, mut blobs) = (None, None, BTreeMap::new());
         for item in table.iter().map_err(failed)? {
             let (name, value) = item.map_err(failed)?;
             let name = name.value();
-            let body = unseal(Kind::Meta, name.as_bytes(), value.value()).ok_or_else(|| damaged(name))?;
+            let body = unseal(SealedKind::Meta, name.as_bytes(), value.value()).ok_or_else(|| damaged(name))?;
             match name {
                 IDENTITY => identity = decode_identity(body),
                 LEASES => leases = decode_leases(body),
@@ -91,7 +91,7 @@ impl Meta {
         {
             let mut table = transaction.open_table(META).map_err(failed)?;
             for (name, body) in values {
-                table.insert(*name, seal(Kind::Meta, name.as_bytes(), &[body]).as_slice()).map_err(failed)?;
+                table.insert(*name, seal(SealedKind::Meta, name.as_bytes(), &[body]).as_slice()).map_err(failed)?;
             }
         }
         transaction.commit().map_err(failed)
@@ -102,7 +102,7 @@ fn damaged(name: &str) -> StoreFailure {
     StoreFailure::Damaged { reason: format!("the entry `{name}` of the meta file is unreadable") }
 }
 
-fn encode_identity(identity: Identity) -> Vec<u8> {
+fn encode_identity(identity: StoreIdentity) -> Vec<u8> {
     let mut body = identity.format.to_be_bytes().to_vec();
     let cluster = identity.cluster.map_or(0, |cluster| cluster.0);
     for number in [identity.store_id, identity.node.0, cluster] {
@@ -113,17 +113,17 @@ fn encode_identity(identity: Identity) -> Vec<u8> {
 }
 
 /// Decodes the identity. If its format is newer than this version's, only the format number is read.
-fn decode_identity(body: &[u8]) -> Option<Identity> {
+fn decode_identity(body: &[u8]) -> Option<StoreIdentity> {
     let (format, rest) = body.split_first_chunk::<4>()?;
     let format = u32::from_be_bytes(*format);
     if format > super::open::FORMAT {
-        return Some(Identity { format, store_id: 0, node: NodeId(0), cluster: None, place: CellPlace::ALONE });
+        return Some(StoreIdentity { format, store_id: 0, node: NodeId(0), cluster: None, place: CellPlace::ALONE });
     }
     let (rest, &[cell, count]) = rest.split_last_chunk::<2>()?;
     let place = CellPlace { cell: CellId(cell), count };
     let [store_id, node, cluster] = numbers(rest)?;
     let cluster = (cluster != 0).then_some(ClusterId(cluster));
-    (cell < count).then_some(Identity { format, store_id, node: NodeId(node), cluster, place })
+    (cell < count).then_some(StoreIdentity { format, store_id, node: NodeId(node), cluster, place })
 }
 
 fn encode_leases(leases: StoreLeases) -> Vec<u8> {

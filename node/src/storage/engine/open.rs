@@ -21,7 +21,7 @@ use crate::storage::memtable::{Delta, Memtable};
 use super::disk::Disk;
 use super::lanes::{LogLane, LogWork, ReadLane, RowsLane};
 use super::log::{Damage, Damaged, Log, LogOptions};
-use super::meta::{Identity, Meta};
+use super::meta::{Meta, StoreIdentity};
 use super::room::RoomWatch;
 use super::rows::{self, Marks, RowsWriter};
 use super::{Engine, guarded};
@@ -141,7 +141,7 @@ impl<D: Disk> Engine<D> {
         let rows = in_file(ROWS_FILE, || RowsWriter::open(rows, identity.store_id, options.cache_bytes))?;
         let at = rows.reader().at();
         let marks = in_file(ROWS_FILE, || rows.marks())?;
-        let (log, Replay { memtable, damaged_records }) =
+        let (log, ReplayedLog { memtable, damaged_records }) =
             in_file(LOG_FILES, || replay(disk, (identity.store_id, at.replay_from), &marks, options))?;
         let recovered =
             Recovered { created, cluster, leases, memtable, rows: at, room: room.room(), blobs, damaged_records };
@@ -226,12 +226,12 @@ fn create<D: Disk>(
 
 fn begin_meta(database: Database, store_id: u64, options: &OpenOptions) -> Result<(), StoreFailure> {
     let OpenOptions { node, cluster, place, .. } = *options;
-    let identity = Identity { format: FORMAT, store_id, node, cluster, place };
+    let identity = StoreIdentity { format: FORMAT, store_id, node, cluster, place };
     let leases = StoreLeases { incarnation: options.incarnation, dots_end: 0, lsns_end: 0 };
     Meta::new(database).begin(identity, leases)
 }
 
-fn check_identity(meta: &Meta, identity: Identity, options: &OpenOptions) -> Result<Option<ClusterId>, OpenError> {
+fn check_identity(meta: &Meta, identity: StoreIdentity, options: &OpenOptions) -> Result<Option<ClusterId>, OpenError> {
     if identity.format != FORMAT {
         return Err(OpenError::OtherFormat { found: identity.format });
     }
@@ -244,7 +244,7 @@ fn check_identity(meta: &Meta, identity: Identity, options: &OpenOptions) -> Res
     match (identity.cluster, options.cluster) {
         (Some(found), Some(expected)) if found != expected => Err(OpenError::OtherCluster { found, expected }),
         (None, Some(_)) => {
-            in_file(META_FILE, || meta.put_identity(Identity { cluster: options.cluster, ..identity }))?;
+            in_file(META_FILE, || meta.put_identity(StoreIdentity { cluster: options.cluster, ..identity }))?;
             Ok(options.cluster)
         }
         (found, _) => Ok(found),
@@ -252,7 +252,7 @@ fn check_identity(meta: &Meta, identity: Identity, options: &OpenOptions) -> Res
 }
 
 /// Result of replaying the log.
-struct Replay {
+struct ReplayedLog {
     memtable: Memtable,
     damaged_records: usize,
 }
@@ -264,8 +264,8 @@ fn replay<D: Disk>(
     (store_id, replay_from): (u64, Lsn),
     marks: &Marks,
     options: &OpenOptions,
-) -> Result<(Log<D::LogFile>, Replay), StoreFailure> {
-    let mut replayed = Replay { memtable: Memtable::default(), damaged_records: 0 };
+) -> Result<(Log<D::LogFile>, ReplayedLog), StoreFailure> {
+    let mut replayed = ReplayedLog { memtable: Memtable::default(), damaged_records: 0 };
     let (log, found) = Log::open(disk, store_id, replay_from, options.log, &mut |record| {
         replayed.memtable.pass(record.lsn);
         if marks.is_dropped(&record.key, record.lsn) {
@@ -360,7 +360,7 @@ mod tests {
         let database = Database::builder().create_with_backend(InMemoryBackend::new()).unwrap();
         let meta = Meta::new(database);
         let place = CellPlace::ALONE;
-        let identity = Identity { format: FORMAT + 1, store_id: 1, node: NodeId(1), cluster: None, place };
+        let identity = StoreIdentity { format: FORMAT + 1, store_id: 1, node: NodeId(1), cluster: None, place };
         meta.begin(identity, StoreLeases { incarnation: Actor(1), dots_end: 0, lsns_end: 0 }).unwrap();
         let (identity, ..) = meta.read().unwrap();
         let options = OpenOptions {

@@ -36,7 +36,7 @@ use shoal_protocol::object::DigestKey;
 use crate::storage::effect::StoreFailure;
 use crate::storage::key::successor;
 use crate::storage::progress::RowsAt;
-use crate::storage::row::{Kind, seal, unseal};
+use crate::storage::row::{SealedKind, seal, unseal};
 
 use super::failed;
 use flush::Bounds;
@@ -46,19 +46,19 @@ use snapshot::Snapshot;
 /// Writes the rows file. There is only one.
 #[derive(Debug)]
 pub(super) struct RowsWriter {
-    shared: Arc<Shared>,
+    shared: Arc<SharedDatabase>,
     bounds: Bounds,
 }
 
 /// Reads the rows file as of the last commit. It keeps the file open: drop it before opening the file again.
 #[derive(Clone, Debug)]
 pub(super) struct RowsReader {
-    shared: Arc<Shared>,
+    shared: Arc<SharedDatabase>,
 }
 
 /// Rules for turning objects into rows.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Rules<'a> {
+pub(super) struct RowRules<'a> {
     /// Keyspaces that keep only the last writer's value.
     pub(super) lww: &'a BTreeSet<KeyspaceId>,
     /// Key of the rows' digests.
@@ -66,7 +66,7 @@ pub(super) struct Rules<'a> {
 }
 
 #[derive(Debug)]
-struct Shared {
+struct SharedDatabase {
     /// The snapshot for readers. It stands before `database` because it must be dropped first; otherwise the
     /// file is not closed properly.
     current: Mutex<Arc<Snapshot>>,
@@ -102,7 +102,7 @@ impl RowsWriter {
                 reason: "the file and the meta file belong to different stores".into(),
             });
         }
-        let shared = Shared { current: Mutex::new(Arc::new(snapshot)), database };
+        let shared = SharedDatabase { current: Mutex::new(Arc::new(snapshot)), database };
         Ok(Self { shared: Arc::new(shared), bounds: Bounds::within(cache_bytes) })
     }
 
@@ -151,14 +151,14 @@ fn write(database: &Database) -> Result<WriteTransaction, StoreFailure> {
 
 fn put_state(transaction: &WriteTransaction, name: &str, number: u64) -> Result<(), StoreFailure> {
     let mut state = transaction.open_table(STATE).map_err(failed)?;
-    let sealed = seal(Kind::State, name.as_bytes(), &[&number.to_be_bytes()]);
+    let sealed = seal(SealedKind::State, name.as_bytes(), &[&number.to_be_bytes()]);
     state.insert(name, sealed.as_slice()).map_err(failed)?;
     Ok(())
 }
 
 fn state_number(name: &str, sealed: Option<&[u8]>) -> Result<u64, StoreFailure> {
     sealed
-        .and_then(|sealed| unseal(Kind::State, name.as_bytes(), sealed)?.try_into().ok())
+        .and_then(|sealed| unseal(SealedKind::State, name.as_bytes(), sealed)?.try_into().ok())
         .map(u64::from_be_bytes)
         .ok_or_else(|| StoreFailure::Damaged { reason: format!("the entry `{name}` is unreadable") })
 }

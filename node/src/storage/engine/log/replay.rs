@@ -19,7 +19,7 @@ use crate::storage::engine::disk::Disk;
 
 use super::block::{BLOCK_BYTES, Blocks};
 use super::group::Group;
-use super::segment::{Header, Segment, files};
+use super::segment::{Segment, SegmentHeader, files};
 
 /// Result of reading the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,7 +61,7 @@ pub enum Damaged {
 
 /// The state from which the log continues.
 #[derive(Debug)]
-pub(super) struct Found {
+pub(super) struct LogTail {
     pub(super) replayed: Replayed,
     /// Segments with records above `replay_from`, in order.
     pub(super) full: Vec<Segment>,
@@ -90,7 +90,7 @@ pub(super) fn read<D: Disk>(
     store_id: u64,
     replay_from: Lsn,
     visit: &mut dyn FnMut(LogRecord),
-) -> Result<Found, StoreFailure> {
+) -> Result<LogTail, StoreFailure> {
     let files = files(disk)?;
     let next_number = files.last().map_or(1, |(number, _)| number + 1);
     let mut candidates = Vec::new();
@@ -111,13 +111,13 @@ pub(super) fn read<D: Disk>(
         }
         if segment.records.is_some() { full.push(segment) } else { free.push(segment) }
     }
-    Ok(Found { replayed: replay.replayed, full, free, next_epoch, next_number, tail })
+    Ok(LogTail { replayed: replay.replayed, full, free, next_epoch, next_number, tail })
 }
 
 #[derive(Clone, Debug)]
 struct Candidate {
     segment: Segment,
-    header: Option<Header>,
+    header: Option<SegmentHeader>,
 }
 
 /// Reads a segment's header. Without a readable header, the epoch is that of the segment's newest group,
@@ -129,7 +129,7 @@ fn candidate<D: Disk>(disk: &D, store_id: u64, name: String) -> Result<Candidate
     if bytes >= BLOCK_BYTES as u64 {
         let mut block = Blocks::zeroed(BLOCK_BYTES);
         file.read(0, &mut block)?;
-        let found = Header::decode(&block, store_id);
+        let found = SegmentHeader::decode(&block, store_id);
         header = found.map_err(|foreign| StoreFailure::Damaged { reason: format!("`{name}` {foreign}") })?;
     }
     let epoch = match header {
@@ -183,7 +183,7 @@ impl Replay<'_> {
         &mut self,
         disk: &D,
         segment: &mut Segment,
-        header: Option<Header>,
+        header: Option<SegmentHeader>,
     ) -> Result<Option<Tail>, StoreFailure> {
         if let Some(header) = header {
             self.follow(header.previous, &segment.name);

@@ -32,7 +32,7 @@ pub(super) struct Segment {
 
 /// Header of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Header {
+pub(super) struct SegmentHeader {
     pub(super) store_id: u64,
     pub(super) epoch: u64,
     /// Length of the file.
@@ -43,7 +43,7 @@ pub(super) struct Header {
     pub(super) previous: Lsn,
 }
 
-impl Header {
+impl SegmentHeader {
     /// Encodes the header as a block.
     pub(super) fn encode(&self) -> Blocks {
         let mut block = Blocks::zeroed(BLOCK_BYTES);
@@ -182,28 +182,29 @@ const CHECKSUM_BYTES: usize = 16;
 mod tests {
     use super::*;
 
-    const HEADER: Header = Header { store_id: 7, epoch: 3, bytes: 65_536, first: Lsn(11), previous: Lsn(10) };
+    const HEADER: SegmentHeader =
+        SegmentHeader { store_id: 7, epoch: 3, bytes: 65_536, first: Lsn(11), previous: Lsn(10) };
 
     #[test]
     fn a_header_decodes_to_itself_and_every_flipped_bit_is_detected() {
         let mut block = HEADER.encode();
-        assert_eq!(Header::decode(&block, 7), Ok(Some(HEADER)));
-        assert_eq!(Header::decode(&block[..100], 7), Ok(None));
+        assert_eq!(SegmentHeader::decode(&block, 7), Ok(Some(HEADER)));
+        assert_eq!(SegmentHeader::decode(&block[..100], 7), Ok(None));
         for bit in 0..BLOCK_BYTES * 8 {
             block[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Header::decode(&block, 7), Ok(None), "bit {bit}");
+            assert_eq!(SegmentHeader::decode(&block, 7), Ok(None), "bit {bit}");
             block[bit / 8] ^= 1 << (bit % 8);
         }
     }
 
     #[test]
     fn a_header_of_another_store_or_version_is_refused() {
-        assert_eq!(Header::decode(&HEADER.encode(), 8), Err(Foreign::Store));
+        assert_eq!(SegmentHeader::decode(&HEADER.encode(), 8), Err(Foreign::Store));
         let mut block = HEADER.encode();
         block[CHECKSUM_BYTES + MAGIC.len() + 3] = 2;
         let sum = checksum(&block[CHECKSUM_BYTES..]);
         block[..CHECKSUM_BYTES].copy_from_slice(&sum);
-        assert_eq!(Header::decode(&block, 7), Err(Foreign::Version));
+        assert_eq!(SegmentHeader::decode(&block, 7), Err(Foreign::Version));
     }
 
     #[test]

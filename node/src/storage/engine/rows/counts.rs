@@ -7,10 +7,10 @@
 
 use shoal_protocol::id::Lsn;
 
-use crate::storage::row::{Kind, seal, unseal};
+use crate::storage::row::{SealedKind, seal, unseal};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Counts {
+pub(super) struct RowCounts {
     /// Rows, including unreadable ones.
     pub(super) rows: u64,
     /// Bytes of their keys and values.
@@ -21,18 +21,18 @@ pub(super) struct Counts {
     pub(super) floor: Lsn,
 }
 
-impl Counts {
+impl RowCounts {
     pub(super) fn encode(self, key: &[u8]) -> Vec<u8> {
         let mut body = vec![VERSION];
         for number in [self.rows, self.bytes, self.entries, self.floor.0] {
             body.extend_from_slice(&number.to_be_bytes());
         }
-        seal(Kind::Counts, key, &[&body])
+        seal(SealedKind::Counts, key, &[&body])
     }
 
     /// Decodes counts; `None` if they are damaged.
     pub(super) fn decode(key: &[u8], sealed: &[u8]) -> Option<Self> {
-        let (&version, numbers) = unseal(Kind::Counts, key, sealed)?.split_first()?;
+        let (&version, numbers) = unseal(SealedKind::Counts, key, sealed)?.split_first()?;
         let (numbers, rest) = numbers.as_chunks::<8>();
         let &[rows, bytes, entries, floor] = numbers else { return None };
         (version == VERSION && rest.is_empty()).then_some(Self {

@@ -18,11 +18,11 @@ use shoal_protocol::object::Digest;
 use crate::storage::effect::StoreFailure;
 use crate::storage::engine::failed;
 use crate::storage::key::{PARTITION_BYTES, RowKey, encode_partition};
-use crate::storage::row::{Kind, Row, seal, unseal};
+use crate::storage::row::{Row, SealedKind, seal, unseal};
 use crate::storage::rowset::{BucketDigest, PartitionDigests};
 
-use super::counts::Counts;
-use super::join::{Before, Change};
+use super::counts::RowCounts;
+use super::join::{Before, RowChange};
 use super::snapshot::Snapshot;
 use super::sorted::Bytes;
 use super::with_range;
@@ -33,15 +33,15 @@ pub(super) const BUCKETS_COUNT: usize = shoal_protocol::repair::BUCKETS_COUNT as
 
 /// All buckets of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Sums(Vec<BucketDigest>);
+pub(super) struct BucketSums(Vec<BucketDigest>);
 
-impl Default for Sums {
+impl Default for BucketSums {
     fn default() -> Self {
         Self(vec![BucketDigest::default(); BUCKETS_COUNT])
     }
 }
 
-impl Sums {
+impl BucketSums {
     /// Computes the buckets from the rows of `partition`.
     pub(super) fn of_rows(
         rows: &impl ReadableTable<&'static [u8], &'static [u8]>,
@@ -82,7 +82,7 @@ impl Sums {
     pub(super) fn write(&self, table: &mut Bytes<'_>, partition: Partition) -> Result<u64, StoreFailure> {
         let mut bytes = 0;
         for (group, buckets) in (0..).zip(self.0.chunks_exact(GROUP_BUCKETS)) {
-            let mut full = Group::default();
+            let mut full = BucketGroup::default();
             full.0.copy_from_slice(buckets);
             bytes += full.write(table, &group_key(partition, group))?;
         }
@@ -98,7 +98,7 @@ impl Sums {
         for (group, buckets) in (0u8..).zip(sums.0.chunks_exact_mut(GROUP_BUCKETS)) {
             let key = group_key(partition, group);
             if let Some(sealed) = table.get(key.as_slice()).map_err(failed)? {
-                match Group::decode(&key, sealed.value()) {
+                match BucketGroup::decode(&key, sealed.value()) {
                     Some(read) => buckets.copy_from_slice(&read.0),
                     None => damaged.push(group),
                 }
@@ -113,7 +113,7 @@ impl Sums {
 pub(super) fn update(
     table: &mut Bytes<'_>,
     partition: Partition,
-    changes: &[Change<'_>],
+    changes: &[RowChange<'_>],
 ) -> Result<Option<u64>, StoreFailure> {
     change_buckets(table, partition, changes.iter().map(|change| (change.bucket, |to: &mut _| carry(to, change))))
 }
@@ -135,7 +135,7 @@ fn change_buckets(
     partition: Partition,
     changes: impl Iterator<Item = (u16, impl FnOnce(&mut BucketDigest) -> bool)>,
 ) -> Result<Option<u64>, StoreFailure> {
-    let mut groups: BTreeMap<u8, Group> = BTreeMap::new();
+    let mut groups: BTreeMap<u8, BucketGroup> = BTreeMap::new();
     for (bucket, change) in changes {
         let (index, bucket) = (usize::from(bucket) / GROUP_BUCKETS, usize::from(bucket) % GROUP_BUCKETS);
         let index = u8::try_from(index).expect("there are 1,024 buckets in 16 groups");
@@ -144,7 +144,8 @@ fn change_buckets(
             Entry::Vacant(unread) => {
                 let key = group_key(partition, index);
                 let sealed = table.get(key.as_slice()).map_err(failed)?;
-                let group = sealed.map_or(Some(Group::default()), |sealed| Group::decode(&key, sealed.value()));
+                let group =
+                    sealed.map_or(Some(BucketGroup::default()), |sealed| BucketGroup::decode(&key, sealed.value()));
                 let Some(group) = group else { return Ok(None) };
                 unread.insert(group)
             }
@@ -169,7 +170,7 @@ fn give_up(bucket: &mut BucketDigest, digest: Option<Digest>) -> bool {
 }
 
 /// Applies `change` to a bucket. Returns false if it contradicts the bucket.
-fn carry(bucket: &mut BucketDigest, change: &Change<'_>) -> bool {
+fn carry(bucket: &mut BucketDigest, change: &RowChange<'_>) -> bool {
     match change.before {
         Before::Absent => bucket.count += 1,
         Before::Row(digest) if bucket.count > 0 => bucket.sum = bucket.sum.wrapping_sub(digest.0),
@@ -189,11 +190,11 @@ impl Snapshot {
     ) -> Result<PartitionDigests, StoreFailure> {
         let key = encode_partition(partition);
         let counts = self.counts.get(key.as_slice()).map_err(failed)?;
-        let counts = counts.map_or(Some(Counts::default()), |sealed| Counts::decode(&key, sealed.value()));
-        let (mut sums, damaged) = Sums::read(&self.digests, partition)?;
+        let counts = counts.map_or(Some(RowCounts::default()), |sealed| RowCounts::decode(&key, sealed.value()));
+        let (mut sums, damaged) = BucketSums::read(&self.digests, partition)?;
         let recomputed = !damaged.is_empty() || counts.is_none_or(|counts| counts.rows != sums.rows_count());
         if recomputed {
-            sums = Sums::of_rows(&self.rows, partition)?;
+            sums = BucketSums::of_rows(&self.rows, partition)?;
         }
         // A memtable may hold durable deltas that are not in the rows.
         let through = limit.min(self.at.replay_from);
@@ -203,15 +204,15 @@ impl Snapshot {
 
 /// The buckets of one stored value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Group([BucketDigest; GROUP_BUCKETS]);
+struct BucketGroup([BucketDigest; GROUP_BUCKETS]);
 
-impl Default for Group {
+impl Default for BucketGroup {
     fn default() -> Self {
         Self([BucketDigest::default(); GROUP_BUCKETS])
     }
 }
 
-impl Group {
+impl BucketGroup {
     fn write(&self, table: &mut Bytes<'_>, key: &[u8]) -> Result<u64, StoreFailure> {
         if self.0.iter().all(|bucket| bucket.count == 0) {
             table.remove(key).map_err(failed)?;
@@ -232,12 +233,12 @@ impl Group {
             body.extend_from_slice(&bucket.count.to_be_bytes());
             body.extend_from_slice(&bucket.sum.to_be_bytes());
         }
-        seal(Kind::Digests, key, &[&body])
+        seal(SealedKind::Digests, key, &[&body])
     }
 
     /// Decodes a group; `None` if it is damaged.
     fn decode(key: &[u8], sealed: &[u8]) -> Option<Self> {
-        let (&version, body) = unseal(Kind::Digests, key, sealed)?.split_first()?;
+        let (&version, body) = unseal(SealedKind::Digests, key, sealed)?.split_first()?;
         let (bitmap, body) = body.split_first_chunk::<8>()?;
         let bitmap = u64::from_be_bytes(*bitmap);
         let (buckets, rest) = body.as_chunks::<BUCKET_BYTES>();

@@ -18,9 +18,9 @@ use crate::storage::key::{RowKey, encode_partition, successor};
 use crate::storage::row::Row;
 use crate::storage::rowset::{CommittedChunk, WriteVolume};
 
-use super::counts::Counts;
+use super::counts::RowCounts;
 use super::digests::bucket_of;
-use super::flush::{Tables, put_counts};
+use super::flush::{RowTables, put_counts};
 use super::marks::mark_dropped;
 use super::rebuild::rebuild;
 use super::{DROPS, RowsWriter, digests, feed, put_state, with_range};
@@ -63,7 +63,7 @@ fn drop_chunk(
     start: &[u8],
     rows_max: usize,
 ) -> Result<(Option<Vec<u8>>, WriteVolume), StoreFailure> {
-    let mut tables = Tables::open(transaction)?;
+    let mut tables = RowTables::open(transaction)?;
     let mut written = WriteVolume { chunks: 1, ..WriteVolume::default() };
     let (mut gone, mut gone_bytes) = (Vec::new(), 0);
     let next = extract(&mut tables, work, start, rows_max, |key, value| {
@@ -84,7 +84,7 @@ fn drop_chunk(
     match counted(&tables, partition)? {
         Some(counts) if counts.rows >= gone.len() as u64 && counts.bytes >= gone_bytes => {
             let (rows, bytes) = (counts.rows - gone.len() as u64, counts.bytes - gone_bytes);
-            let counts = Counts { rows, bytes, ..counts };
+            let counts = RowCounts { rows, bytes, ..counts };
             cut(&mut tables, work, Some(counts), &mut written)?;
         }
         // The partition is empty. Its feed still starts again from this lsn.
@@ -100,7 +100,7 @@ fn drop_chunk(
 /// Removes up to `rows_max` matching rows from `start` on and calls `each` for every one. Returns where to
 /// continue.
 fn extract(
-    tables: &mut Tables<'_>,
+    tables: &mut RowTables<'_>,
     work: &DropRows,
     start: &[u8],
     rows_max: usize,
@@ -125,23 +125,23 @@ fn extract(
     Ok((count == rows_max).then_some(last))
 }
 
-fn is_empty(tables: &Tables<'_>, partition: Partition) -> Result<bool, StoreFailure> {
+fn is_empty(tables: &RowTables<'_>, partition: Partition) -> Result<bool, StoreFailure> {
     let mut rows =
         with_range(&encode_partition(partition), |range| tables.rows.range::<&[u8]>(range)).map_err(failed)?;
     Ok(rows.next().is_none())
 }
 
-fn counted(tables: &Tables<'_>, partition: Partition) -> Result<Option<Counts>, StoreFailure> {
+fn counted(tables: &RowTables<'_>, partition: Partition) -> Result<Option<RowCounts>, StoreFailure> {
     let key = encode_partition(partition);
     let sealed = tables.counts.get(key.as_slice()).map_err(failed)?;
-    Ok(sealed.and_then(|sealed| Counts::decode(&key, sealed.value())))
+    Ok(sealed.and_then(|sealed| RowCounts::decode(&key, sealed.value())))
 }
 
 /// Cuts off the feed and writes the counts: `counts`, or the ones that a rebuild has just written.
 fn cut(
-    tables: &mut Tables<'_>,
+    tables: &mut RowTables<'_>,
     work: &DropRows,
-    counts: Option<Counts>,
+    counts: Option<RowCounts>,
     written: &mut WriteVolume,
 ) -> Result<(), StoreFailure> {
     let partition = work.extent.partition;

@@ -19,12 +19,12 @@ use shoal_protocol::id::{Lsn, Partition};
 use crate::storage::effect::StoreFailure;
 use crate::storage::engine::failed;
 use crate::storage::key::{PARTITION_BYTES, RowKey, encode_partition};
-use crate::storage::row::{Kind, Row, seal, unseal};
+use crate::storage::row::{Row, SealedKind, seal, unseal};
 use crate::storage::rowset::{FeedRow, FeedRows};
 
-use super::counts::Counts;
+use super::counts::RowCounts;
 use super::snapshot::Snapshot;
-use super::sorted::{self, Pair, write_sorted};
+use super::sorted::{self, KeyValue, write_sorted};
 use super::with_range;
 
 /// An entry to be added to the feed.
@@ -36,11 +36,11 @@ pub(super) struct FeedEntry {
 impl FeedEntry {
     pub(super) fn new(row: &RowKey, lsn: Lsn) -> Self {
         let key = feed_key(row.partition(), lsn);
-        Self { key, value: seal(Kind::Feed, &key, &[&[VERSION], &row.as_bytes()[PARTITION_BYTES..]]) }
+        Self { key, value: seal(SealedKind::Feed, &key, &[&[VERSION], &row.as_bytes()[PARTITION_BYTES..]]) }
     }
 }
 
-impl Pair for FeedEntry {
+impl KeyValue for FeedEntry {
     fn key(&self) -> &[u8] {
         &self.key
     }
@@ -49,7 +49,7 @@ impl Pair for FeedEntry {
 /// Adds entries to the feed, counts them, and returns the number of bytes written.
 pub(super) fn append(
     feed: &mut sorted::Bytes<'_>,
-    counts: &mut Counts,
+    counts: &mut RowCounts,
     mut entries: Vec<FeedEntry>,
 ) -> Result<u64, StoreFailure> {
     entries.sort_by_key(|entry| entry.key);
@@ -57,7 +57,7 @@ pub(super) fn append(
     write_sorted(feed, &entries, usize::MAX, |entry, old| {
         match old {
             Some(old) if old == entry.value => return Ok(None),
-            Some(old) if unseal(Kind::Feed, &entry.key, old).is_some() => return Err(claimed_twice()),
+            Some(old) if unseal(SealedKind::Feed, &entry.key, old).is_some() => return Err(claimed_twice()),
             Some(_) => {}
             None => counts.entries += 1,
         }
@@ -75,7 +75,7 @@ pub(super) fn claimed_twice() -> StoreFailure {
 /// Removes the oldest entries beyond two per row and `slack` more.
 pub(super) fn trim(
     feed: &mut sorted::Bytes<'_>,
-    counts: &mut Counts,
+    counts: &mut RowCounts,
     partition: Partition,
     slack: u64,
 ) -> Result<(), StoreFailure> {
@@ -106,7 +106,7 @@ pub(super) fn trim(
 /// Removes all entries through an lsn, even if they are not outdated.
 pub(super) fn cut(
     feed: &mut sorted::Bytes<'_>,
-    counts: &mut Counts,
+    counts: &mut RowCounts,
     partition: Partition,
     through: Lsn,
 ) -> Result<(), StoreFailure> {
@@ -151,12 +151,12 @@ impl Snapshot {
                 continue;
             };
             match self.listed(row, lsn)? {
-                Listed::Stale => {}
-                Listed::Row(row) => {
+                FeedListing::Stale => {}
+                FeedListing::Row(row) => {
                     bytes += row.object.len();
                     page.rows.push(row);
                 }
-                Listed::Damaged(key) => {
+                FeedListing::Damaged(key) => {
                     damaged.insert(key);
                 }
             }
@@ -193,7 +193,7 @@ impl Snapshot {
     fn empty_page(&self, partition: Partition, after: Lsn) -> Result<FeedRows, StoreFailure> {
         let key = encode_partition(partition);
         let counts = self.counts.get(key.as_slice()).map_err(failed)?;
-        let counts = counts.map_or(Some(Counts::default()), |sealed| Counts::decode(&key, sealed.value()));
+        let counts = counts.map_or(Some(RowCounts::default()), |sealed| RowCounts::decode(&key, sealed.value()));
         Ok(FeedRows {
             rows: Vec::new(),
             damaged: Vec::new(),
@@ -205,20 +205,22 @@ impl Snapshot {
     }
 
     /// Returns the row that an entry at `lsn` refers to.
-    fn listed(&self, key: RowKey, lsn: Lsn) -> Result<Listed, StoreFailure> {
+    fn listed(&self, key: RowKey, lsn: Lsn) -> Result<FeedListing, StoreFailure> {
         let value = self.rows.get(key.as_bytes()).map_err(failed)?;
         let row = value.as_ref().and_then(|value| Row::decode(key.as_bytes(), value.value()));
         Ok(match row {
-            Some(row) if row.lsn != lsn => Listed::Stale,
-            Some(row) if !row.partial => Listed::Row(FeedRow { object: Bytes::copy_from_slice(row.object), lsn, key }),
+            Some(row) if row.lsn != lsn => FeedListing::Stale,
+            Some(row) if !row.partial => {
+                FeedListing::Row(FeedRow { object: Bytes::copy_from_slice(row.object), lsn, key })
+            }
             // The row is unreadable, completely or in part, or missing although nothing above the floor was
             // dropped.
-            Some(_) | None => Listed::Damaged(key),
+            Some(_) | None => FeedListing::Damaged(key),
         })
     }
 }
 
-enum Listed {
+enum FeedListing {
     Stale,
     Row(FeedRow),
     Damaged(RowKey),
@@ -226,7 +228,7 @@ enum Listed {
 
 /// Returns the row key of an entry; `None` if the entry is damaged.
 pub(super) fn row_key(key: &[u8], sealed: &[u8]) -> Option<RowKey> {
-    let (&version, rest) = unseal(Kind::Feed, key, sealed)?.split_first()?;
+    let (&version, rest) = unseal(SealedKind::Feed, key, sealed)?.split_first()?;
     let partition = key.get(..PARTITION_BYTES)?;
     (version == VERSION).then(|| RowKey::decode(&[partition, rest].concat()))?
 }

@@ -16,14 +16,14 @@ use crate::storage::engine::failed;
 use crate::storage::key::encode_partition;
 use crate::storage::rowset::{CommittedChunk, IngestRow, WriteVolume};
 
-use super::counts::Counts;
+use super::counts::RowCounts;
 use super::feed::{self, FeedEntry};
-use super::join::{Before, Change, Frozen, Source};
+use super::join::{Before, FrozenEntry, JoinSource, RowChange};
 use super::marks::{forget_marks, ingested};
 use super::rebuild::rebuild;
 use super::sorted::{Bytes, write_sorted};
 use super::{
-    COUNTS, DIGESTS, FEED, INGESTED, PIECES, REPLAY_FROM, ROWS, RowsWriter, Rules, digests, put_state, with_range,
+    COUNTS, DIGESTS, FEED, INGESTED, PIECES, REPLAY_FROM, ROWS, RowRules, RowsWriter, digests, put_state, with_range,
 };
 
 /// Limits of chunks and feeds.
@@ -64,8 +64,8 @@ impl RowsWriter {
         work: &Flush,
         throttle: &mut dyn FnMut(CommittedChunk),
     ) -> Result<WriteVolume, StoreFailure> {
-        let rows: Vec<_> = work.rows.iter().map(|(key, entry)| Frozen { key, entry }).collect();
-        let rules = Rules { lww: &work.lww, digest_key: &work.digest_key };
+        let rows: Vec<_> = work.rows.iter().map(|(key, entry)| FrozenEntry { key, entry }).collect();
+        let rules = RowRules { lww: &work.lww, digest_key: &work.digest_key };
         let mut marks = vec![(PIECES, self.reader().at().pieces + 1)];
         marks.extend(work.replay_from.map(|replay_from| (REPLAY_FROM, replay_from.0)));
         self.write(&rows, rules, &marks, &mut |chunk| {
@@ -78,7 +78,7 @@ impl RowsWriter {
     pub(in crate::storage) fn ingest(
         &mut self,
         rows: &[IngestRow],
-        rules: Rules<'_>,
+        rules: RowRules<'_>,
         throttle: &mut dyn FnMut(CommittedChunk),
     ) -> Result<WriteVolume, StoreFailure> {
         assert!(rows.is_sorted_by(|a, b| a.key < b.key), "ingested rows must be in ascending order");
@@ -92,10 +92,10 @@ impl RowsWriter {
         self.write(rows, rules, &marks, throttle)
     }
 
-    fn write<T: Source>(
+    fn write<T: JoinSource>(
         &mut self,
         mut rest: &[T],
-        rules: Rules<'_>,
+        rules: RowRules<'_>,
         marks: &[(&str, u64)],
         throttle: &mut dyn FnMut(CommittedChunk),
     ) -> Result<WriteVolume, StoreFailure> {
@@ -128,14 +128,14 @@ impl RowsWriter {
 }
 
 /// The tables with rows and the data that describes them, in a write transaction.
-pub(super) struct Tables<'txn> {
+pub(super) struct RowTables<'txn> {
     pub(super) rows: Bytes<'txn>,
     pub(super) digests: Bytes<'txn>,
     pub(super) feed: Bytes<'txn>,
     pub(super) counts: Bytes<'txn>,
 }
 
-impl<'txn> Tables<'txn> {
+impl<'txn> RowTables<'txn> {
     pub(super) fn open(transaction: &'txn WriteTransaction) -> Result<Self, StoreFailure> {
         Ok(Self {
             rows: transaction.open_table(ROWS).map_err(failed)?,
@@ -147,13 +147,13 @@ impl<'txn> Tables<'txn> {
 }
 
 /// Writes as many of `rows` as fit into a chunk, and returns how many were handled.
-fn write_chunk<T: Source>(
+fn write_chunk<T: JoinSource>(
     transaction: &WriteTransaction,
     rows: &[T],
-    rules: Rules<'_>,
+    rules: RowRules<'_>,
     bounds: Bounds,
 ) -> Result<(usize, WriteVolume), StoreFailure> {
-    let mut tables = Tables::open(transaction)?;
+    let mut tables = RowTables::open(transaction)?;
     let (mut written, mut changes) = (WriteVolume::default(), Vec::new());
     let done = write_sorted(&mut tables.rows, rows, bounds.bytes_max, |row, beneath| {
         Ok(row.join(&rules, beneath)?.map(|joined| {
@@ -175,8 +175,8 @@ fn write_chunk<T: Source>(
 /// Updates digests, feed and counts after `changes`, all of one partition. Returns false if the stored data
 /// is inconsistent.
 fn follow(
-    tables: &mut Tables<'_>,
-    changes: &[Change<'_>],
+    tables: &mut RowTables<'_>,
+    changes: &[RowChange<'_>],
     bounds: Bounds,
     written: &mut WriteVolume,
 ) -> Result<bool, StoreFailure> {
@@ -184,11 +184,11 @@ fn follow(
     let added = changes.iter().filter(|change| change.before == Before::Absent).count();
     let key = encode_partition(partition);
     let counts = match tables.counts.get(key.as_slice()).map_err(failed)? {
-        Some(sealed) => Counts::decode(&key, sealed.value()),
+        Some(sealed) => RowCounts::decode(&key, sealed.value()),
         // Without counts this is a new partition, unless the digests already have rows of it.
         None => {
             let digests = with_range(&key, |range| tables.digests.range::<&[u8]>(range)).map_err(failed)?;
-            (added == changes.len() && digests.count() == 0).then(Counts::default)
+            (added == changes.len() && digests.count() == 0).then(RowCounts::default)
         }
     };
     let Some(mut counts) = counts else { return Ok(false) };
@@ -205,7 +205,7 @@ fn follow(
 }
 
 /// Writes the counts of `partition` and returns the number of bytes written.
-pub(super) fn put_counts(table: &mut Bytes<'_>, partition: Partition, counts: Counts) -> Result<u64, StoreFailure> {
+pub(super) fn put_counts(table: &mut Bytes<'_>, partition: Partition, counts: RowCounts) -> Result<u64, StoreFailure> {
     let key = encode_partition(partition);
     let sealed = counts.encode(&key);
     table.insert(key.as_slice(), sealed.as_slice()).map_err(failed)?;

@@ -15,25 +15,25 @@ use crate::storage::memtable::MemtableEntry;
 use crate::storage::row::Row;
 use crate::storage::rowset::IngestRow;
 
-use super::Rules;
-use super::sorted::Pair;
+use super::RowRules;
+use super::sorted::KeyValue;
 
 /// Something to be joined into a row.
-pub(super) trait Source: Pair {
+pub(super) trait JoinSource: KeyValue {
     /// Returns the new row, given the stored one; `None` if nothing changes.
-    fn join(&self, rules: &Rules<'_>, beneath: Option<&[u8]>) -> Result<Option<Joined<'_>>, StoreFailure>;
+    fn join(&self, rules: &RowRules<'_>, beneath: Option<&[u8]>) -> Result<Option<JoinedRow<'_>>, StoreFailure>;
 }
 
 /// The row to be written, and how it changes digests and counts.
 #[derive(Debug)]
-pub(super) struct Joined<'a> {
+pub(super) struct JoinedRow<'a> {
     pub(super) value: Vec<u8>,
-    pub(super) change: Change<'a>,
+    pub(super) change: RowChange<'a>,
 }
 
 /// Change of one row.
 #[derive(Clone, Debug)]
-pub(super) struct Change<'a> {
+pub(super) struct RowChange<'a> {
     pub(super) key: &'a RowKey,
     /// The row's bucket in its partition.
     pub(super) bucket: u16,
@@ -54,19 +54,19 @@ pub(super) enum Before {
 }
 
 /// An entry of a memtable.
-pub(super) struct Frozen<'a> {
+pub(super) struct FrozenEntry<'a> {
     pub(super) key: &'a RowKey,
     pub(super) entry: &'a MemtableEntry,
 }
 
-impl Pair for Frozen<'_> {
+impl KeyValue for FrozenEntry<'_> {
     fn key(&self) -> &[u8] {
         self.key.as_bytes()
     }
 }
 
-impl Source for Frozen<'_> {
-    fn join(&self, rules: &Rules<'_>, beneath: Option<&[u8]>) -> Result<Option<Joined<'_>>, StoreFailure> {
+impl JoinSource for FrozenEntry<'_> {
+    fn join(&self, rules: &RowRules<'_>, beneath: Option<&[u8]>) -> Result<Option<JoinedRow<'_>>, StoreFailure> {
         let lww = rules.lww.contains(&self.key.keyspace());
         let mut row = Beneath::read(self.key, beneath);
         row.partial &= !self.entry.heals;
@@ -81,14 +81,14 @@ impl Source for Frozen<'_> {
     }
 }
 
-impl Pair for IngestRow {
+impl KeyValue for IngestRow {
     fn key(&self) -> &[u8] {
         self.key.as_bytes()
     }
 }
 
-impl Source for IngestRow {
-    fn join(&self, rules: &Rules<'_>, beneath: Option<&[u8]>) -> Result<Option<Joined<'_>>, StoreFailure> {
+impl JoinSource for IngestRow {
+    fn join(&self, rules: &RowRules<'_>, beneath: Option<&[u8]>) -> Result<Option<JoinedRow<'_>>, StoreFailure> {
         let lww = rules.lww.contains(&self.key.keyspace());
         let mut row = Beneath::read(&self.key, beneath);
         if row.before == Before::Absent && !lww {
@@ -137,13 +137,13 @@ impl<'a> Beneath<'a> {
         }
     }
 
-    fn replaced_by<'k>(&self, key: &'k RowKey, object: &[u8], lsn: Lsn, rules: &Rules<'_>) -> Joined<'k> {
+    fn replaced_by<'k>(&self, key: &'k RowKey, object: &[u8], lsn: Lsn, rules: &RowRules<'_>) -> JoinedRow<'k> {
         let place = key.place();
         let (lsn, digest) = (self.lsn.max(lsn), Digest::of_encoded(rules.digest_key, &place, object));
         let value = Row { lsn, digest, object, partial: self.partial }.encode(key.as_bytes());
         let bucket = super::digests::bucket_of(&place);
         let grown = (key.as_bytes().len() + value.len()) as i64 - self.bytes as i64;
-        Joined { value, change: Change { key, bucket, before: self.before, digest, lsn, grown } }
+        JoinedRow { value, change: RowChange { key, bucket, before: self.before, digest, lsn, grown } }
     }
 }
 

@@ -16,10 +16,10 @@ use crate::storage::key::{RowKey, encode_partition};
 use crate::storage::row::Row;
 use crate::storage::rowset::WriteVolume;
 
-use super::counts::Counts;
-use super::digests::Sums;
+use super::counts::RowCounts;
+use super::digests::BucketSums;
 use super::feed::{self, FeedEntry};
-use super::flush::{Tables, put_counts};
+use super::flush::{RowTables, put_counts};
 use super::{RowsWriter, with_range};
 
 impl RowsWriter {
@@ -27,7 +27,7 @@ impl RowsWriter {
     pub(in crate::storage) fn rebuild(&mut self, partition: Partition) -> Result<WriteVolume, StoreFailure> {
         self.commit(|transaction| {
             let mut written = WriteVolume { chunks: 1, ..WriteVolume::default() };
-            rebuild(&mut Tables::open(transaction)?, partition, &mut written)?;
+            rebuild(&mut RowTables::open(transaction)?, partition, &mut written)?;
             Ok(written)
         })
     }
@@ -35,12 +35,12 @@ impl RowsWriter {
 
 /// Rebuilds digests, feed and counts of `partition` from its rows.
 pub(super) fn rebuild(
-    tables: &mut Tables<'_>,
+    tables: &mut RowTables<'_>,
     partition: Partition,
     written: &mut WriteVolume,
 ) -> Result<(), StoreFailure> {
     let prefix = encode_partition(partition);
-    let (mut sums, mut bytes, mut by_lsn) = (Sums::default(), 0, BTreeMap::new());
+    let (mut sums, mut bytes, mut by_lsn) = (BucketSums::default(), 0, BTreeMap::new());
     for row in with_range(&prefix, |range| tables.rows.range::<&[u8]>(range)).map_err(failed)? {
         let (key, value) = row.map_err(failed)?;
         let Some(key) = RowKey::decode(key.value()) else { continue };
@@ -58,8 +58,8 @@ pub(super) fn rebuild(
     // Entries at or below the floor stay removed: their rows are gone or may have changed. So keep the floor,
     // if it is known.
     let sealed = tables.counts.get(prefix.as_slice()).map_err(failed)?;
-    let before = sealed.and_then(|sealed| Counts::decode(&prefix, sealed.value())).unwrap_or_default();
-    let mut counts = Counts { rows: sums.rows_count(), bytes, entries: 0, floor: before.floor };
+    let before = sealed.and_then(|sealed| RowCounts::decode(&prefix, sealed.value())).unwrap_or_default();
+    let mut counts = RowCounts { rows: sums.rows_count(), bytes, entries: 0, floor: before.floor };
     let entries =
         by_lsn.range((Excluded(counts.floor), Unbounded)).map(|(lsn, key)| FeedEntry::new(key, *lsn)).collect();
     written.feed_bytes += feed::append(&mut tables.feed, &mut counts, entries)?;

@@ -16,13 +16,13 @@ use crate::storage::engine::failed;
 pub(super) type Bytes<'txn> = Table<'txn, &'static [u8], &'static [u8]>;
 
 /// A value to be written under its key.
-pub(super) trait Pair {
+pub(super) trait KeyValue {
     fn key(&self) -> &[u8];
 }
 
 /// Writes `pairs` with ascending keys until their values exceed `bytes_max`, and returns how many were
 /// handled. `value` computes the new value from the stored one; with `None` the stored one stays.
-pub(super) fn write_sorted<'p, T: Pair>(
+pub(super) fn write_sorted<'p, T: KeyValue>(
     table: &mut Bytes<'_>,
     pairs: &'p [T],
     bytes_max: usize,

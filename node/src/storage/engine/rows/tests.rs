@@ -213,7 +213,7 @@ impl World {
     }
 
     fn ingest(&mut self, rows: &[IngestRow]) -> WriteVolume {
-        let rules = Rules { lww: &BTreeSet::from([LWW]), digest_key: &DIGEST_KEY };
+        let rules = RowRules { lww: &BTreeSet::from([LWW]), digest_key: &DIGEST_KEY };
         self.writer.ingest(rows, rules, &mut |_| ()).unwrap()
     }
 

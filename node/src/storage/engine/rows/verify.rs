@@ -19,8 +19,8 @@ use crate::storage::key::{PARTITION_BYTES, RowKey, decode_partition, encode_part
 use crate::storage::row::Row;
 use crate::storage::rowset::VerifyReport;
 
-use super::counts::Counts;
-use super::digests::{Sums, bucket_of};
+use super::counts::RowCounts;
+use super::digests::{BucketSums, bucket_of};
 use super::feed::{lsn_of, row_key};
 use super::snapshot::{ReadBytes, Snapshot};
 use super::with_range;
@@ -51,7 +51,7 @@ impl Snapshot {
         let size = |partition: Partition| {
             let key = encode_partition(partition);
             let sealed = self.counts.get(key.as_slice()).map_err(failed)?;
-            let counts = sealed.and_then(|sealed| Counts::decode(&key, sealed.value())).unwrap_or_default();
+            let counts = sealed.and_then(|sealed| RowCounts::decode(&key, sealed.value())).unwrap_or_default();
             Ok((partition, Amount { keys: counts.rows, bytes: counts.bytes }))
         };
         self.partitions()?.into_iter().map(size).collect()
@@ -118,7 +118,7 @@ impl Snapshot {
     }
 
     fn verify_digests(&self, partition: Partition, rows: &Rows, report: &mut VerifyReport) -> Result<(), StoreFailure> {
-        let (stored, damaged) = Sums::read(&self.digests, partition)?;
+        let (stored, damaged) = BucketSums::read(&self.digests, partition)?;
         for group in damaged {
             note(report, || format!("group {group} of the digests of {partition:?} is damaged"));
         }
@@ -145,7 +145,7 @@ impl Snapshot {
             // The partition is empty.
             return Ok((Lsn::default(), None));
         }
-        let counts = sealed.and_then(|sealed| Counts::decode(&key, sealed.value()));
+        let counts = sealed.and_then(|sealed| RowCounts::decode(&key, sealed.value()));
         if counts.is_none_or(|counts| (counts.rows, counts.bytes) != (rows.sums.rows_count(), rows.bytes)) {
             note(report, || format!("the counts of {partition:?} are wrong or unreadable"));
             report.counts_wrong.push(partition);
@@ -194,7 +194,7 @@ impl Snapshot {
 /// Summary of the rows of a partition.
 #[derive(Default)]
 struct Rows {
-    sums: Sums,
+    sums: BucketSums,
     /// Bytes of keys and values.
     bytes: u64,
     /// Buckets with unreadable rows.
@@ -203,9 +203,9 @@ struct Rows {
     listed: Vec<(Lsn, u64)>,
 }
 
-type Pairs = redb::Range<'static, &'static [u8], &'static [u8]>;
+type ReadTable = redb::Range<'static, &'static [u8], &'static [u8]>;
 
-fn range(table: &ReadBytes, partition: Partition) -> Result<Pairs, StoreFailure> {
+fn range(table: &ReadBytes, partition: Partition) -> Result<ReadTable, StoreFailure> {
     with_range(&encode_partition(partition), |range| table.range::<&[u8]>(range)).map_err(failed)
 }
 

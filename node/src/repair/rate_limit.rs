@@ -26,7 +26,7 @@ impl Moved {
 }
 
 #[derive(Debug)]
-pub(super) struct Budget {
+pub(super) struct RateLimit {
     /// Bytes and objects per second.
     rates: [u64; 2],
     /// How much may be moved now, in millionths of a byte and of an object.
@@ -34,7 +34,7 @@ pub(super) struct Budget {
     filled_at: Instant,
 }
 
-impl Budget {
+impl RateLimit {
     pub(super) fn new(bytes_per_s: u64, objects_per_s: u64) -> Self {
         let rates = [bytes_per_s.max(1), objects_per_s.max(1)];
         Self { rates, levels: rates.map(full), filled_at: Instant(0) }
@@ -73,7 +73,7 @@ mod tests {
 
     #[test]
     fn no_more_is_moved_than_the_rate_allows_and_no_wait_is_longer_than_needed() {
-        let (mut budget, mut now, mut taken) = (Budget::new(1_000, u64::MAX), Instant(5_000_000), 0);
+        let (mut budget, mut now, mut taken) = (RateLimit::new(1_000, u64::MAX), Instant(5_000_000), 0);
         while now < Instant(15_000_000) {
             let ready_at = budget.ready_at(now);
             if ready_at == now {
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn a_spent_budget_refills_with_time_up_to_the_amount_of_one_second() {
-        let mut budget = Budget::new(1_000, 10);
+        let mut budget = RateLimit::new(1_000, 10);
         let now = Instant(50_000_000);
         assert_eq!(budget.ready_at(now), now);
         budget.spend(Moved { bytes: 3_000, objects: 1 });

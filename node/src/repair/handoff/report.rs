@@ -1,4 +1,4 @@
-//! The report on what this node still has to deliver to each other node: debts and hints, also those being
+//! The report on what this node still has to deliver to each other node: missed writes and hints, also those being
 //! delivered.
 
 use std::collections::BTreeMap;
@@ -7,28 +7,28 @@ use shoal_protocol::healing::{Amount, Owed};
 use shoal_protocol::id::NodeId;
 use shoal_protocol::time::Instant;
 
-use super::{Handoff, Source};
+use super::{Handoff, JobSource};
 
 impl Handoff {
     /// Returns what each target may not have yet, ordered by node.
     #[must_use]
     pub fn undelivered(&self, now: Instant) -> Vec<Owed> {
-        let mut owed: BTreeMap<NodeId, Owed> = BTreeMap::new();
+        let mut report: BTreeMap<NodeId, Owed> = BTreeMap::new();
         let nothing = |target| Owed { target, hints: Amount::default(), hints_oldest_s: 0, partitions: Vec::new() };
         let giving = self.jobs.values().filter_map(|job| match &job.source {
-            Source::Hints { held, .. } => Some((job.target, held)),
-            Source::Debt { .. } => None,
+            JobSource::Hints { held, .. } => Some((job.target, held)),
+            JobSource::Feed { .. } => None,
         });
         for (target, held) in self.hints.waiting().chain(giving) {
-            let owed = owed.entry(target).or_insert_with(|| nothing(target));
-            owed.hints.keys += held.count();
-            owed.hints.bytes += held.bytes();
-            owed.hints_oldest_s = owed.hints_oldest_s.max(now.since(held.oldest()).as_secs());
+            let report = report.entry(target).or_insert_with(|| nothing(target));
+            report.hints.keys += held.count();
+            report.hints.bytes += held.bytes();
+            report.hints_oldest_s = report.hints_oldest_s.max(now.since(held.oldest()).as_secs());
         }
-        for (target, partition) in self.debts.iter() {
-            owed.entry(target).or_insert_with(|| nothing(target)).partitions.push(partition);
+        for (target, partition) in self.missed_writes.iter() {
+            report.entry(target).or_insert_with(|| nothing(target)).partitions.push(partition);
         }
-        owed.into_values().collect()
+        report.into_values().collect()
     }
 }
 
@@ -43,7 +43,7 @@ mod tests {
     use crate::repair::HandoffLimits;
 
     #[test]
-    fn a_hint_is_owed_until_it_is_given_back_and_a_debt_until_it_is_paid() {
+    fn hints_and_missed_writes_are_reported_until_they_are_delivered() {
         let mut handoff = Handoff::new(HandoffLimits::default());
         let (now, a, b) = (Instant(0), NodeId(1), NodeId(2));
         let partition = |n| Partition { class: Class { n, r: 0, w: 0 }, index: 7 };
@@ -57,7 +57,7 @@ mod tests {
         assert_eq!(handoff.undelivered(later), [to_a.clone(), to_b.clone()]);
         handoff.reach(later, BTreeSet::from([a]));
         handoff.tick(later, &mut Vec::new());
-        assert_eq!(handoff.undelivered(later), [to_a, to_b], "a hint that is being delivered is still owed");
+        assert_eq!(handoff.undelivered(later), [to_a, to_b], "a hint that is being delivered is still reported");
         handoff.retain_missed_writes(|_, _| false);
         assert_eq!(handoff.undelivered(later).len(), 1);
     }

@@ -1,10 +1,10 @@
-//! Debts: notes that another primary has not acknowledged a write which this node has. This node delivers
+//! Missed writes: notes that another primary has not acknowledged a write which this node has. This node delivers
 //! such writes later, from its change feed.
 //!
-//! Shape: for each (target, partition) the lsn after which the target may have missed changes. Debts are kept
+//! Shape: for each (target, partition) a *cursor*, the lsn after which the target may have missed changes. Cursors are kept
 //! in memory only, because a restarted node is compared with all others anyway.
-//! Invariants: there is at most one debt for each target and partition. A debt is paid only when a reading
-//! that began after the debt was last extended has reached the end of the feed: a key that changes again
+//! Invariants: there is at most one cursor for each target and partition. A cursor is removed only when a reading
+//! that began after the last missed write has reached the end of the feed: a key that changes again
 //! moves to the end.
 
 use std::collections::BTreeMap;
@@ -12,22 +12,22 @@ use std::collections::BTreeMap;
 use shoal_protocol::id::{Lsn, NodeId, Partition};
 
 #[derive(Debug, Default)]
-pub(super) struct Debts(BTreeMap<(NodeId, Partition), Debt>);
+pub(super) struct MissedWrites(BTreeMap<(NodeId, Partition), FeedCursor>);
 
 #[derive(Clone, Copy, Debug)]
-struct Debt {
+struct FeedCursor {
     /// The target may have missed changes after this lsn.
     after: Lsn,
-    /// Whether the debt was extended since the current reading began.
+    /// Whether another write was missed since the current reading began.
     is_renewed: bool,
 }
 
-impl Debts {
+impl MissedWrites {
     /// Notes that `target` may have missed changes after `after`.
     pub(super) fn note_missed_write(&mut self, target: NodeId, partition: Partition, after: Lsn) {
-        let debt = self.0.entry((target, partition)).or_insert(Debt { after, is_renewed: true });
-        debt.after = debt.after.min(after);
-        debt.is_renewed = true;
+        let cursor = self.0.entry((target, partition)).or_insert(FeedCursor { after, is_renewed: true });
+        cursor.after = cursor.after.min(after);
+        cursor.is_renewed = true;
     }
 
     /// Begins to read what `target` has missed. Returns one of its partitions and the lsn to read from.
@@ -36,30 +36,30 @@ impl Debts {
         Some((partition, self.read_on(target, partition)?))
     }
 
-    /// Returns the lsn to continue reading from, and marks the debt as not extended since.
+    /// Returns the lsn to continue reading from, and notes that a reading begins.
     pub(super) fn read_on(&mut self, target: NodeId, partition: Partition) -> Option<Lsn> {
-        let debt = self.0.get_mut(&(target, partition))?;
-        debt.is_renewed = false;
-        Some(debt.after)
+        let cursor = self.0.get_mut(&(target, partition))?;
+        cursor.is_renewed = false;
+        Some(cursor.after)
     }
 
     /// Notes that the target has synced the changes in `(from, through]`; `finished` if the feed has no more.
-    /// Returns whether the debt is paid.
-    pub(super) fn pay(&mut self, to: (NodeId, Partition), (from, through): (Lsn, Lsn), finished: bool) -> bool {
-        let Some(debt) = self.0.get_mut(&to) else { return true };
-        if debt.after >= from {
-            debt.after = debt.after.max(through);
+    /// Returns whether the target has caught up.
+    pub(super) fn advance(&mut self, to: (NodeId, Partition), (from, through): (Lsn, Lsn), finished: bool) -> bool {
+        let Some(cursor) = self.0.get_mut(&to) else { return true };
+        if cursor.after >= from {
+            cursor.after = cursor.after.max(through);
         }
-        let is_paid = finished && !debt.is_renewed;
-        if is_paid {
+        let is_caught_up = finished && !cursor.is_renewed;
+        if is_caught_up {
             self.0.remove(&to);
         }
-        is_paid
+        is_caught_up
     }
 
-    /// Drops the debts for which `is_owed` is false, because the target no longer holds the partition.
-    pub(super) fn keep(&mut self, is_owed: impl Fn(NodeId, Partition) -> bool) {
-        self.0.retain(|(target, partition), _| is_owed(*target, *partition));
+    /// Drops the cursors for which `is_needed` is false, because the target no longer holds the partition.
+    pub(super) fn keep(&mut self, is_needed: impl Fn(NodeId, Partition) -> bool) {
+        self.0.retain(|(target, partition), _| is_needed(*target, *partition));
     }
 
     /// Returns the nodes that have missed something.
@@ -116,20 +116,20 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_target_whose_debt_is_paid_has_every_change_it_missed(steps in steps()) {
+        fn a_target_without_a_cursor_has_every_change_it_missed(steps in steps()) {
             // For each key: the lsn of its last write, as in a feed; all its writes; the writes that the target has.
             let (mut feed, mut writes, mut has) = ([0u64; 4], vec![Vec::new(); 4], vec![Vec::<u64>::new(); 4]);
-            let (mut debts, mut lsn, mut reading) = (Debts::default(), 0, None);
+            let (mut missed_writes, mut lsn, mut reading) = (MissedWrites::default(), 0, None);
             for step in steps {
                 match step {
                     Step::Write(key, missed) => {
                         lsn += 1;
                         feed[key] = lsn;
                         writes[key].push(lsn);
-                        if missed { debts.note_missed_write(TARGET, PARTITION, Lsn(lsn - 1)) } else { has[key].push(lsn) }
+                        if missed { missed_writes.note_missed_write(TARGET, PARTITION, Lsn(lsn - 1)) } else { has[key].push(lsn) }
                     }
                     Step::Begin(rows_max) if reading.is_none() => {
-                        let Some((_, after)) = debts.begin(TARGET) else { continue };
+                        let Some((_, after)) = missed_writes.begin(TARGET) else { continue };
                         let mut found: Vec<_> = (0..4).filter(|key| feed[*key] > after.0).collect();
                         found.sort_by_key(|key| feed[*key]);
                         let finished = found.len() <= rows_max;
@@ -142,7 +142,7 @@ mod tests {
                     Step::End => {
                         let Some((from, through, finished, given)) = reading.take() else { continue };
                         given.into_iter().for_each(|(key, lsns)| has[key].extend(lsns));
-                        if debts.pay((TARGET, PARTITION), (from, through), finished) {
+                        if missed_writes.advance((TARGET, PARTITION), (from, through), finished) {
                             for key in 0..4 {
                                 prop_assert!(writes[key].iter().all(|lsn| has[key].contains(lsn)), "key {key}");
                             }

@@ -10,7 +10,7 @@ use shoal_protocol::time::WallTime;
 
 /// The content of a write, as long as a replica may still need it.
 #[derive(Debug)]
-pub(super) enum Entry {
+pub(super) enum Payload {
     /// Bound by the client's session or by a replica. Every replica gets these bytes.
     Bound { delta: Bytes },
     /// Not bound yet. A replica on another node only binds the operation; this node's own replica binds and
@@ -22,7 +22,7 @@ pub(super) enum Entry {
 
 /// What a replica is to do with a write.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Errand {
+pub(super) enum WriteRole {
     /// Bind the operation, and apply nothing yet.
     Bind,
     /// Check the delta against the stored object, then apply it.
@@ -33,24 +33,24 @@ pub(super) enum Errand {
     Hold { target: NodeId },
 }
 
-impl Entry {
+impl Payload {
     /// Returns the request for a replica; `None` if every replica was sent the write.
-    pub(super) fn request(&self, place: &Place, errand: Errand) -> Option<ReplicaRequest> {
+    pub(super) fn request(&self, place: &Place, role: WriteRole) -> Option<ReplicaRequest> {
         let place = place.clone();
         match self {
             Self::Bound { delta } => {
                 let delta = delta.clone();
-                Some(match errand {
-                    Errand::Bind | Errand::Admit => ReplicaRequest::Admit { place, delta },
-                    Errand::Apply => ReplicaRequest::Apply { place, delta, cause: ApplyCause::Write },
-                    Errand::Hold { target } => ReplicaRequest::Hold { target, place, delta },
+                Some(match role {
+                    WriteRole::Bind | WriteRole::Admit => ReplicaRequest::Admit { place, delta },
+                    WriteRole::Apply => ReplicaRequest::Apply { place, delta, cause: ApplyCause::Write },
+                    WriteRole::Hold { target } => ReplicaRequest::Hold { target, place, delta },
                 })
             }
             Self::Unbound { operation, observed, expires_at } => {
                 let (operation, expires_at, observed) = (operation.clone(), *expires_at, observed.clone());
-                Some(match errand {
-                    Errand::Bind => ReplicaRequest::Bind { place, operation, expires_at, observed },
-                    Errand::Admit | Errand::Apply | Errand::Hold { .. } => {
+                Some(match role {
+                    WriteRole::Bind => ReplicaRequest::Bind { place, operation, expires_at, observed },
+                    WriteRole::Admit | WriteRole::Apply | WriteRole::Hold { .. } => {
                         ReplicaRequest::Mint { place, operation, expires_at, observed }
                     }
                 })

@@ -1,4 +1,4 @@
-//! Writes that a primary does not acknowledge: the debts, and the fallbacks that stand in for it.
+//! Writes that a primary does not acknowledge: their handoff, and the fallbacks that stand in for it.
 
 use super::*;
 
@@ -26,20 +26,20 @@ impl Scene {
         (primaries, numbers(&list.fallbacks))
     }
 
-    fn owed(&self) -> usize {
+    fn missed_count(&self) -> usize {
         self.trace.matches("owes it to").count()
     }
 }
 
 #[test]
-fn what_a_primary_does_not_acknowledge_is_owed_to_it_by_one_that_did() {
+fn a_missed_write_is_delivered_by_one_primary_that_acknowledged_it() {
     let mut scene = Scene::new();
     scene.down(3);
     scene.start(write(None));
     scene.answer(1, PeerResponse::Admitted);
     scene.answer(1, applied());
     scene.answer(2, applied());
-    // The coordinator waits for a slow replica after it has answered the client. The debt is noted at the
+    // The coordinator waits for a slow replica after it has answered the client. The missed write is noted at the
     // deadline.
     scene.alive.insert(NodeId(3));
     scene.start(write(None));
@@ -81,7 +81,7 @@ fn a_write_with_a_short_deadline_still_waits_for_its_acks() {
 }
 
 #[test]
-fn a_write_leaves_no_debt_if_all_primaries_acknowledge_it_before_its_deadline() {
+fn a_write_is_not_missed_if_all_primaries_acknowledge_it_before_its_deadline() {
     let mut scene = Scene::new();
     scene.start(write(None));
     scene.answer(1, PeerResponse::Admitted);
@@ -90,7 +90,7 @@ fn a_write_leaves_no_debt_if_all_primaries_acknowledge_it_before_its_deadline() 
     scene.wait(500);
     scene.answer(3, applied());
     scene.wait(1_000);
-    assert_eq!(scene.owed(), 0, "{}", scene.trace);
+    assert_eq!(scene.missed_count(), 0, "{}", scene.trace);
     assert!(scene.coordinator.ops.is_empty() && scene.coordinator.asks.is_empty());
 }
 
@@ -106,8 +106,8 @@ fn a_sloppy_write_asks_one_fallback_for_each_primary_it_cannot_do_without() {
     scene.answer(primaries[0], applied());
     scene.answer(fallbacks[0], applied());
     assert!(scene.trace.contains("written with 2, 1 by fallbacks"), "{}", scene.trace);
-    // Two of three acks are enough, so only one missing primary gets a hint. The other one is owed the write.
-    assert_eq!((scene.trace.matches("hold for").count(), scene.owed()), (1, 1), "{}", scene.trace);
+    // Two of three acks are enough, so only one missing primary gets a hint. The other one gets it from a change feed.
+    assert_eq!((scene.trace.matches("hold for").count(), scene.missed_count()), (1, 1), "{}", scene.trace);
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn a_slow_primary_gets_a_stand_in_after_the_hedge_delay_and_its_own_ack_still_co
     assert!(scene.trace.contains("written with 2\n"), "{}", scene.trace);
     scene.answer(fallbacks[0], applied());
     scene.answer(primaries[2], applied());
-    assert_eq!(scene.owed(), 0);
+    assert_eq!(scene.missed_count(), 0);
 }
 
 #[test]

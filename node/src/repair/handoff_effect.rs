@@ -126,7 +126,7 @@ pub struct HandoffFigures {
     pub hints_refused: u64,
     /// Pairs of a partition and a target that may have missed changes.
     pub missed_writes: u64,
-    /// Debts and hints that could no longer be read when they were to be delivered.
+    /// Missed writes and hints that could no longer be read when they were to be delivered.
     pub missed_writes_lost: u64,
     /// Objects delivered.
     pub keys: u64,

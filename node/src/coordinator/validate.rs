@@ -1,5 +1,4 @@
-//! Checks a client's request before any replica is asked. (`doors` is for a later step: it chooses the
-//! replica that admits a write.)
+//! Checks a client's request before any replica is asked.
 //!
 //! These checks need no stored data: names, quorum sizes and access rights; that a context was sealed by this
 //! cluster for this key; that a delta belongs to the connection's session and removes only what its contexts

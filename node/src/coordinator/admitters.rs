@@ -1,8 +1,8 @@
 //! Chooses the replica that admits a write.
 //!
-//! A *door* is a replica that was asked to admit the write, which means to check it against the stored
+//! An *admitter* is a replica that was asked to admit the write, which means to check it against the stored
 //! object.
-//! Shape: one door is waited for at a time. If it does not answer within `DOOR_PATIENCE`, the next replica is
+//! Shape: one admitter is waited for at a time. If it does not answer within `ADMIT_TIMEOUT`, the next replica is
 //! asked, and the first one may still admit the write.
 //! Invariant: the write is admitted once, by the first replica that answers so.
 
@@ -14,9 +14,9 @@ use shoal_protocol::time::Instant;
 
 use super::ClusterView;
 
-/// The doors of one write that is not admitted yet.
+/// The admitters of one write that is not admitted yet.
 #[derive(Debug)]
-pub(crate) struct Doors {
+pub(crate) struct Admitters {
     /// Replicas that were not asked yet, the preferred ones first.
     candidates: Vec<NodeId>,
     at: Option<NodeId>,
@@ -25,7 +25,7 @@ pub(crate) struct Doors {
     until: Option<Instant>,
 }
 
-impl Doors {
+impl Admitters {
     /// Returns the reachable ones of `primaries` as candidates, this node's own replica first.
     pub(crate) fn of(around: ClusterView<'_>, primaries: &[NodeId]) -> Self {
         let mut candidates: Vec<NodeId> =
@@ -59,7 +59,7 @@ impl Doors {
             self.at = Some(self.candidates.remove(0)).filter(|node| around.alive.contains(node));
         }
         // This node's own replica has no time limit: it cannot die alone, only be as slow as its disk.
-        self.until = self.at.filter(|node| *node != around.me).map(|_| around.now.instant + DOOR_PATIENCE);
+        self.until = self.at.filter(|node| *node != around.me).map(|_| around.now.instant + ADMIT_TIMEOUT);
         self.at
     }
 
@@ -76,8 +76,8 @@ impl Doors {
 
     /// Stops waiting for the current replica, which was too slow.
     pub(crate) fn pass_by(&mut self) {
-        if let Some(door) = self.at.take() {
-            self.passed.insert(door);
+        if let Some(slow) = self.at.take() {
+            self.passed.insert(slow);
         }
     }
 
@@ -109,4 +109,4 @@ impl Doors {
 /// How long a replica may take to admit a write before the next one is asked as well. Guess: longer than a
 /// busy disk takes, and short enough that a write ends within half a second if its first replica has just
 /// died.
-const DOOR_PATIENCE: Duration = Duration::from_millis(200);
+const ADMIT_TIMEOUT: Duration = Duration::from_millis(200);
