@@ -22,6 +22,7 @@ use rand_core::{Rng, SeedableRng};
 use shoal_protocol::id::NodeId;
 use shoal_protocol::time::Instant;
 
+use self::probing::ProbeRequest;
 use crate::broadcasts::{Broadcasts, Fit};
 use crate::config::GossipConfig;
 use crate::health::Health;
@@ -211,9 +212,11 @@ impl Gossip {
         }
         match message.body {
             Body::Ping { sequence } => self.send(from, &Body::Ack { sequence }, out),
-            Body::Ack { sequence } => self.acked(now, (from, sequence), out),
+            Body::Ack { sequence } => self.acked(now, from, sequence, out),
             Body::Nack { sequence } => self.probes.nack(from, sequence),
-            Body::PingRequest { sequence, target } => self.probe_for(now, (from, sequence), target, out),
+            Body::PingRequest { sequence, target } => {
+                self.probe_for(now, ProbeRequest { origin: from, origin_sequence: sequence, target }, out)
+            }
             Body::Compare { summary } => self.compared(from, summary, out),
             Body::Claims => self.answer(from, &theirs, out),
             Body::Want { nodes } => self.describe_to(from, &nodes, out),

@@ -134,7 +134,7 @@ impl Probes {
     }
 
     /// Begins a probe; returns its sequence number.
-    pub(crate) fn begin(&mut self, target: NodeId, begun: Instant, (ask_at, end): (Instant, Instant)) -> u32 {
+    pub(crate) fn begin(&mut self, target: NodeId, begun: Instant, ask_at: Instant, end: Instant) -> u32 {
         let sequence = self.next_sequence();
         self.own.insert(sequence, Probe { target, begun, ask_at: Some(ask_at), end, asked: BTreeMap::new() });
         sequence
@@ -277,7 +277,7 @@ mod tests {
     #[test]
     fn only_the_target_and_the_members_asked_to_help_can_ack() {
         let (mut probes, _) = probes(0);
-        let mut begin = || probes.begin(NodeId(1), Instant(7), (Instant(0) + SECOND / 2, Instant(0) + SECOND));
+        let mut begin = || probes.begin(NodeId(1), Instant(7), Instant(0) + SECOND / 2, Instant(0) + SECOND);
         let (answered, sequence) = (begin(), begin());
         assert!(matches!(probes.ack(NodeId(1), answered), Acked::Own(Some(Instant(7)))));
         assert!(matches!(probes.ack(NodeId(2), sequence), Acked::Nothing));
@@ -291,7 +291,7 @@ mod tests {
     #[test]
     fn a_failed_probe_lists_which_helpers_sent_a_nack() {
         let (mut probes, _) = probes(0);
-        let sequence = probes.begin(NodeId(1), Instant(0), (Instant(0), Instant(0) + SECOND));
+        let sequence = probes.begin(NodeId(1), Instant(0), Instant(0), Instant(0) + SECOND);
         probes.due_to_ask(Instant(0));
         probes.asked(sequence, &[NodeId(2), NodeId(3)]);
         probes.nack(NodeId(3), sequence);

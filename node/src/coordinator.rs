@@ -49,6 +49,7 @@ use shoal_protocol::time::Instant;
 use shoal_protocol::watch::WatchAsk;
 
 use self::backlog::Backlog;
+use self::call::ReplySlot;
 pub use self::call::{Call, OpId, Origin};
 pub use self::cluster_view::ClusterView;
 pub use self::effect::{Ask, Effect, MissedWrite};
@@ -190,7 +191,8 @@ impl<T: Copy> Coordinator<T> {
 
     /// Starts a request of a client. A batch is divided into its items.
     pub fn start(&mut self, around: ClusterView<'_>, from: T, call: Call, out: &mut Vec<Effect<T>>) {
-        self.admit(around, (Origin::Outside(from), from), call, out);
+        let reply = ReplySlot { origin: Origin::Outside(from), caller: from, held: call.account.hold() };
+        self.admit(around, reply, call, out);
     }
 
     /// Takes a replica's answer to the question `ask`.
@@ -309,25 +311,26 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
-    fn insert(
-        &mut self,
-        around: ClusterView<'_>,
-        (origin, held): (Origin<T>, Hold),
-        deadline: Instant,
-        op: Op,
-    ) -> OpId {
-        let caller = match origin {
-            Origin::Outside(caller) => caller,
-            Origin::Batch { op, .. } => self.ops.get(&op).expect("a batch outlives its items").caller,
-        };
+    fn insert(&mut self, around: ClusterView<'_>, reply: ReplySlot<T>, deadline: Instant, op: Op) -> OpId {
+        let ReplySlot { origin, caller, held } = reply;
         self.next_id += 1;
         let id = OpId(self.next_id);
         self.timers.insert((deadline, id));
         self.watches_count += usize::from(op.is_watch());
         held.account().began(op.is_watch());
-        let (view, began) = (around.view, around.now.instant);
-        let (origin, wake, asked) = (Some(origin), None, None);
-        let entry = RunningOp { origin, caller, view, began, deadline, wake, asked, lingers: false, held, op };
+
+        let entry = RunningOp {
+            origin: Some(origin),
+            caller,
+            view: around.view,
+            began: around.now.instant,
+            deadline,
+            wake: None,
+            asked: None,
+            lingers: false,
+            held,
+            op,
+        };
         self.ops.insert(id, entry);
         id
     }
@@ -374,7 +377,7 @@ impl<T: Copy> Coordinator<T> {
             }
             let question = Ask { to, ask, deadline, request, caller: entry.caller };
             if let ReplicaRequest::Watch(WatchAsk::Show { place }) = &question.request
-                && !self.shows.is_first(now, (to, place), (ask, deadline))
+                && !self.shows.is_first(now, &question, place)
             {
                 continue;
             }
@@ -412,7 +415,8 @@ impl<T: Copy> Coordinator<T> {
         {
             let rest = entry.held.account().hold();
             let held = std::mem::replace(&mut entry.held, rest);
-            self.deliver(around, origin, (result, held), out);
+            let reply = ReplySlot { origin, caller: entry.caller, held };
+            self.deliver(around, reply, result, out);
         }
         if is_refused { self.remove(now, id) } else { self.retire(now, id) }
     }
@@ -448,10 +452,11 @@ impl<T: Copy> Coordinator<T> {
     fn deliver(
         &mut self,
         around: ClusterView<'_>,
-        origin: Origin<T>,
-        (result, held): (Result<ClientResponse, RequestError>, Hold),
+        reply: ReplySlot<T>,
+        result: Result<ClientResponse, RequestError>,
         out: &mut Vec<Effect<T>>,
     ) {
+        let ReplySlot { origin, held, .. } = reply;
         match origin {
             Origin::Outside(to) => out.push(Effect::Answer { to, result, held }),
             Origin::Batch { op, index } => {

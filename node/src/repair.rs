@@ -11,6 +11,7 @@
 //! with each peer, and `EXCHANGES_MAX` in all. Repair keeps to its budget. Every step can be repeated safely,
 //! because objects are merged.
 
+mod calls;
 mod damage;
 mod delivery;
 mod descent;
@@ -42,13 +43,13 @@ use shoal_protocol::object::Object;
 use shoal_protocol::peer::{PeerRequest, PeerResponse, ReplicaRequest};
 use shoal_protocol::time::Instant;
 
+use self::calls::{CallPurpose, ExchangeId, RepairCall, RepairCalls};
 use self::descent::ExchangeSide;
 use self::exchange::{Exchange, ExchangeAction, PartitionVerdict, Plan, Streams, Tag};
 use self::heal::{HealStep, Heals};
 use self::rate_limit::RateLimit;
 use self::schedule::Schedule;
 use self::scrub::Scrub;
-use crate::storage::RowKey;
 
 pub use self::handoff::Handoff;
 pub use self::handoff_effect::{
@@ -82,40 +83,6 @@ pub struct Repair {
     figures: RepairFigures,
     pulls: PullProgress,
     now: Instant,
-}
-
-/// Requests without an answer yet.
-#[derive(Debug, Default)]
-struct RepairCalls {
-    open: BTreeMap<RequestId, RepairCall>,
-    by_deadline: BTreeSet<(Instant, RequestId)>,
-    next: u64,
-}
-
-#[derive(Debug)]
-struct RepairCall {
-    to: NodeId,
-    deadline: Instant,
-    purpose: CallPurpose,
-}
-
-#[derive(Debug)]
-enum CallPurpose {
-    /// A question of an exchange, to one of its two sides.
-    Compare { with: ExchangeId, side: ExchangeSide, tag: Tag },
-    /// A page of a stream, which is being written to the rows.
-    Ingest { with: ExchangeId, partition: Partition },
-    /// Another replica's object for a damaged row.
-    Fetch(RowKey),
-    /// The restored object, which is being written in place of a damaged row.
-    Heal(RowKey),
-}
-
-/// Names an exchange. Because of the number, answers to an earlier exchange with the same peer are ignored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct ExchangeId {
-    peer: NodeId,
-    number: u64,
 }
 
 impl Repair {
@@ -176,7 +143,7 @@ impl Repair {
     /// Returns when `handle` needs the next `Tick`.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        let calls = self.calls.by_deadline.first().map(|(at, _)| *at).filter(|at| *at < NEVER);
+        let calls = self.calls.next_deadline().filter(|at| *at < NEVER);
         let exchange = self.has_room().then(|| self.schedule.next_at(|node| self.exchanges.contains_key(&node)));
         let others = [calls, exchange.flatten(), self.scrub.next_at(), self.heals.next_at(self.now)];
         others.into_iter().chain([self.blocked_until]).flatten().min()
@@ -361,7 +328,7 @@ impl Repair {
                 self.streams.positions.remove(&partition);
                 out.push(RepairEffect::Equal { partition, with: node });
             }
-            if self.schedule.record_verdict(self.now, (node, number), (partition, verdict)) {
+            if self.schedule.record_verdict(self.now, ExchangeId { peer: node, number }, partition, verdict) {
                 out.push(RepairEffect::Pulled { partition, from: node });
             } else if verdict != PartitionVerdict::Clean && self.schedule.is_wanted(partition, node) {
                 out.push(RepairEffect::NotPulled { partition, from: node });
@@ -461,32 +428,6 @@ impl Repair {
         let deadline = self.now + CALL_MAX;
         let ask = self.calls.begin(RepairCall { to, deadline, purpose });
         out.push(RepairEffect::Ask { to, ask, deadline, request });
-    }
-}
-
-impl RepairCalls {
-    fn begin(&mut self, call: RepairCall) -> RequestId {
-        self.next += 1;
-        let id = RequestId(self.next);
-        self.by_deadline.insert((call.deadline, id));
-        self.open.insert(id, call);
-        id
-    }
-
-    fn answer(&mut self, id: RequestId) -> Option<RepairCall> {
-        let call = self.open.remove(&id)?;
-        self.by_deadline.remove(&(call.deadline, id));
-        Some(call)
-    }
-
-    fn expired(&mut self, now: Instant) -> Option<RepairCall> {
-        let (_, id) = *self.by_deadline.first().filter(|(at, _)| *at <= now)?;
-        self.answer(id)
-    }
-
-    fn take(&mut self, which: impl Fn(&RepairCall) -> bool) -> Vec<RepairCall> {
-        let ids: Vec<RequestId> = self.open.iter().filter(|(_, call)| which(call)).map(|(id, _)| *id).collect();
-        ids.into_iter().filter_map(|id| self.answer(id)).collect()
     }
 }
 

@@ -183,7 +183,7 @@ impl Store {
         }
         match self.cache.get(key) {
             Some(Cached::Object(visible)) => {
-                Visible::Ready(ObjectRef::new(visible, (key, self.rules.digest_key.as_ref())))
+                Visible::Ready(ObjectRef::new(visible, key, self.rules.digest_key.as_ref()))
             }
             Some(Cached::Damaged) => Visible::Damaged,
             None => {

@@ -11,6 +11,14 @@ use crate::message::Body;
 use crate::output::Output;
 use crate::probe::{Acked, Relay, nack_after};
 
+/// A request of `origin` to probe `target` for it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ProbeRequest {
+    pub(super) origin: NodeId,
+    pub(super) origin_sequence: u32,
+    pub(super) target: NodeId,
+}
+
 impl Gossip {
     /// Probes the next member, once per period.
     pub(super) fn probe_next(&mut self, now: Instant, out: &mut Vec<Output>) {
@@ -36,7 +44,7 @@ impl Gossip {
     fn probe(&mut self, now: Instant, target: NodeId, out: &mut Vec<Output>) {
         let ask_at = now + self.health.scale(self.config.probe_timeout);
         let end = now + self.health.scale(self.config.probe_period);
-        let sequence = self.probes.begin(target, now, (ask_at, end));
+        let sequence = self.probes.begin(target, now, ask_at, end);
         self.send(target, &Body::Ping { sequence }, out);
     }
 
@@ -64,7 +72,7 @@ impl Gossip {
     }
 
     /// Handles an ack: ends the probe, or passes the ack on to the node that asked for it.
-    pub(super) fn acked(&mut self, now: Instant, (from, sequence): (NodeId, u32), out: &mut Vec<Output>) {
+    pub(super) fn acked(&mut self, now: Instant, from: NodeId, sequence: u32, out: &mut Vec<Output>) {
         match self.probes.ack(from, sequence) {
             Acked::Own(begun) => {
                 self.health.improve();
@@ -77,14 +85,9 @@ impl Gossip {
         }
     }
 
-    /// Probes `target` for another node, which knows the probe under its own sequence number.
-    pub(super) fn probe_for(
-        &mut self,
-        now: Instant,
-        (origin, origin_sequence): (NodeId, u32),
-        target: NodeId,
-        out: &mut Vec<Output>,
-    ) {
+    /// Probes a member for another node, which knows the probe under its own sequence number.
+    pub(super) fn probe_for(&mut self, now: Instant, request: ProbeRequest, out: &mut Vec<Output>) {
+        let ProbeRequest { origin, origin_sequence, target } = request;
         if target == self.own.node() {
             return self.send(origin, &Body::Ack { sequence: origin_sequence }, out);
         }

@@ -70,7 +70,8 @@ fn message() -> impl Strategy<Value = (Claim, Body, Vec<(Claim, Option<Member>)>
     })
 }
 
-fn encode((sender, body, told): &(Claim, Body, Vec<(Claim, Option<Member>)>)) -> (Bytes, Vec<Told>) {
+fn encode(message: &(Claim, Body, Vec<(Claim, Option<Member>)>)) -> (Bytes, Vec<Told>) {
+    let (sender, body, told) = message;
     let mut draft = Draft::new(sender, body, BYTES_MAX);
     let mut expected = Vec::new();
     for (claim, member) in told {

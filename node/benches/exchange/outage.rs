@@ -27,7 +27,7 @@ pub(crate) async fn run(options: &Options) -> Outcome<()> {
     let keys = Keys::write(&cluster, options).await?;
     let mut rounds = Vec::new();
     for round in 0..options.rounds {
-        rounds.push(measure(&mut cluster, &keys, (round % 3, options)).await?);
+        rounds.push(measure(&mut cluster, &keys, round % 3, options).await?);
     }
     println!("\nputs by {} clients, {} rounds\n", options.clients, options.rounds);
     println!("| | puts/s | p50 us | p99 us | longest us | CPU us | errors |");
@@ -62,7 +62,7 @@ pub(crate) async fn run(options: &Options) -> Outcome<()> {
     Ok(())
 }
 
-async fn measure(cluster: &mut Cluster, keys: &Keys, (index, options): (usize, &Options)) -> Outcome<Round> {
+async fn measure(cluster: &mut Cluster, keys: &Keys, index: usize, options: &Options) -> Outcome<Round> {
     let time = Duration::from_secs_f64(options.seconds);
     let clients = [(Kind::Put, options.clients)];
     let ([all], ()) = keys.loops(clients, sleep(time)).await?;

@@ -178,7 +178,7 @@ impl Pair {
                     *about += codec::encode(&request).len() as u64;
                     self.traffic.messages += 1;
                 }
-                self.ask(at, (index, ask), (deadline, request));
+                self.ask(at, (index, ask), deadline, request);
             }
             RepairEffect::Ingest { ask, rows, .. } => {
                 let side = &mut self.sides[index];
@@ -195,7 +195,7 @@ impl Pair {
         Ok(())
     }
 
-    fn ask(&mut self, at: usize, from: Asker, (deadline, request): (Instant, PeerRequest)) {
+    fn ask(&mut self, at: usize, from: Asker, deadline: Instant, request: PeerRequest) {
         let side = &mut self.sides[at];
         let ask = match request {
             PeerRequest::Repair(ask) => ask,
@@ -281,7 +281,8 @@ impl Pair {
         self.todo.extend(effects.into_iter().map(|effect| (index, Todo::Serve(effect))));
     }
 
-    fn answer(&mut self, at: usize, (index, ask): Asker, response: PeerResponse) {
+    fn answer(&mut self, at: usize, to: Asker, response: PeerResponse) {
+        let (index, ask) = to;
         if at != index {
             let about = match &response {
                 PeerResponse::Repair(RepairAnswer::Roots(_)) => &mut self.traffic.roots,

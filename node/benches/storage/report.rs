@@ -22,7 +22,7 @@ pub(crate) fn print_rounds(rounds: &Rounds) {
     let mut lines = vec![head.map(str::to_owned).to_vec()];
     for ((who, writers), turns) in &rounds.puts {
         let totals = rounds.totals.get(who).copied().unwrap_or_default();
-        lines.push(puts_line(rounds, (*who, *writers), turns, totals));
+        lines.push(puts_line(rounds, *who, *writers, turns, totals));
     }
     print_table(&lines);
     println!("\nbytes written per put over the whole run, and what flushes handed to redb (rows + digests + feed)");
@@ -56,7 +56,7 @@ pub(crate) fn print_rounds(rounds: &Rounds) {
     print_table(&lines);
 }
 
-fn puts_line(rounds: &Rounds, (who, writers): (Who, usize), turns: &[Measured], totals: Totals) -> Vec<String> {
+fn puts_line(rounds: &Rounds, who: Who, writers: usize, turns: &[Measured], totals: Totals) -> Vec<String> {
     let of = |figure: &dyn Fn(&Measured) -> f64| median(turns.iter().map(figure));
     // redb alone has no other files. For Shoal, the costs of the rows are those of the whole run.
     let is_shoal = matches!(who, Who::Shoal | Who::ShoalSmall);
@@ -138,11 +138,11 @@ pub(crate) fn print_goals(rounds: Option<&Rounds>, lasting: Option<&Lasting>) {
         lines.push(vec![what.into(), at, measured, if is_met { "met" } else { "missed" }.into()]);
     };
     if let Some(rounds) = rounds {
-        if let Some(ratio) = ratio(rounds, (Who::Shoal, Who::Redb), 64) {
+        if let Some(ratio) = ratio(rounds, Who::Shoal, Who::Redb, 64) {
             goal("puts, 64 writers, over redb alone", ">= 5".into(), format!("{ratio:.2}"), ratio >= 5.0);
         }
         for (who, writers) in [(Who::Shoal, 64), (Who::Shoal, 256), (Who::ShoalSmall, 64), (Who::ShoalSmall, 256)] {
-            if let Some(ratio) = ratio(rounds, (who, Who::RawLog), writers) {
+            if let Some(ratio) = ratio(rounds, who, Who::RawLog, writers) {
                 let what = format!("puts, {writers} writers, over the log alone: {}", who.name());
                 goal(&what, ">= 0.4".into(), format!("{ratio:.2}"), ratio >= 0.4);
             }
@@ -189,7 +189,7 @@ fn live_bytes(lasting: &Lasting) -> f64 {
 }
 
 /// Returns the median of the ratios within each round.
-fn ratio(rounds: &Rounds, (of, over): (Who, Who), writers: usize) -> Option<f64> {
+fn ratio(rounds: &Rounds, of: Who, over: Who, writers: usize) -> Option<f64> {
     let rate = |turn: &Measured| per_second(turn.count, turn.time);
     let (of, over) = (rounds.puts.get(&(of, writers))?, rounds.puts.get(&(over, writers))?);
     Some(median(of.iter().zip(over).map(|(of, over)| rate(of) / rate(over))))

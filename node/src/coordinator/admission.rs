@@ -12,8 +12,8 @@ use super::backlog::PendingCall;
 use super::batch::Batch;
 use super::op::Op;
 use super::watch::WATCHES_MAX;
-use super::{Call, ClusterView, Coordinator, Effect, OP_BYTES, OVERLOADED, Origin, validate};
-use crate::budget::{Hold, admits};
+use super::{Call, ClusterView, Coordinator, Effect, OP_BYTES, OVERLOADED, Origin, ReplySlot, validate};
+use crate::budget::admits;
 
 impl<T: Copy> Coordinator<T> {
     /// Starts the items of a batch. Their answers come back to the batch, which answers the client.
@@ -33,10 +33,11 @@ impl<T: Copy> Coordinator<T> {
         // The items expire at `deadline`. The batch expires after them, so that it gets their answers first.
         let expires = client.deadline + Duration::from_millis(1);
         let batch = Op::Batch(Batch::new(items.len()));
-        let id = self.insert(around, (Origin::Outside(from), held), expires, batch);
+        let id = self.insert(around, ReplySlot { origin: Origin::Outside(from), caller: from, held }, expires, batch);
         for (index, item) in items.into_iter().enumerate() {
             let call = client.clone().with(item.into());
-            self.admit(around, (Origin::Batch { op: id, index }, from), call, out);
+            let reply = ReplySlot { origin: Origin::Batch { op: id, index }, caller: from, held: call.account.hold() };
+            self.admit(around, reply, call, out);
         }
     }
 
@@ -44,26 +45,25 @@ impl<T: Copy> Coordinator<T> {
     pub(super) fn admit(
         &mut self,
         around: ClusterView<'_>,
-        (origin, caller): (Origin<T>, T),
+        mut reply: ReplySlot<T>,
         call: Call,
         out: &mut Vec<Effect<T>>,
     ) {
-        let mut held = call.account.hold();
         // A scan takes its memory in `start_waiting`.
-        if !matches!(call.request, DataRequest::Scan(_)) && !held.grow_to(OP_BYTES) {
-            self.deliver(around, origin, (Err(OVERLOADED), held), out);
+        if !matches!(call.request, DataRequest::Scan(_)) && !reply.held.grow_to(OP_BYTES) {
+            self.deliver(around, reply, Err(OVERLOADED), out);
         } else if self.backlog.admits(around.now.instant, &call) {
-            self.start_one(around, origin, (call, held), out);
+            self.start_one(around, reply, call, out);
         } else {
-            self.backlog.push(PendingCall { origin, caller, call, held });
+            self.backlog.push(PendingCall { reply, call });
         }
     }
 
     /// Starts a request that has waited for its turn. Refuses it if its deadline has passed, or if it is a
     /// read and the answer of its batch is full.
     pub(super) fn start_late(&mut self, around: ClusterView<'_>, late: PendingCall<T>, out: &mut Vec<Effect<T>>) {
-        let PendingCall { origin, call, held, .. } = late;
-        let refusal = match origin {
+        let PendingCall { reply, call } = late;
+        let refusal = match reply.origin {
             _ if call.deadline <= around.now.instant => Some(OVERLOADED),
             Origin::Batch { op, .. } if matches!(call.request, DataRequest::Get(_)) => {
                 self.ops.get(&op).and_then(|entry| entry.op.refuses_reads())
@@ -71,19 +71,13 @@ impl<T: Copy> Coordinator<T> {
             Origin::Batch { .. } | Origin::Outside(_) => None,
         };
         match refusal {
-            Some(error) => self.deliver(around, origin, (Err(error), held), out),
-            None => self.start_one(around, origin, (call, held), out),
+            Some(error) => self.deliver(around, reply, Err(error), out),
+            None => self.start_one(around, reply, call, out),
         }
     }
 
     /// Checks a request and starts its operation.
-    fn start_one(
-        &mut self,
-        around: ClusterView<'_>,
-        origin: Origin<T>,
-        (call, held): (Call, Hold),
-        out: &mut Vec<Effect<T>>,
-    ) {
+    fn start_one(&mut self, around: ClusterView<'_>, reply: ReplySlot<T>, call: Call, out: &mut Vec<Effect<T>>) {
         let Call { session, rights, account, deadline, request } = call;
         let is_watch = matches!(request, DataRequest::Watch(_));
         let op = if !is_watch || admits(WATCHES_MAX, self.watches_count, account.watches_count(), 1) {
@@ -96,10 +90,10 @@ impl<T: Copy> Coordinator<T> {
             Err(OVERLOADED)
         };
         match op {
-            Err(error) => self.deliver(around, origin, (Err(error), held), out),
+            Err(error) => self.deliver(around, reply, Err(error), out),
             Ok(op) => {
                 let is_scan = matches!(op, Op::Scan(_));
-                let id = self.insert(around, (origin, held), deadline, op);
+                let id = self.insert(around, reply, deadline, op);
                 if is_scan {
                     self.waiting.push(around.now.instant, &account, id);
                     self.start_waiting(around, out);

@@ -15,16 +15,14 @@ use std::time::Duration;
 use shoal_protocol::client::DataRequest;
 use shoal_protocol::time::Instant;
 
-use super::{Call, Origin};
-use crate::budget::{Account, Hold};
+use super::{Call, ReplySlot};
+use crate::budget::Account;
 
 /// A request that waits for its turn.
 #[derive(Debug)]
 pub(super) struct PendingCall<T> {
-    pub(super) origin: Origin<T>,
-    pub(super) caller: T,
+    pub(super) reply: ReplySlot<T>,
     pub(super) call: Call,
-    pub(super) held: Hold,
 }
 
 /// The waiting requests, by the name of the client's principal.
@@ -139,7 +137,7 @@ impl<T: Copy> Backlog<T> {
     pub(super) fn forget(&mut self, is_gone: impl Fn(T) -> bool) {
         for queue in self.queues.values_mut().chain(self.pausing.values_mut().map(|(_, queue)| queue)) {
             queue.retain(|late| {
-                let stays = !is_gone(late.caller);
+                let stays = !is_gone(late.reply.caller);
                 if !stays {
                     late.call.account.ended(false);
                 }

@@ -5,7 +5,7 @@ use shoal_protocol::client::DataRequest;
 use shoal_protocol::id::Actor;
 use shoal_protocol::time::Instant;
 
-use crate::budget::Account;
+use crate::budget::{Account, Hold};
 
 /// Where the answer to a request goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,6 +19,16 @@ pub enum Origin<T> {
         /// The position of the request in the batch.
         index: usize,
     },
+}
+
+/// The place that is reserved for the answer to a request.
+#[derive(Debug)]
+pub(super) struct ReplySlot<T> {
+    pub(super) origin: Origin<T>,
+    /// The client's request. The items of a batch all have the request that brought the batch.
+    pub(super) caller: T,
+    /// The memory that the request takes of the client's share.
+    pub(super) held: Hold,
 }
 
 /// Identifies an operation in flight.

@@ -294,13 +294,8 @@ impl ScanPages {
         merged.encode()
     }
 
-    fn repair(
-        &self,
-        cx: &mut StepContext<'_>,
-        (collection, key): &ScanPosition,
-        merged: &Object,
-        shown: &[(NodeId, Object)],
-    ) {
+    fn repair(&self, cx: &mut StepContext<'_>, position: &ScanPosition, merged: &Object, shown: &[(NodeId, Object)]) {
+        let (collection, key) = position;
         let place = Place { keyspace: self.scan.keyspace, collection: collection.clone(), key: key.clone() };
         for (node, object) in shown.iter().filter(|(_, object)| object != merged) {
             let (place, delta) = (place.clone(), merged.delta_for(object).encode());

@@ -23,8 +23,10 @@ impl SharedRows {
         &mut self,
         keys: &ContextKeys,
         conflict: Conflict,
-        shown: (Place, BTreeSet<Bytes>),
+        place: Place,
+        objects: BTreeSet<Bytes>,
     ) -> Result<Row, DecodeError> {
+        let shown = (place, objects);
         if let Some(row) = self.0.get(&shown) {
             return Ok(row.clone());
         }

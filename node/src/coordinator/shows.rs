@@ -14,6 +14,8 @@ use shoal_protocol::address::Place;
 use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::time::Instant;
 
+use super::Ask;
+
 /// The questions for changed objects that are not answered yet.
 #[derive(Debug, Default)]
 pub(super) struct Shows {
@@ -31,13 +33,9 @@ struct OpenShow {
 }
 
 impl Shows {
-    /// Returns whether `ask` must be sent. If not, it follows a question that was sent before.
-    pub(super) fn is_first(
-        &mut self,
-        now: Instant,
-        (to, place): (NodeId, &Place),
-        (ask, deadline): (RequestId, Instant),
-    ) -> bool {
+    /// Returns whether a question for the object at `place` must be sent. If not, it follows a question that was sent before.
+    pub(super) fn is_first<T>(&mut self, now: Instant, question: &Ask<T>, place: &Place) -> bool {
+        let Ask { to, ask, deadline, .. } = *question;
         let is_live = |open: &OpenShow| open.deadline >= now + ANSWERED_WITHIN;
         let first = self.leading.insert((to, place.clone()), ask);
         let mut followers = Vec::new();
@@ -83,8 +81,15 @@ const OPEN_COUNT_MIN: usize = 1_024;
 mod tests {
     use bytes::Bytes;
     use shoal_protocol::id::KeyspaceId;
+    use shoal_protocol::peer::ReplicaRequest;
+    use shoal_protocol::watch::WatchAsk;
 
     use super::*;
+
+    fn show(to: NodeId, ask: RequestId, deadline: Instant) -> Ask<()> {
+        let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: "k".into() };
+        Ask { to, ask, deadline, request: ReplicaRequest::Watch(WatchAsk::Show { place }), caller: () }
+    }
 
     #[test]
     fn the_same_object_is_asked_for_once_until_it_is_shown() {
@@ -92,7 +97,7 @@ mod tests {
         let mut shows = Shows::default();
         let late = Instant(60_000_000);
         let ask = |shows: &mut Shows, node, key, number| {
-            shows.is_first(Instant(0), (NodeId(node), &place(key)), (RequestId(number), late))
+            shows.is_first(Instant(0), &show(NodeId(node), RequestId(number), late), &place(key))
         };
         assert!(ask(&mut shows, 1, "a", 1) && ask(&mut shows, 2, "a", 2) && ask(&mut shows, 1, "b", 3));
         assert!(!ask(&mut shows, 1, "a", 4) && !ask(&mut shows, 1, "a", 5));
@@ -108,7 +113,7 @@ mod tests {
         let place =
             |number: usize| Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: number.to_string().into() };
         let (mut shows, late) = (Shows::default(), Instant(60_000_000));
-        let mut ask = |now, number| shows.is_first(Instant(now), (NodeId(1), &place(0)), (RequestId(number), late));
+        let mut ask = |now, number| shows.is_first(Instant(now), &show(NodeId(1), RequestId(number), late), &place(0));
         assert!(ask(0, 1) && !ask(1, 2));
         assert!(ask(late.0, 3), "the first may never be answered");
         assert_eq!(shows.answered(RequestId(1)), []);
@@ -116,7 +121,7 @@ mod tests {
 
         for number in 0..10 * OPEN_COUNT_MIN {
             let (now, ask) = (Instant(number as u64 * 1_000_000), RequestId(number as u64));
-            assert!(shows.is_first(now, (NodeId(1), &place(number)), (ask, now)));
+            assert!(shows.is_first(now, &show(NodeId(1), ask, now), &place(number)));
         }
         assert!(shows.open.len() <= OPEN_COUNT_MIN && shows.leading.len() <= OPEN_COUNT_MIN);
     }

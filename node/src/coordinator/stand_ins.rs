@@ -32,11 +32,7 @@ impl StandIns {
     }
 
     /// Creates the stand-ins of a write to `partition`: none if `mode` is strict.
-    pub(crate) fn of(
-        around: ClusterView<'_>,
-        mode: QuorumMode,
-        (partition, primaries): (Partition, &[NodeId]),
-    ) -> Self {
+    pub(crate) fn of(around: ClusterView<'_>, mode: QuorumMode, partition: Partition, primaries: &[NodeId]) -> Self {
         match mode {
             QuorumMode::Strict => Self::default(),
             QuorumMode::Sloppy => {

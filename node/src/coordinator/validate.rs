@@ -113,7 +113,8 @@ pub(crate) fn delta(
     around: ClusterView<'_>,
     session: Actor,
     place: &Place,
-    (bytes, contexts): (&Bytes, &[EncodedContext]),
+    bytes: &Bytes,
+    contexts: &[EncodedContext],
 ) -> Result<Object, RequestError> {
     let delta = Object::decode_delta(bytes)
         .map_err(|error| RequestError::BadRequest { reason: format!("the delta does not decode: {error}") })?;

@@ -84,6 +84,20 @@ enum WatchStage {
     Answered,
 }
 
+/// The changes that one replica reports; see `WatchAnswer::Changed`.
+struct ChangeReport {
+    keys: Vec<(Bytes, Lsn)>,
+    through: Mark,
+    is_gap: bool,
+}
+
+/// The object that one replica has under a changed key; see `WatchAnswer::Shown`.
+struct ShownRow {
+    key: Bytes,
+    object: Bytes,
+    at: Mark,
+}
+
 /// A changed key that is being read.
 #[derive(Debug)]
 struct KeyRead {
@@ -158,8 +172,10 @@ impl Watch {
     pub(crate) fn answered(&mut self, cx: &mut StepContext<'_>, from: NodeId, response: PeerResponse) -> Step {
         if let PeerResponse::Watch(answer) = response {
             return match answer {
-                WatchAnswer::Changed { keys, through, is_gap } => self.heard(cx, from, (keys, through, is_gap)),
-                WatchAnswer::Shown { key, object, at } => self.shown(cx, (from, at), key, object),
+                WatchAnswer::Changed { keys, through, is_gap } => {
+                    self.heard(cx, from, ChangeReport { keys, through, is_gap })
+                }
+                WatchAnswer::Shown { key, object, at } => self.shown(cx, from, ShownRow { key, object, at }),
             };
         }
         // If this node's view is the outdated one, `view_changed` will ask all replicas again.
@@ -249,12 +265,8 @@ impl Watch {
     }
 
     /// Takes the changes that a replica reports.
-    fn heard(
-        &mut self,
-        cx: &mut StepContext<'_>,
-        from: NodeId,
-        (keys, through, is_gap): (Vec<(Bytes, Lsn)>, Mark, bool),
-    ) -> Step {
+    fn heard(&mut self, cx: &mut StepContext<'_>, from: NodeId, report: ChangeReport) -> Step {
+        let ChangeReport { keys, through, is_gap } = report;
         self.waiting.remove(&from);
         if !matches!(self.stage, WatchStage::Waiting | WatchStage::Gathering) {
             // The next question reports the same changes again, because the mark has not moved.
@@ -334,7 +346,8 @@ impl Watch {
 
     /// Takes the object that a replica shows for a key. When enough replicas have shown theirs, the key's row is
     /// complete.
-    fn shown(&mut self, cx: &mut StepContext<'_>, (from, at): (NodeId, Mark), key: Bytes, object: Bytes) -> Step {
+    fn shown(&mut self, cx: &mut StepContext<'_>, from: NodeId, row: ShownRow) -> Step {
+        let ShownRow { key, object, at } = row;
         let Some(reading) = self.reading.get_mut(&key) else { return Step::Pending };
         if reading.reporters.get(&from).is_some_and(|reported| at.lsn < *reported) {
             // This is the answer to an earlier question, perhaps of another watch, and lacks the reported
@@ -350,7 +363,7 @@ impl Watch {
         }
         let Some(KeyRead { shown, .. }) = self.reading.remove(&key) else { return Step::Pending };
         let place = Place { key, ..self.place.clone() };
-        let Ok(row) = cx.shared_rows.merged(cx.around.context_keys, self.conflict, (place, shown)) else {
+        let Ok(row) = cx.shared_rows.merged(cx.around.context_keys, self.conflict, place, shown) else {
             // A replica has shown bytes that are no object.
             let (replied, needed) = self.quorum(cx).reach(|node| *node != from);
             return self.answer(Err(RequestError::Unavailable { replied, needed }));

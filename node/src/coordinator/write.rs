@@ -78,9 +78,9 @@ impl Write {
     /// Creates a write from a delta that the session of the client's connection has bound.
     pub(crate) fn bound(around: ClusterView<'_>, session: Actor, write: client::Write) -> Result<Self, RequestError> {
         let info = validate::keyspace(around, write.place.keyspace)?;
-        let delta = validate::delta(around, session, &write.place, (&write.delta, &write.contexts))?;
+        let delta = validate::delta(around, session, &write.place, &write.delta, &write.contexts)?;
         let wanted = validate::Wanted { w: write.w, quorum: write.quorum };
-        let mut op = Self::new(around, info, (write.place, wanted), Payload::Bound { delta: write.delta })?;
+        let mut op = Self::new(around, info, write.place, wanted, Payload::Bound { delta: write.delta })?;
         op.bound = Some((delta.context().clone(), delta.hlc_max()));
         Ok(op)
     }
@@ -88,7 +88,8 @@ impl Write {
     fn new(
         around: ClusterView<'_>,
         info: &KeyspaceInfo,
-        (place, wanted): (Place, validate::Wanted),
+        place: Place,
+        wanted: validate::Wanted,
         payload: Payload,
     ) -> Result<Self, RequestError> {
         let partition = validate::place(info, &place)?;
@@ -96,7 +97,7 @@ impl Write {
         let primaries = around.rings.owners(partition);
         let admitters = Admitters::of(around, &primaries);
         let mode = wanted.quorum.unwrap_or(info.spec.quorum);
-        let stand_ins = StandIns::of(around, mode, (partition, &primaries));
+        let stand_ins = StandIns::of(around, mode, partition, &primaries);
         let (replied, needed) = tally.reach(|node| around.alive.contains(node));
         // Only a primary can bind an operation.
         let cannot_bind = matches!(payload, Payload::Unbound { .. }) && !admitters.has_more();

@@ -115,7 +115,8 @@ impl Descent {
     pub(super) fn new(
         partition: Partition,
         keyspaces: BTreeSet<KeyspaceId>,
-        (position, since): (Option<StreamPosition>, Option<u64>),
+        position: Option<StreamPosition>,
+        since: Option<u64>,
     ) -> Self {
         let stage = DescentStage::root();
         let mut descent = Self { partition, keyspaces, stage, may_stream: true, position, since };
@@ -179,8 +180,8 @@ impl Descent {
                 PeerResponse::Repair(RepairAnswer::Nodes(hashes)),
             ) => {
                 let moved = Moved { bytes: hashes.len() as u64 * HASH_BYTES, objects: 0 };
-                if let Some(both) = pair.answered(side, hashes) {
-                    self.descend(&both);
+                if let Some((here, there)) = pair.answered(side, hashes) {
+                    self.descend(&here, &there);
                 }
                 moved
             }
@@ -194,8 +195,8 @@ impl Descent {
                 let keys: BTreeMap<_, _> =
                     keys.into_iter().map(|(place, digest)| (RowKey::new(partition, &place), digest)).collect();
                 let moved = Moved { bytes: keys.keys().map(bytes).sum::<usize>() as u64, objects: 0 };
-                if let Some(both) = pair.answered(side, KeyListing { keys, through }) {
-                    self.compare_keys(both);
+                if let Some((here, there)) = pair.answered(side, KeyListing { keys, through }) {
+                    self.compare_keys(here, there);
                 }
                 moved
             }
@@ -256,7 +257,7 @@ impl Descent {
         }
     }
 
-    fn descend(&mut self, (here, there): &(Vec<u64>, Vec<u64>)) {
+    fn descend(&mut self, here: &[u64], there: &[u64]) {
         let DescentStage::Nodes { level, nodes, .. } = &self.stage else { return };
         let Some(fanout) = fanout(*level).filter(|fanout| {
             let expected = nodes.len() * usize::from(*fanout);
@@ -282,7 +283,7 @@ impl Descent {
         }
     }
 
-    fn compare_keys(&mut self, (here, there): (KeyListing, KeyListing)) {
+    fn compare_keys(&mut self, here: KeyListing, there: KeyListing) {
         let DescentStage::Keys { buckets, .. } = &self.stage else { return };
         let through = here.through.min(there.through);
         let rest: Vec<u16> = buckets.iter().filter(|bucket| **bucket > through).copied().collect();

@@ -115,7 +115,7 @@ impl Exchange {
             // The root is removed, so the next comparison includes all rows again, in case looking only at
             // changes has missed one.
             let since = self.equal.remove(&partition);
-            self.descents.insert(partition, Descent::new(partition, keyspaces, (position, since)));
+            self.descents.insert(partition, Descent::new(partition, keyspaces, position, since));
         }
         for (partition, descent) in &mut self.descents {
             match descent.next() {
@@ -152,8 +152,8 @@ impl Exchange {
                     return Moved::default();
                 }
                 let moved = Moved { bytes: roots.len() as u64 * ROOT_BYTES, objects: 0 };
-                if let Some(both) = pair.answered(side, roots) {
-                    self.compare_roots(&both);
+                if let Some((here, there)) = pair.answered(side, roots) {
+                    self.compare_roots(&here, &there);
                 }
                 moved
             }
@@ -215,7 +215,7 @@ impl Exchange {
         self.todo.is_empty() && self.roots.is_none() && self.differing.is_empty() && self.descents.is_empty()
     }
 
-    fn compare_roots(&mut self, (here, there): &(Vec<Option<Root>>, Vec<Option<Root>>)) {
+    fn compare_roots(&mut self, here: &[Option<Root>], there: &[Option<Root>]) {
         let Some(Roots { partitions, .. }) = self.roots.take() else { return };
         for (partition, (here, there)) in partitions.into_iter().zip(here.iter().zip(there)) {
             match (here, there) {

@@ -363,7 +363,7 @@ impl Handoff {
         let (target, partition) = (job.target, job.partition);
         match &mut job.source {
             JobSource::Feed { from, through, finished } => {
-                let is_caught_up = self.missed_writes.advance((target, partition), (*from, *through), *finished);
+                let is_caught_up = self.missed_writes.advance((target, partition), *from, *through, *finished);
                 match if is_caught_up { None } else { self.missed_writes.read_on(target, partition) } {
                     Some(after) => {
                         *from = after;

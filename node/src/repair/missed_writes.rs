@@ -45,7 +45,7 @@ impl MissedWrites {
 
     /// Notes that the target has synced the changes in `(from, through]`; `finished` if the feed has no more.
     /// Returns whether the target has caught up.
-    pub(super) fn advance(&mut self, to: (NodeId, Partition), (from, through): (Lsn, Lsn), finished: bool) -> bool {
+    pub(super) fn advance(&mut self, to: (NodeId, Partition), from: Lsn, through: Lsn, finished: bool) -> bool {
         let Some(cursor) = self.0.get_mut(&to) else { return true };
         if cursor.after >= from {
             cursor.after = cursor.after.max(through);
@@ -142,7 +142,7 @@ mod tests {
                     Step::End => {
                         let Some((from, through, finished, given)) = reading.take() else { continue };
                         given.into_iter().for_each(|(key, lsns)| has[key].extend(lsns));
-                        if missed_writes.advance((TARGET, PARTITION), (from, through), finished) {
+                        if missed_writes.advance((TARGET, PARTITION), from, through, finished) {
                             for key in 0..4 {
                                 prop_assert!(writes[key].iter().all(|lsn| has[key].contains(lsn)), "key {key}");
                             }

@@ -111,11 +111,18 @@ impl Objects {
         match (case, response) {
             (Case::Fetching { .. } | Case::Reading { .. }, PeerResponse::Same) => {}
             (Case::Fetching { key, is_here }, PeerResponse::State { object, digest }) => {
-                self.fetched(number, (key, is_here), (object, *digest));
+                match Object::decode_shared(object) {
+                    Ok(_) if !is_here => self.apply(number, &key, vec![(ExchangeSide::Here, object.clone())]),
+                    Ok(theirs) => {
+                        self.asks.push_back(get(ExchangeSide::Here, number, &key, Some(*digest)));
+                        self.cases.insert(number, Case::Reading { key, theirs: Box::new(theirs) });
+                    }
+                    Err(_) => self.has_failed = true,
+                }
                 return Moved { bytes: object.len() as u64, objects: 1 };
             }
             (Case::Reading { key, theirs }, PeerResponse::State { object, .. }) => {
-                return self.read(number, &key, (theirs, object));
+                return self.read(number, &key, theirs, object);
             }
             (Case::Joining { left }, PeerResponse::Applied(_)) => {
                 if left > 1 {
@@ -134,18 +141,7 @@ impl Objects {
         Moved::default()
     }
 
-    fn fetched(&mut self, number: u32, (key, is_here): (RowKey, bool), (object, digest): (&Bytes, Digest)) {
-        match Object::decode_shared(object) {
-            Ok(_) if !is_here => self.apply(number, &key, vec![(ExchangeSide::Here, object.clone())]),
-            Ok(theirs) => {
-                self.asks.push_back(get(ExchangeSide::Here, number, &key, Some(digest)));
-                self.cases.insert(number, Case::Reading { key, theirs: Box::new(theirs) });
-            }
-            Err(_) => self.has_failed = true,
-        }
-    }
-
-    fn read(&mut self, number: u32, key: &RowKey, (theirs, ours): (Box<Object>, &Bytes)) -> Moved {
+    fn read(&mut self, number: u32, key: &RowKey, theirs: Box<Object>, ours: &Bytes) -> Moved {
         let Ok(ours) = Object::decode_shared(ours) else {
             self.has_failed = true;
             return Moved::default();

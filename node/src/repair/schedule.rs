@@ -17,6 +17,7 @@ use rand_core::{Rng, SeedableRng};
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::time::Instant;
 
+use super::calls::ExchangeId;
 use super::exchange::PartitionVerdict;
 
 #[derive(Debug)]
@@ -168,9 +169,11 @@ impl Schedule {
     pub(super) fn record_verdict(
         &mut self,
         now: Instant,
-        (node, number): (NodeId, u64),
-        (partition, verdict): (Partition, PartitionVerdict),
+        exchange: ExchangeId,
+        partition: Partition,
+        verdict: PartitionVerdict,
     ) -> bool {
+        let ExchangeId { peer: node, number } = exchange;
         let is_wanted = self.is_wanted(partition, node);
         let peer = self.peers.entry(node).or_default();
         let is_again = match verdict {
@@ -305,15 +308,31 @@ mod tests {
         schedule.take(now, NOBODY);
         let pulls = BTreeSet::from([(partition(2), A)]);
         schedule.want(now, 7, &pulls);
-        assert!(!schedule.record_verdict(now, (A, 7), (partition(2), PartitionVerdict::Clean)), "it began before");
+        assert!(
+            !schedule.record_verdict(now, ExchangeId { peer: A, number: 7 }, partition(2), PartitionVerdict::Clean),
+            "it began before"
+        );
         assert_eq!(schedule.take(now, NOBODY), Some((A, vec![partition(2)])));
-        assert!(!schedule.record_verdict(now, (A, 8), (partition(2), PartitionVerdict::Absent)));
+        assert!(!schedule.record_verdict(
+            now,
+            ExchangeId { peer: A, number: 8 },
+            partition(2),
+            PartitionVerdict::Absent
+        ));
         assert_eq!(schedule.take(now, NOBODY), None, "not at once again");
         let later = schedule.next_at(NOBODY).unwrap();
         assert_eq!(schedule.take(later, NOBODY), Some((A, vec![partition(2)])));
-        assert!(schedule.record_verdict(later, (A, 9), (partition(2), PartitionVerdict::Clean)));
+        assert!(schedule.record_verdict(
+            later,
+            ExchangeId { peer: A, number: 9 },
+            partition(2),
+            PartitionVerdict::Clean
+        ));
         schedule.want(later, 9, &pulls);
-        assert!(!schedule.record_verdict(later, (A, 10), (partition(2), PartitionVerdict::Clean)), "it was done");
+        assert!(
+            !schedule.record_verdict(later, ExchangeId { peer: A, number: 10 }, partition(2), PartitionVerdict::Clean),
+            "it was done"
+        );
         assert_eq!(schedule.pulls(), (1, 1));
         schedule.want(later, 10, &BTreeSet::new());
         schedule.want(later, 10, &pulls);
@@ -328,7 +347,7 @@ mod tests {
         schedule.take(now, NOBODY);
         let mut waits = Vec::new();
         for number in 0..9 {
-            schedule.record_verdict(now, (A, number), (partition(1), PartitionVerdict::Failed));
+            schedule.record_verdict(now, ExchangeId { peer: A, number }, partition(1), PartitionVerdict::Failed);
             let next = schedule.next_at(NOBODY).unwrap();
             waits.push(next.since(now));
             now = next;

@@ -168,7 +168,7 @@ impl<T: Clone> RowServer<T> {
             }
             RepairAsk::Nodes { partition, level, nodes } => {
                 if let Some(tree) = self.trees.get(&partition) {
-                    return answer_nodes(from, tree, (level, &nodes), out);
+                    return answer_nodes(from, tree, level, &nodes, out);
                 }
                 self.unread.push_back((id, partition));
                 About::Nodes { partition, level, nodes }
@@ -190,7 +190,7 @@ impl<T: Clone> RowServer<T> {
         for cell in unlisted.into_iter().flatten() {
             let Some(state) = self.cells.get_mut(&cell) else { continue };
             if let Some(filled) = state.filled.take() {
-                self.look(id, (cell, &filled), out);
+                self.look(id, cell, &filled, out);
                 self.cells.entry(cell).or_default().filled = Some(filled);
             } else {
                 state.listing.push_back((id, state.changes));
@@ -205,7 +205,7 @@ impl<T: Clone> RowServer<T> {
         let Some(state) = self.cells.get_mut(&cell) else { return };
         let Some((id, changes)) = state.listing.pop_front() else { return };
         let is_current = changes == state.changes;
-        self.look(id, (cell, &partitions), out);
+        self.look(id, cell, &partitions, out);
         if is_current {
             self.cells.entry(cell).or_default().filled = Some(partitions);
         }
@@ -243,7 +243,7 @@ impl<T: Clone> RowServer<T> {
             Some(About::Nodes { level, nodes, .. }) => {
                 let (level, nodes) = (*level, std::mem::take(nodes));
                 if let Some(OpenQuery { from, .. }) = self.questions.remove(&id) {
-                    answer_nodes(from, &tree, (level, &nodes), out);
+                    answer_nodes(from, &tree, level, &nodes, out);
                 }
             }
             Some(About::Keys { .. } | About::Sizes { .. }) | None => {}
@@ -307,7 +307,7 @@ impl<T: Clone> RowServer<T> {
     }
 
     /// Adds what is known about a cell's partitions to a question, and requests the rest.
-    fn look(&mut self, id: QuestionId, (cell, filled): (CellId, &Filled), out: &mut Vec<ServeEffect<T>>) {
+    fn look(&mut self, id: QuestionId, cell: CellId, filled: &Filled, out: &mut Vec<ServeEffect<T>>) {
         let count = self.cells_count;
         let Some(state) = self.cells.get(&cell) else { return };
         let Some(OpenQuery { about, .. }) = self.questions.get_mut(&id) else { return };
@@ -385,7 +385,7 @@ fn is_bounded(ask: &RepairAsk) -> bool {
     }
 }
 
-fn answer_nodes<T>(from: T, tree: &Tree, (level, nodes): (u8, &[u16]), out: &mut Vec<ServeEffect<T>>) {
+fn answer_nodes<T>(from: T, tree: &Tree, level: u8, nodes: &[u16], out: &mut Vec<ServeEffect<T>>) {
     match tree.children(level, nodes) {
         Some(hashes) => {
             let response = PeerResponse::Repair(RepairAnswer::Nodes(hashes));

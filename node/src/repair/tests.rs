@@ -15,7 +15,7 @@ use bytes::Bytes;
 use shoal_protocol::id::{Class, KeyspaceId};
 
 use super::*;
-use crate::storage::{BucketDigest, BucketKeys, PartitionDigests, VerifyReport};
+use crate::storage::{BucketDigest, BucketKeys, PartitionDigests, RowKey, VerifyReport};
 
 const CLASS: Class = Class { n: 2, r: 0, w: 0 };
 const KEYSPACES: [KeyspaceId; 2] = [KeyspaceId(1), KeyspaceId(9)];
@@ -23,10 +23,13 @@ const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 type Objects = BTreeMap<RowKey, Object>;
 
+/// The index of the side that asks, and its id for the question.
+type Asker = (usize, RequestId);
+
 /// A node. All of its data is synced.
 struct Side {
     repair: Repair,
-    server: RowServer<(usize, RequestId)>,
+    server: RowServer<Asker>,
     objects: Objects,
     pulled: Vec<(Partition, NodeId)>,
     is_synced: bool,
@@ -219,7 +222,7 @@ impl Rig {
     }
 
     /// Lets a node's server answer a question, and gives it the data that it requests.
-    fn serve(&mut self, at: usize, from: (usize, RequestId), ask: RepairAsk) {
+    fn serve(&mut self, at: usize, from: Asker, ask: RepairAsk) {
         let side = &mut self.sides[at];
         let is_shown = from.0 == at || side.is_synced;
         let shown = ask.partitions().iter().copied().filter(|_| is_shown).collect();
@@ -256,7 +259,8 @@ impl Rig {
         }
     }
 
-    fn answer_asker(&mut self, at: usize, (index, ask): (usize, RequestId), response: PeerResponse) {
+    fn answer_asker(&mut self, at: usize, to: Asker, response: PeerResponse) {
+        let (index, ask) = to;
         if at != index {
             self.bytes += shoal_protocol::codec::encode(&response).len() as u64;
             if at == 1 && self.lost.is_some_and(|lost| lost(&response)) {

@@ -151,7 +151,7 @@ mod tests {
 
     const STORE: Actor = Actor(5);
 
-    fn add(element: i64, (n, prev): (u64, u64), visible: &Object) -> Object {
+    fn add(element: i64, n: u64, prev: u64, visible: &Object) -> Object {
         let operation = Operation::SetAdd { element: Element::Int(element) };
         let mint = Mint { dot: Dot { actor: STORE, n }, prev, hlc: Hlc::default(), total: None };
         bound(&operation, None, visible, mint).unwrap()
@@ -160,16 +160,16 @@ mod tests {
     /// This store minted dots 5 and 9 for an object and lost its row. The other replica that was asked has only the first.
     #[test]
     fn continuing_from_a_healed_object_would_remove_lost_content_at_other_replicas() {
-        let first = add(1, (5, 0), &Object::default());
-        let second = add(2, (9, 5), &first);
+        let first = add(1, 5, 0, &Object::default());
+        let second = add(2, 9, 5, &first);
         let (healed, third_replica) = (first.clone(), merge(&first, &second));
         let elements = |object: &Object| {
             let View::Set(elements) = object.view(Conflict::Siblings, WallTime(0)) else { panic!("{object:?}") };
             elements.len()
         };
-        let going_on = add(3, (20, healed.context().max(STORE)), &healed);
+        let going_on = add(3, 20, healed.context().max(STORE), &healed);
         assert_eq!(elements(&merge(&third_replica, &going_on)), 2, "the second add is taken for removed");
-        let careful = add(3, (20, 19), &healed);
+        let careful = add(3, 20, 19, &healed);
         assert_eq!(elements(&merge(&third_replica, &careful)), 3);
     }
 }

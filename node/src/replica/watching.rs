@@ -61,7 +61,7 @@ impl<T: Clone> Replica<T> {
         }
         let Some(after) = after.filter(|mark| mark.store == self.store.leases().incarnation) else {
             let through = self.store.feed_limit();
-            return out.push(self.changed(from, (Vec::new(), through, true)));
+            return out.push(self.changed(from, Vec::new(), through, true));
         };
         if self.watches.askers.len() >= WATCHES_MAX {
             return out.push(refuse(from, Refusal::Overloaded));
@@ -79,7 +79,7 @@ impl<T: Clone> Replica<T> {
         let Changed { id, keys, through, is_gap } = found;
         if let Some(from) = self.watches.take(id) {
             let keys = keys.into_iter().map(|(key, lsn)| (key.place().key, lsn)).collect();
-            out.push(self.changed(from, (keys, through, is_gap)));
+            out.push(self.changed(from, keys, through, is_gap));
         }
     }
 
@@ -89,7 +89,7 @@ impl<T: Clone> Replica<T> {
             let through = self.store.unwatch(id);
             let Some(from) = self.watches.take(id) else { return };
             let answer = match through {
-                Some(through) => self.changed(from, (Vec::new(), through, false)),
+                Some(through) => self.changed(from, Vec::new(), through, false),
                 None => refuse(from, Refusal::Storage),
             };
             out.push(answer);
@@ -101,7 +101,7 @@ impl<T: Clone> Replica<T> {
         Mark { store: self.store.leases().incarnation, lsn }
     }
 
-    fn changed(&self, to: T, (keys, through, is_gap): (Vec<(Bytes, Lsn)>, Lsn, bool)) -> ReplicaEffect<T> {
+    fn changed(&self, to: T, keys: Vec<(Bytes, Lsn)>, through: Lsn, is_gap: bool) -> ReplicaEffect<T> {
         let answer = WatchAnswer::Changed { keys, through: self.mark(through), is_gap };
         ReplicaEffect::Answer { to, response: PeerResponse::Watch(answer) }
     }

@@ -50,7 +50,8 @@ impl<'a> Assignment<'a> {
         holders: &'a [ShareHolder],
         shares: &'a Shares,
         scores: &'a [Vec<Score>],
-        (replicas, partitions_count): (usize, usize),
+        replicas: usize,
+        partitions_count: usize,
     ) -> Self {
         let zones_count = holders.iter().map(|holder| holder.zone + 1).max().unwrap_or(0);
         let mut assignment = Self {
@@ -106,7 +107,7 @@ impl<'a> Assignment<'a> {
             search.begin(self.index(Stop::Node(node)), Stop::Node(node));
         }
         while let Some((stop, cost)) = search.next(|stop| self.index(stop)) {
-            self.steps(stop, |next, more| search.reach(self.index(next), next, (stop, cost + more)));
+            self.steps(stop, |next, more| search.reach(self.index(next), next, stop, cost + more));
         }
         let with_room = (0..self.loads.len()).filter(|&node| self.loads[node] < self.shares.caps[node]);
         let reached = with_room.filter_map(|node| Some((search.costs[self.index(Stop::Node(node))]?, node)));
@@ -208,7 +209,7 @@ impl Search {
         Some((stop, self.costs[index]?))
     }
 
-    fn reach(&mut self, index: usize, stop: Stop, (before, cost): (Stop, i64)) {
+    fn reach(&mut self, index: usize, stop: Stop, before: Stop, cost: i64) {
         if self.costs[index].is_some_and(|known| known <= cost) {
             return;
         }
@@ -273,7 +274,7 @@ mod tests {
             let shares = Shares { zone_cap, caps, unusable: Vec::new() };
             let mut score = || Score((rng.next_u64() >> 20).cast_signed());
             let scores: Vec<Vec<Score>> = (0..4).map(|_| (0..PARTITIONS).map(|_| score()).collect()).collect();
-            let assignment = Assignment::of(&holders, &shares, &scores, (REPLICAS, PARTITIONS));
+            let assignment = Assignment::of(&holders, &shares, &scores, REPLICAS, PARTITIONS);
             let owned =
                 (0..PARTITIONS).flat_map(|index| assignment.owners(index).into_iter().map(move |node| (node, index)));
             let cost: i64 = owned.map(|(node, partition)| scores[node][partition].0).sum();
@@ -290,7 +291,7 @@ mod tests {
         let holders = [0, 0, 1].map(|zone| ShareHolder { zone, weight: 1 });
         let shares = Shares { zone_cap: 1, caps: vec![1, 1, 1], unusable: Vec::new() };
         let scores = [1, 2, 3].map(|score| vec![Score(score); 2]);
-        let assignment = Assignment::of(&holders, &shares, &scores, (2, 2));
+        let assignment = Assignment::of(&holders, &shares, &scores, 2, 2);
         assert_eq!(assignment.loads, [1, 1, 2]);
     }
 }

@@ -56,7 +56,7 @@ impl Placement {
         let scores: Vec<Vec<Score>> =
             nodes.iter().map(|(node, role)| Score::of_node(*node, role.weight, partitions_count)).collect();
         let partitions = usize::from(partitions_count);
-        let assignment = Assignment::of(&holders, &shares, &scores, (replicas, partitions));
+        let assignment = Assignment::of(&holders, &shares, &scores, replicas, partitions);
         let lists = (0..partitions).map(|index| list(&ids, &holders, &assignment, index));
         let reported = ids.iter().zip(&shares.unusable).filter(|(_, slots)| **slots > 0);
         Self { lists: lists.collect(), unusable: reported.map(|(&node, &slots)| (node, slots)).collect() }

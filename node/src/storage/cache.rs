@@ -87,8 +87,12 @@ pub struct ObjectRef<'a> {
 }
 
 impl<'a> ObjectRef<'a> {
-    pub(super) const fn new(visible: &'a mut VisibleObject, of: (&'a RowKey, Option<&'a DigestKey>)) -> Self {
-        Self { visible, key: of.0, digest_key: of.1 }
+    pub(super) const fn new(
+        visible: &'a mut VisibleObject,
+        key: &'a RowKey,
+        digest_key: Option<&'a DigestKey>,
+    ) -> Self {
+        Self { visible, key, digest_key }
     }
 
     /// Returns the lsn of the newest delta in the object. The object may be shown once `synced` has reached
@@ -184,7 +188,7 @@ impl Cache {
     }
 
     /// Joins `delta` into the object of `key`, if it is cached.
-    pub(super) fn join(&mut self, key: &RowKey, (delta, lsn): (&Object, Lsn), is_lww: bool) -> Option<CacheJoin> {
+    pub(super) fn join(&mut self, key: &RowKey, delta: &Object, lsn: Lsn, is_lww: bool) -> Option<CacheJoin> {
         let slot = self.slots.get_mut(key)?;
         let Cached::Object(visible) = &mut slot.cached else { return None };
         let object = visible.held.change();

@@ -42,15 +42,14 @@ impl Store {
         self.progress.append(lsn);
         let Logged { bytes, heals } = logged;
         let is_lww = self.rules.lww.contains(&key.keyspace());
-        let bytes = match self.cache.join(key, (delta, lsn), is_lww) {
+        let bytes = match self.cache.join(key, delta, lsn, is_lww) {
             Some(CacheJoin { whole: Some(whole), lost }) => {
-                self.memtables.hold(key, &whole, (lsn, heals));
+                self.memtables.hold(key, &whole, lsn, heals);
                 if lost.is_empty() { bytes } else { whole }
             }
             at_hand => {
                 let lost = at_hand.map(|joined| joined.lost);
-                self.join_delta(key, Delta { object: delta, bytes: &bytes, lsn, heals }, (is_lww, lost))
-                    .unwrap_or(bytes)
+                self.join_delta(key, Delta { object: delta, bytes: &bytes, lsn, heals }, is_lww, lost).unwrap_or(bytes)
             }
         };
         self.watches.joined(key, lsn);
@@ -67,7 +66,8 @@ impl Store {
         &mut self,
         key: &RowKey,
         delta: Delta<'_>,
-        (is_lww, lost_here): (bool, Option<Context>),
+        is_lww: bool,
+        lost_here: Option<Context>,
     ) -> Option<Bytes> {
         let mut lost = lost_here.clone().unwrap_or_default();
         self.memtables.join(key, delta, is_lww.then_some(&mut lost));
@@ -76,7 +76,7 @@ impl Store {
         }
         let removal = Object::of_context(lost);
         if lost_here.is_some_and(|known| !known.covers_all(removal.context())) {
-            self.cache.join(key, (&removal, delta.lsn), is_lww);
+            self.cache.join(key, &removal, delta.lsn, is_lww);
         }
         Some(merge(delta.object, &removal).encode())
     }

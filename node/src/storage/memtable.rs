@@ -75,7 +75,7 @@ impl Memtable {
 
     /// Replaces an entry by the canonical bytes of a whole object that already contains it. Takes the lsn of
     /// the newest delta, and whether it repairs a damaged row. This avoids decoding the entry.
-    pub(super) fn hold(&mut self, key: &RowKey, whole: &[u8], (lsn, heals): (Lsn, bool)) {
+    pub(super) fn hold(&mut self, key: &RowKey, whole: &[u8], lsn: Lsn, heals: bool) {
         self.last = self.last.max(lsn);
         self.orders.note(key, lsn);
         let mut entry = MemtableEntry { held: EntryForm::Encoded(whole.into()), joined_count: 1, lsn, heals };

@@ -65,8 +65,8 @@ impl Memtables {
     }
 
     /// Replaces the entry of an object by the whole object.
-    pub(super) fn hold(&mut self, key: &RowKey, whole: &[u8], up_to: (Lsn, bool)) {
-        self.active.hold(key, whole, up_to);
+    pub(super) fn hold(&mut self, key: &RowKey, whole: &[u8], lsn: Lsn, heals: bool) {
+        self.active.hold(key, whole, lsn, heals);
     }
 
     /// Removes what is held of `extent` up to an lsn, except for the piece being flushed.

@@ -28,7 +28,7 @@ impl Write {
         let expires_at = info.spec.ttl_s.map(|s| WallTime(around.now.wall.0 + u64::from(s) * 1_000));
         let payload = Payload::Unbound { operation: Box::new(operate.operation), observed, expires_at };
         let wanted = validate::Wanted { w: operate.w, quorum: operate.quorum };
-        Self::new(around, info, (operate.place, wanted), payload)
+        Self::new(around, info, operate.place, wanted, payload)
     }
 
     pub(super) fn is_unbound(&self) -> bool {

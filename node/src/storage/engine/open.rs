@@ -142,7 +142,7 @@ impl<D: Disk> Engine<D> {
         let at = rows.reader().at();
         let marks = in_file(ROWS_FILE, || rows.marks())?;
         let (log, ReplayedLog { memtable, damaged_records }) =
-            in_file(LOG_FILES, || replay(disk, (identity.store_id, at.replay_from), &marks, options))?;
+            in_file(LOG_FILES, || replay(disk, identity.store_id, at.replay_from, &marks, options))?;
         let recovered =
             Recovered { created, cluster, leases, memtable, rows: at, room: room.room(), blobs, damaged_records };
         let engine = Self {
@@ -261,7 +261,8 @@ struct ReplayedLog {
 /// repair only if it still has the whole state of its row.
 fn replay<D: Disk>(
     disk: &D,
-    (store_id, replay_from): (u64, Lsn),
+    store_id: u64,
+    replay_from: Lsn,
     marks: &Marks,
     options: &OpenOptions,
 ) -> Result<(Log<D::LogFile>, ReplayedLog), StoreFailure> {
