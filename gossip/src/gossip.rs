@@ -51,8 +51,8 @@ pub struct Gossip {
     health: Health,
     wanted: Wanted,
     timers: Timers,
-    /// Everything that is not state of the protocol.
-    aside: Aside,
+    rng: ChaCha8Rng,
+    dropped: Dropped,
 }
 
 #[derive(Debug)]
@@ -63,12 +63,6 @@ struct Timers {
     /// When to send urgent news next; `None` while there is none, or when ticks are off.
     news: Option<Instant>,
     leaving: Option<Leaving>,
-}
-
-#[derive(Debug)]
-struct Aside {
-    rng: ChaCha8Rng,
-    dropped: Dropped,
 }
 
 /// Counts of received data that was dropped, since the start of the process.
@@ -105,7 +99,8 @@ impl Gossip {
             health: Health::new(config.lifeguard.health),
             wanted: Wanted::default(),
             timers,
-            aside: Aside { rng, dropped: Dropped::default() },
+            rng,
+            dropped: Dropped::default(),
             config,
         }
     }
@@ -180,7 +175,7 @@ impl Gossip {
     /// Returns the counts of dropped data.
     #[must_use]
     pub const fn dropped(&self) -> Dropped {
-        self.aside.dropped
+        self.dropped
     }
 
     fn tick(&mut self, now: Instant, out: &mut Vec<Output>) {
@@ -226,7 +221,7 @@ impl Gossip {
     }
 
     fn count_malformed(&mut self, why: Malformed) {
-        let dropped = &mut self.aside.dropped;
+        let dropped = &mut self.dropped;
         match why {
             Malformed::ForeignVersion { .. } => dropped.foreign_version += 1,
             Malformed::Truncated | Malformed::TooLong { .. } | Malformed::BadValue { .. } | Malformed::BadText => {
@@ -297,7 +292,7 @@ impl Gossip {
             return;
         };
         self.timers.news = None;
-        for to in self.roster.choose(&mut self.aside.rng, ticks.fanout, |claim| claim.state.is_live()) {
+        for to in self.roster.choose(&mut self.rng, ticks.fanout, |claim| claim.state.is_live()) {
             if self.broadcasts.is_urgent(self.retransmit_limit()) {
                 self.send(to, &Body::News, out);
             }

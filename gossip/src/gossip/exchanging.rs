@@ -75,7 +75,7 @@ impl Gossip {
 
     /// Compares lists with a random alive member and with a random down member when each is due.
     pub(super) fn compare_next(&mut self, now: Instant, out: &mut Vec<Output>) {
-        let rng = &mut self.aside.rng;
+        let rng = &mut self.rng;
         let mut chosen = Vec::new();
         if self.timers.compare <= now {
             self.timers.compare = now + self.config.push_pull_period * push_pull_scale(self.roster.live_count() + 1);

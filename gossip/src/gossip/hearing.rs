@@ -149,11 +149,11 @@ impl Gossip {
     /// Adds a new member.
     pub(super) fn add(&mut self, now: Instant, claim: Claim, description: Description, out: &mut Vec<Output>) {
         if !self.roster.insert(claim, description) {
-            self.aside.dropped.members += 1;
+            self.dropped.members += 1;
             return;
         }
         self.wanted.remove(claim.node);
-        self.probes.join(&mut self.aside.rng, claim.node);
+        self.probes.join(&mut self.rng, claim.node);
         out.push(Output::Changed(claim.node));
         // A member that is not in the list counts as down, so `Up` is reported.
         self.settle(now, Liveness::Down, &claim, out);

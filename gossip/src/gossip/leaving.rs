@@ -53,7 +53,7 @@ impl Gossip {
             return;
         }
         let count = self.retransmit_limit() as usize;
-        let told = self.roster.choose(&mut self.aside.rng, count, |claim| claim.state == Liveness::Alive);
+        let told = self.roster.choose(&mut self.rng, count, |claim| claim.state == Liveness::Alive);
         for to in &told {
             self.send(*to, &Body::News, out);
         }

@@ -28,7 +28,7 @@ impl Gossip {
         self.timers.probe = now + self.health.scale(self.config.probe_period);
         let live = |node| self.roster.liveness(node).is_live() && !self.probes.is_probed(node);
         let live: Vec<_> = self.roster.iter().map(|record| record.claim.node).filter(|node| live(*node)).collect();
-        let target = self.probes.next(&mut self.aside.rng, |node| live.binary_search(&node).is_ok());
+        let target = self.probes.next(&mut self.rng, |node| live.binary_search(&node).is_ok());
         if let Some(target) = target {
             self.probe(now, target, out);
         }
@@ -55,7 +55,7 @@ impl Gossip {
             self.send(relay.origin, &Body::Nack { sequence: relay.origin_sequence }, out);
         }
         for (sequence, target) in self.probes.due_to_ask(now) {
-            let others = self.roster.choose(&mut self.aside.rng, self.config.indirect_count, |claim| {
+            let others = self.roster.choose(&mut self.rng, self.config.indirect_count, |claim| {
                 claim.state == Liveness::Alive && claim.node != target
             });
             self.probes.asked(sequence, &others);
@@ -95,7 +95,7 @@ impl Gossip {
         let relay = Relay { origin, origin_sequence, target, nack_at, end: now + self.config.probe_period };
         match self.probes.relay(relay) {
             Some(sequence) => self.send(target, &Body::Ping { sequence }, out),
-            None => self.aside.dropped.relays += 1,
+            None => self.dropped.relays += 1,
         }
     }
 }
