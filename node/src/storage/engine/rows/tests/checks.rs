@@ -1,0 +1,122 @@
+//! Compares rows, scans, digests and feeds with the model of a history.
+
+use super::*;
+
+impl World {
+    pub(super) fn check(&mut self) {
+        self.check_rows();
+        for (key, object) in &self.model {
+            let StoreDone::Loaded { rows, .. } = self.reader().load(vec![key.clone()]).unwrap() else {
+                panic!("a load answers with rows");
+            };
+            match &rows[0].row {
+                RowRead::Found(stored) => assert_eq!(stored.object, object.encode()),
+                RowRead::Damaged { .. } => assert!(self.damaged.contains(key)),
+                RowRead::Absent => panic!("{key:?} is gone"),
+            }
+        }
+        let report = self.verified();
+        let sound = |partition: &Partition| !self.spoiled.contains(partition);
+        assert_eq!(report.digests_wrong.iter().filter(|(partition, _)| sound(partition)).count(), 0, "{report:?}");
+        assert_eq!(report.counts_wrong.iter().filter(|partition| sound(partition)).count(), 0, "{report:?}");
+        assert_eq!(BTreeSet::from_iter(report.damaged_rows), self.damaged);
+        if self.spoiled.is_empty() {
+            assert_eq!((report.feed_missing, report.feed_damaged, report.nameless_count), (0, 0, 0));
+        }
+    }
+
+    /// Compares digests and feed with the table of rows.
+    pub(super) fn check_rows(&self) {
+        let mut sums: BTreeMap<(Partition, u16), Option<BucketDigest>> = BTreeMap::new();
+        let (mut listed, mut unlisted) = (BTreeMap::new(), BTreeSet::new());
+        for (key, value) in self.pairs(ROWS) {
+            let key = RowKey::decode(&key).unwrap();
+            let bucket = u16::try_from(key.place().row_hash() >> 54).unwrap();
+            let sum = sums.entry((key.partition(), bucket)).or_insert_with(|| Some(BucketDigest::default()));
+            let Some(row) = Row::decode(key.as_bytes(), &value) else {
+                *sum = None;
+                unlisted.insert(key);
+                continue;
+            };
+            let object = Object::decode(row.object).unwrap();
+            *sum = sum.map(|sum| BucketDigest {
+                sum: sum.sum.wrapping_add(object.digest(&DIGEST_KEY, &key.place()).0),
+                count: sum.count + 1,
+            });
+            if row.partial {
+                unlisted.insert(key);
+            } else {
+                listed.insert((key.partition(), row.lsn), (key, Bytes::copy_from_slice(row.object)));
+            }
+        }
+        for partition in self.partitions() {
+            let digests = self.reader().digests(partition, Lsn(u64::MAX)).unwrap();
+            let expected: BTreeMap<_, _> =
+                sums.iter().filter(|((at, _), _)| *at == partition).map(|((_, bucket), sum)| (*bucket, *sum)).collect();
+            assert_eq!(digests.buckets.len(), expected.len());
+            for (bucket, digest) in digests.buckets {
+                assert!(expected[&bucket].is_none_or(|expected| expected == digest));
+            }
+            self.check_feed(partition, &listed, &unlisted);
+        }
+        self.check_scan(false);
+        self.check_scan(true);
+    }
+
+    /// Compares the pages of a scan with the table of rows.
+    pub(super) fn check_scan(&self, reverse: bool) {
+        let range = RowRange { keyspace: LWW, from: Unbounded, to: Unbounded, key_prefix: Bytes::new() };
+        let mut request = ScanRequest { id: ScanId(1), range, reverse, rows_max: 3, bytes_max: 400 };
+        let mut found = Vec::new();
+        loop {
+            let page = self.reader().scan(&request).unwrap();
+            assert!(page.finished || !page.rows.is_empty());
+            if let Some(last) = page.rows.last() {
+                let last = Excluded(Bytes::copy_from_slice(last.key.as_bytes()));
+                *(if reverse { &mut request.range.to } else { &mut request.range.from }) = last;
+            }
+            found.extend(page.rows.into_iter().map(|row| (row.key, row.object, row.damaged)));
+            if page.finished {
+                break;
+            }
+        }
+        if reverse {
+            found.reverse();
+        }
+        let rows = self.pairs(ROWS).into_iter().map(|(key, value)| {
+            let row = Row::decode(&key, &value);
+            let object = row.map(|row| (Bytes::copy_from_slice(row.object), row.lsn));
+            (RowKey::decode(&key).unwrap(), object, row.is_none_or(|row| row.partial))
+        });
+        assert_eq!(found, rows.collect::<Vec<_>>());
+    }
+
+    pub(super) fn check_feed(
+        &self,
+        partition: Partition,
+        listed: &BTreeMap<(Partition, Lsn), (RowKey, Bytes)>,
+        unlisted: &BTreeSet<RowKey>,
+    ) {
+        let (mut after, mut floor, mut found) = (Lsn(0), Lsn(0), Vec::new());
+        loop {
+            let page = self.reader().feed(partition, after, 2, 300).unwrap();
+            assert!(page.damaged.iter().all(|key| unlisted.contains(key)));
+            assert!(page.rows.iter().all(|row| after < row.lsn && row.lsn <= page.through));
+            assert!(page.finished || after < page.through);
+            found.extend(page.rows);
+            (after, floor) = (page.through, floor.max(page.floor));
+            if page.finished {
+                break;
+            }
+        }
+        let expected: Vec<_> = listed.range((partition, Lsn(0))..=(partition, Lsn(u64::MAX))).collect();
+        let expected = expected.into_iter().filter(|((_, lsn), _)| *lsn > floor || floor == Lsn(u64::MAX));
+        let expected: Vec<_> = expected.map(|((_, lsn), (key, object))| (lsn, key, object)).collect();
+        let found: Vec<_> = found.iter().map(|row| (&row.lsn, &row.key, &row.object)).collect();
+        if floor == Lsn(u64::MAX) {
+            assert!(found.iter().all(|row| expected.contains(row)));
+        } else {
+            assert_eq!(found, expected);
+        }
+    }
+}
