@@ -20,3 +20,4 @@ pub mod storage;
 pub mod system;
 #[cfg(feature = "testing")]
 pub mod testing;
+mod transition;

@@ -8,9 +8,9 @@
 //! with `not_serving`.
 
 mod access;
+mod acks;
 mod admin;
 mod calls;
-mod catching_up;
 mod cells;
 mod clients;
 mod clocks;
@@ -19,7 +19,6 @@ mod config;
 mod departure;
 mod effect;
 mod explain;
-mod former;
 mod handoff;
 mod healing;
 mod input;
@@ -60,14 +59,12 @@ use self::clients::ClientRequests;
 use self::cluster::ClusterState;
 pub use self::config::{NodeConfig, NodeLimits};
 pub use self::effect::Effect;
-use self::former::Former;
 pub use self::input::{ConnectionId, Input, LinkId, Parcel};
 use self::leases::LEASES_BLOB;
 use self::repair::Repairs;
 pub use self::report::Measures;
 use self::returning::Returning;
 pub use self::traced::Traced;
-use self::transition::Transition;
 use self::views::Views;
 use self::work::{Routing, Turn};
 use crate::budget::Budget;
@@ -78,6 +75,7 @@ use crate::repair::{DeliveryId, RepairInput};
 use crate::replica::{REFILLS_BLOB, RefillsError};
 use crate::storage::{CellId, Recovered, Store};
 use crate::system::{FormationConfig, StateError, System, SystemConfig, SystemInput, SystemState};
+use crate::transition::Transition;
 
 /// Identifies a client's request within this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -150,7 +148,6 @@ pub struct Node {
     repairs: Repairs,
     leases: Leases<PeerTag>,
     transition: Transition,
-    former: Former,
     is_draining: bool,
     returning: Returning,
     views: Views,
@@ -208,7 +205,6 @@ impl Node {
             repairs: Repairs::new(&config, damaged.len(), repair_seed),
             leases,
             transition: Transition::default(),
-            former: Former::default(),
             is_draining: false,
             returning: Returning::default(),
             views: Views::default(),
@@ -281,8 +277,9 @@ impl Node {
                 self.route(turn);
             }
         }
-        if std::mem::take(&mut self.transition.is_due) {
-            self.advance_transition(now, out);
+        // One check of the transition covers everything that this input has changed.
+        if self.transition.next_deadline().is_some() {
+            self.run_transition(now, crate::transition::Input::Tick, out);
         }
     }
 

@@ -3,7 +3,6 @@
 //! Shape: `system.rs` and `membership.rs` keep these values up to date. Rooms get read-only views of them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use shoal_gossip::Gossip;
 use shoal_protocol::id::NodeId;
@@ -18,7 +17,7 @@ use crate::system::System;
 pub(super) struct ClusterState {
     pub(super) system: System,
     /// The rings of the active layouts; `None` until there is a layout.
-    pub(super) rings: Option<Arc<Rings>>,
+    pub(super) rings: Option<Rings>,
     /// The newest store generation of each holder that is catching up, from the durable system state.
     pub(super) replaced: BTreeMap<NodeId, StoreGeneration>,
     pub(super) peers: Membership,

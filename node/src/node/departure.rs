@@ -71,7 +71,7 @@ impl Node {
             Presence::Stays
         } else if self.repairs.handoff.has_no_hints()
             && !self.repairs.handoff_calls.is_searching()
-            && !self.former.has_leftovers()
+            && !self.has_leftovers()
         {
             Presence::Parted
         } else {

@@ -21,6 +21,7 @@ use super::clients::{self, WaitingClient};
 use super::{Effect, Node};
 use crate::ring::{Ring, TransitionStep};
 use crate::system::{IntentCall, IntentCommand, SystemInput};
+use crate::transition;
 
 impl Node {
     /// Handles an operator's command to change the layout.
@@ -162,7 +163,7 @@ impl Node {
 
     /// Returns the nodes that still prevent the end of an older layout.
     fn wait(&self, step: TransitionStep<'_>) -> LayoutWait {
-        let evidence = self.evidence(step);
+        let evidence = transition::evidence(self.cluster.system.state(), step);
         let has_all = |node: &NodeId| {
             self.cluster.system.state().classes().into_iter().all(|class| evidence.synced.contains(&(*node, class)))
         };

@@ -15,6 +15,7 @@ use super::{Effect, Node, NodeConfig, PeerTag};
 use crate::leases::{self, LeaseCheck, LeasesView, OwnStores};
 use crate::storage::{CellId, CellPlace, PersistTicket, Store};
 use crate::system::SystemInput;
+use crate::transition;
 
 impl Node {
     /// Checks whether a process may connect to this node.
@@ -85,7 +86,7 @@ impl Node {
         }
         self.describe(now, out);
         self.notify_leases(now, leases::Input::Changed, out);
-        self.transition.is_due = true;
+        self.run_transition(now, transition::Input::Leased, out);
     }
 
     /// Gives these cells new incarnations, because they have lost acknowledged writes and must not continue

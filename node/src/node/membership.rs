@@ -15,6 +15,7 @@ use super::{Effect, Node, Parcel, role};
 use crate::leases;
 use crate::repair::RepairInput;
 use crate::system::SystemInput;
+use crate::transition;
 
 impl Node {
     /// Handles a new connection to another node.
@@ -104,11 +105,11 @@ impl Node {
             self.came(now, node);
             self.advance_handoff(now, out);
             self.repair(now, RepairInput::PeerUp(node), out);
-            self.advance_transition(now, out);
+            self.run_transition(now, transition::Input::Changed, out);
         } else if !is_alive && self.cluster.peers.alive.remove(&node) {
             self.went(node);
             self.lose(now, node, out);
-            self.advance_transition(now, out);
+            self.run_transition(now, transition::Input::Changed, out);
         }
     }
 

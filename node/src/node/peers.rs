@@ -181,7 +181,7 @@ impl Node {
         if !rings.is_owner(self.config.node, partition) {
             return Err(Refusal::NotReplica);
         }
-        self.check_may_serve(partition, request, is_repair).map(|()| partition)
+        self.transition.check_may_serve(&self.transition_view(), partition, request, is_repair).map(|()| partition)
     }
 
     /// Returns the class of a keyspace.

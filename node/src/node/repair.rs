@@ -18,6 +18,7 @@ use shoal_protocol::time::{Instant, Now};
 
 use super::calls::{CallId, Owner};
 use super::handoff::HandoffCalls;
+use super::transition::ListedFor;
 use super::work::{Turn, Work};
 use super::{Asker, Effect, Node, NodeConfig};
 use crate::repair::{
@@ -25,6 +26,7 @@ use crate::repair::{
 };
 use crate::replica::{DotFloor, Question, ReplicaEffect};
 use crate::storage::{CellId, IngestId, KeysId, KeysRequest, RepairEvent, RowKey, StoreEffect};
+use crate::transition;
 
 /// The parts of the repair room, and their pending work in the cells.
 #[derive(Debug)]
@@ -98,7 +100,11 @@ impl Node {
         for info in self.cluster.system.keyspaces().values() {
             keyspaces.entry(info.spec.class).or_default().insert(info.id);
         }
-        let held_by = HeldBy { layouts: rings.ids().collect(), keyspaces, leftovers: self.former.leftovers().clone() };
+        let held_by = HeldBy {
+            layouts: rings.ids().collect(),
+            keyspaces,
+            leftovers: self.transition.unsynced_leftovers().clone(),
+        };
         if self.repairs.held_by.as_ref() == Some(&held_by) {
             return None;
         }
@@ -129,7 +135,8 @@ impl Node {
     /// Answers a question of a comparison, from another node or from this node's own repair.
     pub(super) fn compare_asked(&mut self, turn: &mut Turn<'_>, from: Asker, ask: RepairAsk) {
         let is_own = matches!(from, Asker::Repair(_));
-        let is_shown = |partition: &Partition| is_own || self.may_compare(*partition);
+        let view = self.transition_view();
+        let is_shown = |partition: &Partition| is_own || self.transition.may_compare(&view, *partition);
         let shown = if ask == RepairAsk::Sizes {
             self.repairs.room.partitions().collect()
         } else {
@@ -148,7 +155,7 @@ impl Node {
             ServeEffect::List(cell) => {
                 self.cells.get(cell).store().list_partitions(&mut effects);
                 if !effects.is_empty() {
-                    self.former.listing(cell, false);
+                    self.routing.lists.push(cell, ListedFor::Repair);
                 }
                 cell
             }
@@ -216,14 +223,14 @@ impl Node {
         let (server, mut effects) = (&mut self.repairs.server, Vec::new());
         match event {
             RepairEvent::Digests { partition, digests } => server.digests_read(partition, &digests, &mut effects),
-            RepairEvent::Partitions { partitions } if self.former.listed(cell) => {
-                self.found_partitions(turn, partitions.into_keys().collect());
+            RepairEvent::Partitions { partitions } if self.routing.lists.pop(cell) == Some(ListedFor::Transition) => {
+                self.notify_transition(turn, transition::Input::Listed(partitions.into_keys().collect()));
             }
             RepairEvent::Partitions { partitions } => server.listed(cell, partitions, &mut effects),
             RepairEvent::Keys { id, keys } => server.keys_read(id.0, keys, &mut effects),
             RepairEvent::Dropped { id, partition } => {
                 server.changed(cell, Some(partition));
-                self.transition.is_due |= self.former.dropped(cell, id);
+                self.notify_transition(turn, transition::Input::Dropped { cell, id });
             }
             RepairEvent::Flushed => {
                 server.changed(cell, None);
@@ -253,7 +260,8 @@ impl Node {
     pub(super) fn repair_failed(&mut self, turn: &mut Turn<'_>, cell: CellId) {
         let mut effects = Vec::new();
         self.repairs.server.failed(cell, &mut effects);
-        self.former.failed(cell);
+        self.routing.lists.clear(cell);
+        self.notify_transition(turn, transition::Input::StoreFailed(cell));
         turn.work.extend(effects.into_iter().map(Work::Serve));
         self.repairs.flushes.retain(|_, waits| !waits.contains_key(&cell));
         self.repairs.ingests.retain(|(of, _), _| *of != cell);
@@ -286,12 +294,14 @@ impl Node {
             RepairEffect::Refill(partitions) => self.refill(turn, &partitions),
             RepairEffect::Pulled { partition, from } => {
                 tracing::debug!(?partition, %from, "a partition was pulled");
-                self.pulled((partition, from));
+                self.notify_transition(turn, transition::Input::Pulled { partition, from });
             }
             RepairEffect::Equal { partition, with } => {
-                self.handed_over(turn, partition, with);
+                self.notify_transition(turn, transition::Input::Equal { partition, with });
             }
-            RepairEffect::NotPulled { partition, from } => self.not_pulled(turn.now, (partition, from)),
+            RepairEffect::NotPulled { partition, from } => {
+                self.notify_transition(turn, transition::Input::NotPulled { partition, from })
+            }
         }
     }
 

@@ -235,7 +235,7 @@ impl Node {
         if self.presence() == Presence::Parting {
             warnings.push("this node is departing and still passes hints on: do not stop it yet".into());
         }
-        if self.transition.is_lossy {
+        if self.transition.is_lossy() {
             warnings.push(
                 "this node lost its data when too few other replicas were complete: writes that only lost disks had acknowledged are gone"
                     .into(),

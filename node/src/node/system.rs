@@ -6,7 +6,6 @@
 //! rings, the digest key, the `lww` keyspaces).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_protocol::client::ClientResponse;
@@ -22,6 +21,7 @@ use crate::leases;
 use crate::ring::Rings;
 use crate::storage::PersistTicket;
 use crate::system::{SystemAnswer, SystemAsk, SystemEffect, SystemInput};
+use crate::transition;
 
 /// The requests of the system state that wait for an answer.
 #[derive(Debug, Default)]
@@ -115,7 +115,7 @@ impl Node {
                 }
             }
         }
-        self.met();
+        self.run_transition(now, transition::Input::Met { peers_count: self.cluster.system.met_count() }, out);
     }
 
     fn persist(&mut self, version: u64, state: bytes::Bytes, out: &mut Vec<Effect>) {
@@ -146,15 +146,15 @@ impl Node {
         self.route(Turn { now, work: refusals, out });
         let layouts = self.cluster.system.layouts();
         if self.cluster.rings.as_ref().is_none_or(|rings| !rings.are_of(layouts))
-            && let Some(rings) = Rings::new(layouts, self.cluster.rings.as_deref())
+            && let Some(rings) = Rings::new(layouts, self.cluster.rings.as_ref())
         {
             let target = rings.target().layout().id();
             tracing::info!(layout = %target, older = rings.older().len(), "serving under these layouts");
-            self.cluster.rings = Some(Arc::new(rings));
+            self.cluster.rings = Some(rings);
             self.coordinate(now, out, |coordinator, view, effects| coordinator.view_changed(view, effects));
             self.depart(now, out);
             self.notify_leases(now, leases::Input::Changed, out);
-            self.look_for_former(out);
+            self.run_transition(now, transition::Input::LayoutsChanged, out);
             self.forget_missed_writes();
         }
         let keyspaces = self.cluster.system.keyspaces().values();
@@ -171,7 +171,7 @@ impl Node {
         }
         self.hold(now, out);
         self.notify_leases(now, leases::Input::SystemChanged, out);
-        self.advance_transition(now, out);
+        self.run_transition(now, transition::Input::Changed, out);
     }
 }
 

@@ -14,6 +14,7 @@ use shoal_protocol::time::Now;
 use super::calls::CallNumbers;
 use super::peers::ReplicaCall;
 use super::system::SystemCalls;
+use super::transition::PendingLists;
 use super::{Asker, ClientTag, Effect, Node, Traced, traced};
 use crate::coordinator::{self, Ask, ClusterView, Coordinator};
 use crate::leases;
@@ -21,6 +22,7 @@ use crate::repair::{RepairEffect, RepairInput, ServeEffect};
 use crate::replica::{Question, Replica, ReplicaEffect};
 use crate::storage::{CellId, PersistTicket, RepairEvent, is_hint_partition};
 use crate::system::SystemInput;
+use crate::transition;
 
 /// The context in which effects of rooms are delivered. `Node::begin_turn` creates it, and `Node::route` ends it.
 #[derive(Debug)]
@@ -48,6 +50,7 @@ pub(super) struct Routing {
     pub(super) system_calls: SystemCalls,
     /// The pending write of the noted leases.
     pub(super) leases_write: Option<PersistTicket>,
+    pub(super) lists: PendingLists,
     queues: SpareQueues,
 }
 
@@ -199,7 +202,7 @@ impl Node {
             }
             ReplicaEffect::Refilled => {
                 self.notify_repair(turn, RepairInput::Refilled);
-                self.drop_former(turn);
+                self.notify_transition(turn, transition::Input::LossNoted);
             }
             ReplicaEffect::Repair(
                 event @ (RepairEvent::Feed { .. } | RepairEvent::Scanned { .. } | RepairEvent::Dropped { .. }),

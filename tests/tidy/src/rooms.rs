@@ -18,7 +18,11 @@ const ROOMS: &[(&str, &[&str])] = &[
     ("replica", &["storage"]),
     ("repair", &["ring", "storage"]),
     ("leases", &["storage", "system"]),
-    ("node", &["budget", "rules", "ring", "storage", "system", "coordinator", "replica", "repair", "leases"]),
+    ("transition", &["ring", "rules", "storage", "system"]),
+    (
+        "node",
+        &["budget", "rules", "ring", "storage", "system", "coordinator", "replica", "repair", "leases", "transition"],
+    ),
     ("documents", &[]),
     ("host", &["budget", "documents", "ring", "storage", "system", "coordinator", "replica", "repair", "node"]),
     ("testing", &["ring", "storage", "system", "coordinator", "replica", "repair", "node", "host"]),

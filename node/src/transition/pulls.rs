@@ -1,6 +1,6 @@
 //! Chooses the nodes to pull partitions from, and notes the progress.
 //!
-//! Shape: a `Pull` takes a partition from several of its sources. All pulls that a step of the transition
+//! Shape: a `PartitionPull` takes a partition from several of its sources. All pulls that a step of the transition
 //! needs begin together, and the step is checked again when the last of them is done. So the cost of a
 //! completed pull does not grow with their number.
 //! Invariants: a completed pull counts until its source gets another store. That store may have taken writes
@@ -15,7 +15,7 @@ use shoal_protocol::time::Instant;
 
 /// A partition, and how many of its sources it must be pulled from.
 #[derive(Clone, Debug)]
-pub(super) struct Pull {
+pub(super) struct PartitionPull {
     pub(super) partition: Partition,
     pub(super) sources: Vec<NodeId>,
     pub(super) needed: usize,
@@ -23,7 +23,7 @@ pub(super) struct Pull {
 
 /// The reason for a pull.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(super) enum PullPurpose {
     /// The partition comes in from an older layout.
     Incoming,
     /// An earlier store of this node is gone.
@@ -38,31 +38,32 @@ pub(super) struct Pulls {
     /// Completed pulls of this store for any target.
     recovered: Pulled,
     /// Pending pulls.
-    wanted: BTreeSet<Source>,
+    wanted: BTreeSet<PullSource>,
     /// The steps that are not complete, each with the pulls that it still needs.
-    missing: Vec<(Purpose, BTreeMap<Partition, Pull>)>,
+    missing: Vec<(PullPurpose, BTreeMap<Partition, PartitionPull>)>,
     /// The newest store of each member. Completed pulls count only for these stores.
     stores: BTreeMap<NodeId, Actor>,
     /// Sources that could not deliver a partition, each with the time until which others are preferred.
-    avoided: BTreeMap<Source, Instant>,
+    avoided: BTreeMap<PullSource, Instant>,
 }
 
 /// Reasons to prefer other sources to a node.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Against {
+pub(super) struct Drawbacks {
     /// The node cannot be reached.
     pub(super) is_away: bool,
-    /// Whether the node is catching up, and whether it is suspected to be down.
-    pub(super) is_doubtful: (bool, bool),
+    pub(super) is_catching_up: bool,
+    /// Gossip suspects the node to be down.
+    pub(super) is_suspect: bool,
 }
 
 /// A partition, and a node that has it.
-pub(super) type Source = (Partition, NodeId);
+pub(super) type PullSource = (Partition, NodeId);
 
 /// The nodes from which each partition was pulled.
 type Pulled = BTreeMap<Partition, BTreeSet<NodeId>>;
 
-impl Pull {
+impl PartitionPull {
     /// Returns from how many further sources the partition must be pulled.
     fn missing(&self, pulled: &Pulled) -> usize {
         let done = self.sources.iter().filter(|node| is_from(pulled, (self.partition, **node))).count();
@@ -70,7 +71,8 @@ impl Pull {
     }
 }
 
-fn is_from(pulled: &Pulled, (partition, node): Source) -> bool {
+fn is_from(pulled: &Pulled, source: PullSource) -> bool {
+    let (partition, node) = source;
     pulled.get(&partition).is_some_and(|from| from.contains(&node))
 }
 
@@ -113,22 +115,23 @@ impl Pulls {
     /// ones. Returns whether no pull is missing.
     pub(super) fn need(
         &mut self,
-        (purpose, pulls): (Purpose, Vec<Pull>),
-        against: impl Fn(NodeId) -> Against,
-        wanted: &mut BTreeSet<Source>,
+        purpose: PullPurpose,
+        pulls: Vec<PartitionPull>,
+        drawbacks: impl Fn(NodeId) -> Drawbacks,
+        wanted: &mut BTreeSet<PullSource>,
     ) -> bool {
-        let missing: BTreeMap<Partition, Pull> = pulls
+        let missing: BTreeMap<Partition, PartitionPull> = pulls
             .into_iter()
             .filter(|pull| pull.missing(self.pulled_for(purpose)) > 0)
             .map(|pull| (pull.partition, pull))
             .collect();
         for pull in missing.values() {
             let pulled = self.pulled_for(purpose);
-            let mut left: Vec<Source> = pull.sources.iter().map(|node| (pull.partition, *node)).collect();
+            let mut left: Vec<PullSource> = pull.sources.iter().map(|node| (pull.partition, *node)).collect();
             left.retain(|source| !is_from(pulled, *source));
             left.sort_by_key(|source| {
-                let Against { is_away, is_doubtful } = against(source.1);
-                (is_away, self.avoided.contains_key(source), is_doubtful, !self.wanted.contains(source))
+                let Drawbacks { is_away, is_catching_up, is_suspect } = drawbacks(source.1);
+                (is_away, self.avoided.contains_key(source), is_catching_up, is_suspect, !self.wanted.contains(source))
             });
             wanted.extend(left.into_iter().take(pull.missing(pulled)));
         }
@@ -140,14 +143,14 @@ impl Pulls {
     }
 
     /// Sets the pending pulls. Returns whether they have changed.
-    pub(super) fn want(&mut self, wanted: &BTreeSet<Source>) -> bool {
+    pub(super) fn want(&mut self, wanted: &BTreeSet<PullSource>) -> bool {
         let is_new = self.wanted != *wanted;
         self.wanted.clone_from(wanted);
         is_new
     }
 
     /// Notes a completed pull. Returns whether it was the last one that a step needed.
-    pub(super) fn done(&mut self, source: Source) -> bool {
+    pub(super) fn done(&mut self, source: PullSource) -> bool {
         if !self.wanted.remove(&source) {
             return false;
         }
@@ -156,7 +159,7 @@ impl Pulls {
         self.recovered.entry(partition).or_default().insert(node);
         let mut has_all = false;
         for (purpose, pulls) in &mut self.missing {
-            let pulled = if *purpose == Purpose::Incoming { &self.incoming } else { &self.recovered };
+            let pulled = if *purpose == PullPurpose::Incoming { &self.incoming } else { &self.recovered };
             if pulls.get(&partition).is_some_and(|pull| pull.missing(pulled) == 0) {
                 pulls.remove(&partition);
                 has_all |= pulls.is_empty();
@@ -166,13 +169,13 @@ impl Pulls {
     }
 
     /// Notes that a source could not deliver a partition. Returns whether another source can be asked.
-    pub(super) fn failed(&mut self, now: Instant, source: Source) -> bool {
+    pub(super) fn failed(&mut self, now: Instant, source: PullSource) -> bool {
         if !self.wanted.contains(&source) {
             return false;
         }
         self.avoided.insert(source, now + AVOIDED_FOR);
-        let (partition, is_asked) =
-            (source.0, |other| self.wanted.contains(&other) || self.avoided.contains_key(&other));
+        let (partition, _) = source;
+        let is_asked = |other| self.wanted.contains(&other) || self.avoided.contains_key(&other);
         self.missing.iter().any(|(purpose, pulls)| {
             let pulled = self.pulled_for(*purpose);
             let is_left = |node: &NodeId| !is_asked((partition, *node)) && !is_from(pulled, (partition, *node));
@@ -180,10 +183,10 @@ impl Pulls {
         })
     }
 
-    fn pulled_for(&self, purpose: Purpose) -> &Pulled {
+    fn pulled_for(&self, purpose: PullPurpose) -> &Pulled {
         match purpose {
-            Purpose::Incoming => &self.incoming,
-            Purpose::Recovery => &self.recovered,
+            PullPurpose::Incoming => &self.incoming,
+            PullPurpose::Recovery => &self.recovered,
         }
     }
 }
@@ -205,13 +208,13 @@ mod tests {
     }
 
     /// Needs each of these partitions from one of these nodes.
-    fn need(pulls: &mut Pulls, partitions: &[u16], sources: &[u64]) -> BTreeSet<Source> {
+    fn need(pulls: &mut Pulls, partitions: &[u16], sources: &[u64]) -> BTreeSet<PullSource> {
         let sources: Vec<NodeId> = sources.iter().copied().map(NodeId).collect();
-        let pull = |index: &u16| Pull { partition: partition(*index), sources: sources.clone(), needed: 1 };
-        let needed = (Purpose::Incoming, partitions.iter().map(pull).collect());
+        let pull = |index: &u16| PartitionPull { partition: partition(*index), sources: sources.clone(), needed: 1 };
+        let needed = partitions.iter().map(pull).collect();
         let mut wanted = BTreeSet::new();
         pulls.begin(NOW);
-        let has_all = pulls.need(needed, |_| Against::default(), &mut wanted);
+        let has_all = pulls.need(PullPurpose::Incoming, needed, |_| Drawbacks::default(), &mut wanted);
         assert_eq!(has_all, wanted.is_empty());
         pulls.want(&wanted);
         wanted

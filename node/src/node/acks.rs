@@ -1,0 +1,46 @@
+//! Completes the acks of this node's replicas with the store generations that a coordinator needs to count them.
+//!
+//! Source: docs/design/data-model.md#actors.
+//! Invariant: an ack names the replaced holders that are known when it is *sent*, so it includes news that
+//! came after the write.
+
+use bytes::Bytes;
+use shoal_protocol::id::{Lsn, NodeId, Partition};
+use shoal_protocol::peer::{Applied, PeerResponse, StoreGeneration};
+
+use super::Node;
+use crate::storage::{CellId, CellPlace, data_partition};
+
+impl Node {
+    /// Returns the ack of a delta that is synced here.
+    pub(super) fn ack(&self, partition: Partition, lsn: Lsn, minted: Option<Bytes>) -> PeerResponse {
+        // The ack of a hint names the holders of the partition that the hint belongs to.
+        let partition = data_partition(partition);
+        let incarnation = self.cells.incarnation();
+        let me = self.config.node;
+        let generation = self.cluster.system.store_generation().map_or(0, |store| store.generation);
+        let refill = self.cells.home().refill_count(me, partition, incarnation);
+        let known =
+            self.co_owners(partition).filter_map(|node| Some((node, self.later_store_generation(node, partition)?)));
+        let CellId(cell) = CellPlace::of(partition, self.cells.count());
+        let store = StoreGeneration { generation, incarnation, refill };
+        let applied = Applied { store, cell, lsn, known: known.collect() };
+        match minted {
+            Some(delta) => PeerResponse::Minted { delta, applied },
+            None => PeerResponse::Applied(applied),
+        }
+    }
+
+    /// Returns the newest store generation of another holder, or `None` if it still has its first one.
+    fn later_store_generation(&self, node: NodeId, partition: Partition) -> Option<StoreGeneration> {
+        let newest = self.cluster.system.store_generation_of(node)?;
+        let refill = self.cells.home().refill_count(node, partition, newest.incarnation);
+        let store = StoreGeneration { refill, ..newest };
+        (store.generation > 0 || store.refill.0 > 0).then_some(store)
+    }
+
+    fn co_owners(&self, partition: Partition) -> impl Iterator<Item = NodeId> {
+        let owners = self.cluster.rings.iter().flat_map(move |rings| rings.each_owner(partition));
+        owners.filter(|node| *node != self.config.node)
+    }
+}
