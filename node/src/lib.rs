@@ -6,6 +6,7 @@ pub mod budget;
 #[cfg(feature = "cli")]
 pub mod cli;
 pub mod coordinator;
+mod departure;
 #[cfg(feature = "host")]
 mod documents;
 #[cfg(feature = "host")]

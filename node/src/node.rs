@@ -29,7 +29,6 @@ mod membership;
 mod peers;
 mod repair;
 mod report;
-mod returning;
 #[cfg(test)]
 mod rig;
 mod system;
@@ -63,12 +62,12 @@ pub use self::input::{ConnectionId, Input, LinkId, Parcel};
 use self::leases::LEASES_BLOB;
 use self::repair::Repairs;
 pub use self::report::Measures;
-use self::returning::Returning;
 pub use self::traced::Traced;
 use self::views::Views;
 use self::work::{Routing, Turn};
 use crate::budget::Budget;
 use crate::coordinator::{self, ClusterView, Coordinator};
+use crate::departure::Departure;
 use crate::leases::Leases;
 pub use crate::leases::LeasesError;
 use crate::repair::{DeliveryId, RepairInput};
@@ -148,8 +147,7 @@ pub struct Node {
     repairs: Repairs,
     leases: Leases<PeerTag>,
     transition: Transition,
-    is_draining: bool,
-    returning: Returning,
+    departure: Departure,
     views: Views,
     routing: Routing,
 }
@@ -205,8 +203,7 @@ impl Node {
             repairs: Repairs::new(&config, damaged.len(), repair_seed),
             leases,
             transition: Transition::default(),
-            is_draining: false,
-            returning: Returning::default(),
+            departure: Departure::default(),
             views: Views::default(),
             routing: Routing::default(),
             rng,
@@ -255,7 +252,7 @@ impl Node {
                 self.gossip(now, GossipInput::Message { from, bytes }, out);
             }
             Input::PacketSize { to, bytes } => self.gossip(now, GossipInput::PacketSize { to, bytes }, out),
-            Input::Drain => self.drain(now, out),
+            Input::Drain => self.run_departure(now, crate::departure::Input::Drain, out),
             Input::Leave => self.gossip(now, GossipInput::Leave, out),
             Input::SeedFound { seed, node } => {
                 self.cluster.peers.failed_seeds.remove(&seed);
@@ -303,11 +300,20 @@ impl Node {
     /// Returns when the host must send the next `Tick`.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        let rooms =
-            [self.clients.coordinator.next_deadline(), self.cells.next_deadline(), self.cluster.system.next_deadline()];
-        let own = [self.clients.lookups.next_deadline(), self.views.next_deadline(), self.leases.next_deadline()];
-        let repairs = [self.repairs.next_deadline(), self.handoff_deadline()];
-        rooms.into_iter().chain(own).chain(repairs).chain([self.cluster.peers.gossip.next_deadline()]).flatten().min()
+        // The transition is missing here, because `handle` checks it after each input.
+        let deadlines = [
+            self.clients.coordinator.next_deadline(),
+            self.clients.lookups.next_deadline(),
+            self.cells.next_deadline(),
+            self.cluster.system.next_deadline(),
+            self.cluster.peers.gossip.next_deadline(),
+            self.repairs.next_deadline(),
+            self.handoff_deadline(),
+            self.leases.next_deadline(),
+            self.departure.next_deadline(),
+            self.views.next_deadline(),
+        ];
+        deadlines.into_iter().flatten().min()
     }
 
     /// Returns the durable incarnation of the home store.

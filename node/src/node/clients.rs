@@ -27,6 +27,7 @@ use super::writers::{Left, Writers};
 use super::{Caller, ClientTag, Effect, Node, Principal};
 use crate::budget::{Budget, Hold, admits};
 use crate::coordinator::{Call, Coordinator, names, session_lives};
+use crate::departure::DRAINING;
 use crate::system::{IntentCommand, SessionKey};
 
 /// The requests of clients that are under way, and the limits on further ones.
@@ -211,7 +212,10 @@ impl Node {
             return Some(self.not_serving());
         }
         let is_watch = matches!(request, ClientRequest::Data(DataRequest::Watch(_)));
-        if self.is_draining && matches!(request, ClientRequest::Data(_) | ClientRequest::Batch(_)) && !is_watch {
+        if self.departure.is_draining()
+            && matches!(request, ClientRequest::Data(_) | ClientRequest::Batch(_))
+            && !is_watch
+        {
             return Some(RequestError::NotServing { reason: DRAINING.into() });
         }
         let writes = matches!(
@@ -267,8 +271,6 @@ fn mac(key: &SessionKey, actor: Actor, principal: &Principal) -> [u8; 16] {
     *hash.as_bytes().first_chunk().expect("a hash has 32 bytes")
 }
 
-/// The reason that a draining node gives to clients.
-pub(super) const DRAINING: &str = "the node drains before it is stopped";
 /// Days in which a new session may mint (docs/design/data-model.md#actors).
 const MINT_WINDOW_DAYS: u64 = 30;
 /// Longest time that a request may take; longer deadlines are shortened to it.

@@ -1,40 +1,34 @@
-//! Departure: a node that drains or leaves passes its hints on before it is stopped.
-//!
-//! Shape: an operator can tell any node, which passes the command on. From then on the departing node refuses
-//! clients, which turn to other nodes, and takes no more hints. It still answers other nodes, and remains a
-//! holder. Each hint goes to its target if that can be reached, otherwise to another fallback, otherwise to
-//! the holders of the partition. When no hint is left, the node's own description says that it may be
-//! stopped, and gossip spreads that.
-//! Source: docs/design/membership.md#drain-and-leave.
-//! Invariants: a restart ends a drain; nothing here changes which nodes hold a partition.
+//! Connects `crate::departure` with handoff, repair and gossip, and passes an operator's command to drain on.
 
 use std::time::Duration;
 
 use shoal_protocol::client::ClientResponse;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{NodeId, Partition};
-use shoal_protocol::layout::NodeState;
+use shoal_protocol::id::NodeId;
 use shoal_protocol::member::Presence;
 use shoal_protocol::peer::{NodeRequest, PeerRequest};
+use shoal_protocol::repair::RepairAsk;
 use shoal_protocol::time::Now;
 
 use super::calls::Owner;
+use super::cluster::ClusterState;
+use super::work::Turn;
 use super::{ClientTag, Effect, Node, clients};
-
-/// The nodes that are to get the hints for a target.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Receivers {
-    pub(super) nodes: Vec<NodeId>,
-    /// The target, if they are to keep the hints for it. `None` if they are to apply the writes themselves.
-    pub(super) hold_for: Option<NodeId>,
-}
+use crate::departure::{self, DepartureView, OwnData};
+use crate::repair::{Handoff, RepairInput};
 
 impl Node {
+    /// Returns whether the node has passed on everything that it keeps for others, after `Input::Drain`.
+    #[must_use]
+    pub fn may_stop(&self) -> bool {
+        self.presence() == Presence::Parted
+    }
+
     /// Handles an operator's command to drain a node. If the command is lost on its way to the node, that
     /// does no harm: the client repeats it until the node is ready.
     pub(super) fn let_drain(&mut self, now: Now, tag: ClientTag, node: NodeId, out: &mut Vec<Effect>) {
         if node == self.config.node {
-            self.drain(now, out);
+            self.run_departure(now, departure::Input::Drain, out);
         } else if self.cluster.peers.alive.contains(&node) {
             let id = self.routing.calls.fresh(Owner::Operator);
             out.push(self.call(node, id, DRAIN_ANSWER_WITHIN, PeerRequest::Node(NodeRequest::Drain)));
@@ -45,85 +39,63 @@ impl Node {
         clients::answer(tag, Ok(ClientResponse::Status(self.status(now.instant))), out);
     }
 
-    /// Starts to drain this node.
-    pub(super) fn drain(&mut self, now: Now, out: &mut Vec<Effect>) {
-        if !std::mem::replace(&mut self.is_draining, true) {
-            tracing::info!("draining: refusing clients, passing hints on");
-        }
-        self.depart(now, out);
+    /// Passes an input to the departure, and delivers everything that follows from it.
+    pub(super) fn run_departure(&mut self, now: Now, input: departure::Input, out: &mut Vec<Effect>) {
+        let mut turn = self.begin_turn(now, out);
+        self.notify_departure(&mut turn, input);
+        self.route(turn);
     }
 
-    /// Returns whether the node has passed on everything that it keeps for others, after `Input::Drain`.
-    #[must_use]
-    pub fn may_stop(&self) -> bool {
-        self.presence() == Presence::Parted
-    }
+    /// Passes an input to the departure, and performs the effects.
+    pub(super) fn notify_departure(&mut self, turn: &mut Turn<'_>, input: departure::Input) {
+        let mut effects = Vec::new();
+        let view = view_of(self.config.node, &self.cluster, &self.repairs.handoff, self.own_data());
+        self.departure.handle(turn.now.instant, &view, input, &mut effects);
 
-    /// Passes the hints on if this node is departing, and updates its description.
-    pub(super) fn depart(&mut self, now: Now, out: &mut Vec<Effect>) {
-        self.repairs.handoff.hand_on(now.instant, self.presence() != Presence::Stays);
-        self.describe(now, out);
-    }
-
-    /// Returns whether this node stays, is departing, or may be stopped.
-    pub(super) fn presence(&self) -> Presence {
-        if !self.is_draining && !self.has_left_all_layouts(self.config.node) {
-            Presence::Stays
-        } else if self.repairs.handoff.has_no_hints()
-            && !self.repairs.handoff_calls.is_searching()
-            && !self.has_leftovers()
-        {
-            Presence::Parted
-        } else {
-            Presence::Parting
-        }
-    }
-
-    /// Returns the nodes that have left all layouts, but may not be stopped yet.
-    pub(super) fn parting(&self) -> Vec<NodeId> {
-        let Some(rings) = &self.cluster.rings else { return Vec::new() };
-        let is_ready = |node: NodeId| {
-            if node == self.config.node {
-                return self.presence() == Presence::Parted;
+        for effect in effects {
+            match effect {
+                departure::Effect::PassHintsOn(passes_on) => self.repairs.handoff.hand_on(turn.now.instant, passes_on),
+                departure::Effect::Describe => self.describe(turn.now, turn.out),
+                departure::Effect::PutOff(peers) => self.notify_repair(turn, RepairInput::GivenTo(peers)),
             }
-            let is_live = self.cluster.peers.gossip.liveness(node).is_live();
-            self.cluster.peers.gossip.member(node).is_none_or(|member| !is_live || member.presence == Presence::Parted)
-        };
-        let nodes = rings.target().layout().intent().nodes.keys().copied();
-        nodes.filter(|node| self.has_left_all_layouts(*node) && !is_ready(*node)).collect()
+        }
     }
 
-    /// Returns whether a node was told to leave, and no active layout lists it any more.
-    fn has_left_all_layouts(&self, node: NodeId) -> bool {
-        self.cluster.rings.as_ref().is_some_and(|rings| {
-            let role = rings.target().layout().intent().nodes.get(&node);
-            !rings.lists(node) && role.is_some_and(|role| role.state == NodeState::Leaving)
-        })
+    /// Returns whether a peer has to repeat this question later.
+    pub(super) fn is_put_off(&mut self, turn: &mut Turn<'_>, from: NodeId, request: &RepairAsk) -> bool {
+        if !matches!(request, RepairAsk::Roots { .. }) {
+            return false;
+        }
+        self.notify_departure(turn, departure::Input::RootsAsked(from));
+        self.departure.is_put_off(turn.now.instant, &self.departure_view(), from)
     }
 
-    /// Returns the nodes that are to get the hints for `target`: the target itself; the present holders, if
-    /// it is no longer one of them; or a fallback that keeps the hints in this node's place.
-    pub(super) fn receivers(&self, target: NodeId, partition: Partition) -> Receivers {
-        let Some(rings) = &self.cluster.rings else { return Receivers::default() };
-        let preference = rings.target().preference(partition);
-        if !rings.is_owner(target, partition) {
-            return Receivers { nodes: preference.primaries.clone(), hold_for: None };
+    pub(super) fn presence(&self) -> Presence {
+        self.departure.presence(&self.departure_view())
+    }
+
+    pub(super) fn departure_view(&self) -> DepartureView<'_> {
+        view_of(self.config.node, &self.cluster, &self.repairs.handoff, self.own_data())
+    }
+
+    fn own_data(&self) -> OwnData {
+        OwnData {
+            is_synced: self.is_synced(),
+            is_searching_hints: self.repairs.handoff_calls.is_searching(),
+            has_leftovers: self.has_leftovers(),
         }
-        if self.cluster.peers.alive.contains(&target) || self.presence() == Presence::Stays {
-            return Receivers { nodes: vec![target], hold_for: None };
-        }
-        let stays = |node: &NodeId| {
-            let member = self.cluster.peers.gossip.member(*node).filter(|member| member.presence == Presence::Stays);
-            self.cluster.peers.alive.contains(node) && member.is_some() && !rings.is_owner(*node, partition)
-        };
-        if let Some(fallback) = preference.fallbacks.iter().copied().find(stays) {
-            return Receivers { nodes: vec![fallback], hold_for: Some(target) };
-        }
-        // On fewer holders, the write would be on fewer disks than were acknowledged.
-        let holders: Vec<NodeId> =
-            rings.owners(partition).into_iter().filter(|node| self.cluster.peers.alive.contains(node)).collect();
-        let is_enough = holders.len() >= usize::from(rings.target().numbers(partition.class).w);
-        Receivers { nodes: if is_enough { holders } else { Vec::new() }, hold_for: None }
+    }
+}
+
+fn view_of<'a>(me: NodeId, cluster: &'a ClusterState, handoff: &'a Handoff, data: OwnData) -> DepartureView<'a> {
+    DepartureView {
+        me,
+        rings: cluster.rings.as_ref(),
+        replaced: &cluster.replaced,
+        gossip: &cluster.peers.gossip,
+        alive: &cluster.peers.alive,
+        handoff,
+        data,
     }
 }
 

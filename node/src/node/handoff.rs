@@ -20,11 +20,11 @@ use shoal_protocol::peer::{
 use shoal_protocol::time::{Instant, Now};
 
 use super::calls::{Owner, PeerAnswer};
-use super::departure::Receivers;
 use super::peers::ReplicaCall;
 use super::work::Turn;
 use super::{Asker, Effect, Node};
 use crate::coordinator::MissedWrite;
+use crate::departure::{self, Receivers};
 use crate::repair::{DeliveryId, DeliveryOutcome, HandoffEffect, HandoffRow, HintsPage, JobId, RepairInput};
 use crate::storage::{
     CellId, CellPlace, DiskSpace, DropId, FeedId, FeedRequest, RepairEvent, RowKey, ScanId, ScanPage, data_partition,
@@ -208,7 +208,7 @@ impl Node {
             RepairEvent::Dropped { id, partition } => {
                 if let Some(job) = self.repairs.handoff_calls.drops.remove(&(cell, id)) {
                     self.repairs.handoff.dropped(turn.now.instant, job);
-                    self.depart(turn.now, turn.out);
+                    self.notify_departure(turn, departure::Input::Changed);
                 }
                 self.repair_stored(turn, cell, RepairEvent::Dropped { id, partition });
             }
@@ -337,7 +337,7 @@ impl Node {
                 }
             }
         }
-        self.tell_given_to(turn);
+        self.notify_departure(turn, departure::Input::HandoffAdvanced);
     }
 
     fn read_feed(&mut self, job: JobId, partition: Partition, after: Lsn, out: &mut Vec<Effect>) {
@@ -387,7 +387,7 @@ impl Node {
         });
         let rows = rows.filter(|row| !self.cluster.system.state().is_dropped(row.place.keyspace));
         let is_damaged = !page.damaged.is_empty() || page.nameless_count > 0;
-        let receivers = target.zip(partition).map(|(to, of)| self.receivers(to, of));
+        let receivers = target.zip(partition).map(|(to, of)| self.departure.receivers(&self.departure_view(), to, of));
         let Receivers { nodes: receivers, hold_for } = receivers.unwrap_or_default();
         HintsPage { rows: rows.collect(), receivers, hold_for, next, is_damaged, at }
     }
@@ -402,7 +402,7 @@ impl Node {
         if let Some(last) = page.rows.last().filter(|_| !page.finished) {
             self.search_hints(cell, Some(&last.key), out);
         }
-        self.depart(now, out);
+        self.run_departure(now, departure::Input::Changed, out);
     }
 
     fn deliver(&mut self, turn: &mut Turn<'_>, id: DeliveryId, to: NodeId, request: ReplicaRequest) {

@@ -19,6 +19,7 @@ use shoal_protocol::time::Now;
 use super::calls::Owner;
 use super::clients::{self, WaitingClient};
 use super::{Effect, Node};
+use crate::departure;
 use crate::ring::{Ring, TransitionStep};
 use crate::system::{IntentCall, IntentCommand, SystemInput};
 use crate::transition;
@@ -157,7 +158,7 @@ impl Node {
             moves: classes.iter().map(|&class| moves(class, before, &after, sizes)).collect(),
             waits: rings.older().iter().map(|from| self.wait(TransitionStep { from, to: target })).collect(),
             pulls: self.transition.counts(),
-            parting: self.parting(),
+            parting: departure::parting(rings, &self.cluster.peers.gossip, self.presence()),
         }
     }
 

@@ -12,6 +12,7 @@ use shoal_protocol::peer::PeerHello;
 use shoal_protocol::time::Now;
 
 use super::{Effect, Node, Parcel, role};
+use crate::departure;
 use crate::leases;
 use crate::repair::RepairInput;
 use crate::system::SystemInput;
@@ -102,12 +103,12 @@ impl Node {
         if is_alive && self.cluster.peers.alive.insert(node) {
             self.notify_system_of(now, node, out);
             self.notify_leases(now, leases::Input::Changed, out);
-            self.came(now, node);
+            self.run_departure(now, departure::Input::PeerReachable(node), out);
             self.advance_handoff(now, out);
             self.repair(now, RepairInput::PeerUp(node), out);
             self.run_transition(now, transition::Input::Changed, out);
         } else if !is_alive && self.cluster.peers.alive.remove(&node) {
-            self.went(node);
+            self.run_departure(now, departure::Input::PeerUnreachable(node), out);
             self.lose(now, node, out);
             self.run_transition(now, transition::Input::Changed, out);
         }

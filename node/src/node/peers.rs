@@ -17,6 +17,7 @@ use shoal_protocol::time::{Instant, Now};
 
 use super::work::{Turn, refused};
 use super::{Asker, Effect, Node, PeerTag};
+use crate::departure;
 use crate::leases::{self, Claim};
 use crate::replica::Question;
 use crate::storage::hint_partition;
@@ -97,7 +98,7 @@ impl Node {
             PeerRequest::Repair(ask) => {
                 if self.admits(now, peer, call.view, out) {
                     let mut turn = self.begin_turn(now, out);
-                    if self.is_put_off(now, peer.from, &ask) {
+                    if self.is_put_off(&mut turn, peer.from, &ask) {
                         turn.work.push_back(refused(asker, Refusal::Overloaded));
                     } else {
                         self.compare_asked(&mut turn, asker, ask);
@@ -131,7 +132,7 @@ impl Node {
             NodeRequest::Members => PeerResponse::Members(self.members_status()),
             NodeRequest::Report => PeerResponse::Report(Box::new(self.repair_report(now.instant))),
             NodeRequest::Drain => {
-                self.drain(now, out);
+                self.run_departure(now, departure::Input::Drain, out);
                 PeerResponse::Members(self.members_status())
             }
         };

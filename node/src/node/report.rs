@@ -10,8 +10,9 @@ use shoal_protocol::layout::StoreMark;
 use shoal_protocol::member::{Liveness, Member, Presence};
 use shoal_protocol::time::Instant;
 
-use super::{Node, clients};
+use super::Node;
 use crate::coordinator::{CoordinatorFigures, HotCollection};
+use crate::departure::DRAINING;
 use crate::storage::{Census, DiskSpace, SizedCollection};
 
 /// The figures of a node, for operators.
@@ -190,8 +191,8 @@ impl Node {
         if self.cluster.rings.is_none() {
             return Err(self.standing());
         }
-        if self.is_draining {
-            return Err(clients::DRAINING.into());
+        if self.departure.is_draining() {
+            return Err(DRAINING.into());
         }
         if self.cluster.system.is_superseded() {
             return Err("another store goes on as this node".into());

@@ -17,6 +17,7 @@ use shoal_protocol::time::Now;
 use super::calls::{Owner, PeerAnswer};
 use super::work::Turn;
 use super::{ClientTag, Effect, Node, PeerTag, SYSTEM_BLOB, clients};
+use crate::departure;
 use crate::leases;
 use crate::ring::Rings;
 use crate::storage::PersistTicket;
@@ -152,7 +153,7 @@ impl Node {
             tracing::info!(layout = %target, older = rings.older().len(), "serving under these layouts");
             self.cluster.rings = Some(rings);
             self.coordinate(now, out, |coordinator, view, effects| coordinator.view_changed(view, effects));
-            self.depart(now, out);
+            self.run_departure(now, departure::Input::Changed, out);
             self.notify_leases(now, leases::Input::Changed, out);
             self.run_transition(now, transition::Input::LayoutsChanged, out);
             self.forget_missed_writes();

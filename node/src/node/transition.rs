@@ -10,6 +10,7 @@ use super::cells::Cells;
 use super::cluster::ClusterState;
 use super::work::{Turn, Work};
 use super::{Effect, Node, PeerTag};
+use crate::departure;
 use crate::leases::Leases;
 use crate::repair::RepairInput;
 use crate::replica::ReplicaEffect;
@@ -70,7 +71,7 @@ impl Node {
                         self.notify_repair(turn, RepairInput::Held(held));
                     }
                 }
-                transition::Effect::LeftoverCompared => self.depart(turn.now, turn.out),
+                transition::Effect::LeftoverCompared => self.notify_departure(turn, departure::Input::Changed),
                 transition::Effect::NoteLoss(partitions) => self.refill(turn, &partitions),
                 transition::Effect::Drop(partition) => self.drop_partition(turn, partition),
             }

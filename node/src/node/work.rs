@@ -17,6 +17,7 @@ use super::system::SystemCalls;
 use super::transition::PendingLists;
 use super::{Asker, ClientTag, Effect, Node, Traced, traced};
 use crate::coordinator::{self, Ask, ClusterView, Coordinator};
+use crate::departure;
 use crate::leases;
 use crate::repair::{RepairEffect, RepairInput, ServeEffect};
 use crate::replica::{Question, Replica, ReplicaEffect};
@@ -211,7 +212,7 @@ impl Node {
                 let is_listed = matches!(event, RepairEvent::Partitions { .. });
                 self.repair_stored(turn, cell, event);
                 if is_listed {
-                    self.depart(turn.now, turn.out);
+                    self.notify_departure(turn, departure::Input::Changed);
                 }
             }
         }

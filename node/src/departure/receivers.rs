@@ -1,0 +1,44 @@
+//! Chooses the nodes that get this node's hints.
+//!
+//! Invariant: a hint goes to a node other than its target only if the target no longer holds the partition, or if
+//! this node is departing.
+
+use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::member::Presence;
+
+use super::{Departure, DepartureView};
+
+/// The nodes that are to get the hints for a target.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Receivers {
+    pub(crate) nodes: Vec<NodeId>,
+    /// The target, if they are to keep the hints for it. `None` if they are to apply the writes themselves.
+    pub(crate) hold_for: Option<NodeId>,
+}
+
+impl Departure {
+    /// Returns the nodes that are to get the hints for `target`: the target itself; the present holders, if
+    /// it is no longer one of them; or a fallback that keeps the hints in this node's place.
+    pub(crate) fn receivers(&self, view: &DepartureView<'_>, target: NodeId, partition: Partition) -> Receivers {
+        let Some(rings) = view.rings else { return Receivers::default() };
+        let preference = rings.target().preference(partition);
+        if !rings.is_owner(target, partition) {
+            return Receivers { nodes: preference.primaries.clone(), hold_for: None };
+        }
+        if view.alive.contains(&target) || self.presence(view) == Presence::Stays {
+            return Receivers { nodes: vec![target], hold_for: None };
+        }
+        let stays = |node: &NodeId| {
+            let member = view.gossip.member(*node).filter(|member| member.presence == Presence::Stays);
+            view.alive.contains(node) && member.is_some() && !rings.is_owner(*node, partition)
+        };
+        if let Some(fallback) = preference.fallbacks.iter().copied().find(stays) {
+            return Receivers { nodes: vec![fallback], hold_for: Some(target) };
+        }
+        // On fewer holders, the write would be on fewer disks than were acknowledged.
+        let holders: Vec<NodeId> =
+            rings.owners(partition).into_iter().filter(|node| view.alive.contains(node)).collect();
+        let is_enough = holders.len() >= usize::from(rings.target().numbers(partition.class).w);
+        Receivers { nodes: if is_enough { holders } else { Vec::new() }, hold_for: None }
+    }
+}

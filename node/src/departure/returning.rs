@@ -1,0 +1,79 @@
+//! Nodes that return: they first get the writes that they missed, and are compared with this node afterwards.
+//!
+//! A comparison would find the same keys, and so send them a second time while clients wait. So this node
+//! begins no comparison with such a peer, and puts off the peer's own questions for roots. Source: Dynamo
+//! §4.6, §4.7; docs/decisions/0035.
+//! Invariants: a node that has lost its store is not put off, because it cannot serve before it has pulled
+//! its data. No node is put off for longer than `PUT_OFF_MAX`, even if the delivery of missed writes never
+//! ends.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use shoal_protocol::id::NodeId;
+use shoal_protocol::time::Instant;
+
+use super::{DepartureView, Effect};
+
+/// When each peer returned, and which peers repair was last told to leave alone.
+#[derive(Debug, Default)]
+pub(super) struct Returning {
+    returned_at: BTreeMap<NodeId, Instant>,
+    told: BTreeSet<NodeId>,
+}
+
+impl Returning {
+    /// Notes that a peer can be reached again.
+    pub(super) fn peer_reachable(&mut self, now: Instant, node: NodeId) {
+        self.returned_at.insert(node, now);
+    }
+
+    /// Notes that a peer cannot be reached any more.
+    pub(super) fn peer_unreachable(&mut self, node: NodeId) {
+        self.returned_at.remove(&node);
+    }
+
+    /// Notes a question of a peer. It can come before this node can reach the peer, or although it never can.
+    pub(super) fn asks(&mut self, now: Instant, node: NodeId) {
+        self.returned_at.entry(node).or_insert(now);
+    }
+
+    /// Tells repair which peers are getting missed writes, if that has changed.
+    pub(super) fn notify_repair(&mut self, now: Instant, view: &DepartureView<'_>, out: &mut Vec<Effect>) {
+        let put_off = self.put_off(now, view);
+        if put_off != self.told {
+            self.told = put_off.clone();
+            out.push(Effect::PutOff(put_off));
+        }
+    }
+
+    /// Returns the peers that are getting missed writes, and are not compared meanwhile.
+    pub(super) fn put_off(&self, now: Instant, view: &DepartureView<'_>) -> BTreeSet<NodeId> {
+        let is_settled = view.rings.is_some_and(|rings| rings.older().is_empty()) && view.data.is_synced;
+        let is_back = |node: &NodeId| !view.replaced.contains_key(node) && self.is_back(now, *node);
+        view.handoff.missed_write_targets().into_iter().filter(|node| is_settled && is_back(node)).collect()
+    }
+
+    /// Returns whether a peer came back so recently that it may still be getting missed writes.
+    fn is_back(&self, now: Instant, node: NodeId) -> bool {
+        self.returned_at.get(&node).is_none_or(|at| now < *at + PUT_OFF_MAX)
+    }
+}
+
+/// Longest time for which a peer is put off. Guess: enough to deliver some hundred thousand objects.
+const PUT_OFF_MAX: Duration = Duration::from_secs(60);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Missed writes cannot be delivered to such a node, so only a comparison can repair it.
+    #[test]
+    fn a_node_that_asks_but_cannot_be_reached_is_not_put_off_for_ever() {
+        let (mut returning, node, began) = (Returning::default(), NodeId(1), Instant(1_000_000));
+        returning.asks(began, node);
+        returning.asks(began + PUT_OFF_MAX / 2, node);
+        assert!(returning.is_back(began + PUT_OFF_MAX / 2, node));
+        assert!(!returning.is_back(began + PUT_OFF_MAX, node));
+    }
+}
