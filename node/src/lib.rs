@@ -13,6 +13,7 @@ mod documents;
 pub mod host;
 mod leases;
 pub mod node;
+mod operator;
 pub mod repair;
 pub mod replica;
 pub mod ring;

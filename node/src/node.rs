@@ -18,23 +18,19 @@ mod cluster;
 mod config;
 mod departure;
 mod effect;
-mod explain;
 mod handoff;
-mod healing;
 mod input;
-mod layouts;
 mod leases;
 mod lookups;
 mod membership;
+mod operator;
 mod peers;
 mod repair;
-mod report;
 #[cfg(test)]
 mod rig;
 mod system;
 mod traced;
 mod transition;
-mod views;
 mod work;
 mod writers;
 
@@ -61,15 +57,15 @@ pub use self::effect::Effect;
 pub use self::input::{ConnectionId, Input, LinkId, Parcel};
 use self::leases::LEASES_BLOB;
 use self::repair::Repairs;
-pub use self::report::Measures;
 pub use self::traced::Traced;
-use self::views::Views;
 use self::work::{Routing, Turn};
 use crate::budget::Budget;
 use crate::coordinator::{self, ClusterView, Coordinator};
 use crate::departure::Departure;
 use crate::leases::Leases;
 pub use crate::leases::LeasesError;
+use crate::operator::Gatherings;
+pub use crate::operator::Measures;
 use crate::repair::{DeliveryId, RepairInput};
 use crate::replica::{REFILLS_BLOB, RefillsError};
 use crate::storage::{CellId, Recovered, Store};
@@ -104,8 +100,8 @@ pub(crate) enum Asker {
     Peer(LinkId, RequestId),
     Handoff(DeliveryId),
     Repair(RequestId),
-    /// A client's request to show the data of all nodes; see `views`.
-    View(RequestId),
+    /// A client's request to show the data of all nodes; see `crate::operator`.
+    Gathering(u64),
 }
 
 /// The home store has data of the node that cannot be read, because it is damaged or a newer version wrote
@@ -148,7 +144,7 @@ pub struct Node {
     leases: Leases<PeerTag>,
     transition: Transition,
     departure: Departure,
-    views: Views,
+    gatherings: Gatherings<ClientTag>,
     routing: Routing,
 }
 
@@ -204,7 +200,7 @@ impl Node {
             leases,
             transition: Transition::default(),
             departure: Departure::default(),
-            views: Views::default(),
+            gatherings: Gatherings::new(),
             routing: Routing::default(),
             rng,
             config,
@@ -241,7 +237,7 @@ impl Node {
             Input::ClientGone { connection } => {
                 self.clients.coordinator.forget(now.instant, |tag| tag.connection == connection);
                 self.clients.lookups.forget(|tag| tag.connection == connection);
-                self.views.forget(|tag| tag.connection == connection);
+                self.gatherings.forget(|tag| tag.connection == connection);
             }
             Input::PeerUp { hello } => self.peer_up(now, hello, out),
             Input::PeerDown { node } => self.peer_down(now, node, out),
@@ -311,7 +307,7 @@ impl Node {
             self.handoff_deadline(),
             self.leases.next_deadline(),
             self.departure.next_deadline(),
-            self.views.next_deadline(),
+            self.gatherings.next_deadline(),
         ];
         deadlines.into_iter().flatten().min()
     }
@@ -340,7 +336,9 @@ impl Node {
         self.cells.tick(now, &mut work);
         self.route(Turn { now, work, out });
         self.advance_lookups(now, out);
-        self.advance_views(now, out);
+        if self.gatherings.next_deadline().is_some_and(|at| at <= now.instant) {
+            self.run_operator(now, crate::operator::Input::Tick, out);
+        }
         self.notify_leases(now, crate::leases::Input::Tick, out);
         self.advance_handoff(now, out);
         self.repair(now, RepairInput::Tick, out);

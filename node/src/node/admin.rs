@@ -1,14 +1,16 @@
-//! Requests about keyspaces. A change is passed to the system state, and the client is answered when the state
-//! has accepted or refused it.
+//! Requests that change keyspaces, layouts or credentials. A change is passed to the system state, and the client is
+//! answered when the state has accepted or refused it.
 
 use shoal_protocol::client::{ClientResponse, KeyspaceRequest};
+use shoal_protocol::cluster::LayoutChange;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::time::Now;
 
 use super::calls::Owner;
-use super::{ClientTag, Effect, Node, clients};
+use super::clients::{self, WaitingClient};
+use super::{ClientTag, Effect, Node};
 use crate::coordinator::Call;
-use crate::system::{KeyspaceCall, KeyspaceCommand, SystemInput};
+use crate::system::{IntentCall, IntentCommand, KeyspaceCall, KeyspaceCommand, SystemInput};
 
 impl Node {
     pub(super) fn manage_keyspaces(
@@ -39,5 +41,39 @@ impl Node {
         let request = self.routing.calls.fresh(Owner::System);
         self.routing.system_calls.changes.insert(request, tag);
         self.notify_system(now, SystemInput::Change(KeyspaceCall { request, deadline, command }), out);
+    }
+
+    /// Handles an operator's command to change the layout.
+    pub(super) fn change_layout(
+        &mut self,
+        now: Now,
+        client: WaitingClient,
+        change: LayoutChange,
+        out: &mut Vec<Effect>,
+    ) {
+        let command = match change {
+            LayoutChange::Set { node, role, staged } => Ok(IntentCommand::Set { node, change: role, staged }),
+            LayoutChange::Commit => Ok(IntentCommand::Commit),
+            LayoutChange::Remove { node, accept_data_loss } => self.operator_view().removal(node, accept_data_loss),
+        };
+        match command {
+            Err(error) => clients::answer(client.tag, Err(error), out),
+            Ok(command) => self.intend(now, client, command, out),
+        }
+    }
+
+    /// Passes a command to the system state. The client is answered when the state has accepted or refused
+    /// it.
+    pub(super) fn intend(&mut self, now: Now, client: WaitingClient, command: IntentCommand, out: &mut Vec<Effect>) {
+        let WaitingClient { tag, deadline } = client;
+        let request = self.routing.calls.fresh(Owner::System);
+        let is_about_access = matches!(command, IntentCommand::Register(_) | IntentCommand::Revoke(_));
+        let report = if is_about_access {
+            Self::credentials_report
+        } else {
+            |node: &Self| ClientResponse::Layouts(node.layouts_report())
+        };
+        self.routing.system_calls.intents.insert(request, (tag, report));
+        self.notify_system(now, SystemInput::Intend(IntentCall { request, deadline, command }), out);
     }
 }

@@ -9,6 +9,7 @@ use shoal_protocol::time::Now;
 
 use super::{Effect, Node};
 use crate::leases::{self, LeaseAnswer, LeaseCheck};
+use crate::operator;
 use crate::repair::RepairInput;
 
 /// The part of this node that sent a request.
@@ -24,10 +25,11 @@ pub(super) enum Owner {
     Rivals,
     Doubles,
     Lookups,
-    Views,
+    /// The room `operator`. It numbers its requests itself.
+    Gatherings,
     Handoff,
-    /// An operator, who repeats a request until the status shows its effect. The answer is ignored.
-    Operator,
+    /// An operator's command to drain, which is repeated until the status shows its effect. The answer is ignored.
+    Drain,
 }
 
 /// The id of a request to another node.
@@ -97,9 +99,11 @@ impl Node {
             Owner::Rivals => self.notify_leases(now, about_leases(LeaseCheck::Rival), out),
             Owner::Doubles => self.notify_leases(now, about_leases(LeaseCheck::Double), out),
             Owner::Lookups => self.look_up_answered(now, answer, out),
-            Owner::Views => self.view_answered(now, from, (request, answer.response), out),
+            Owner::Gatherings => {
+                self.run_operator(now, operator::Input::Answered { from, number, response: answer.response }, out)
+            }
             Owner::Handoff => self.handoff_answered(now, answer, out),
-            Owner::Operator => {}
+            Owner::Drain => {}
         }
     }
 
@@ -116,10 +120,10 @@ impl Node {
                 Owner::System => self.system_lost(now, node, out),
                 Owner::Leases => self.notify_leases(now, leases::Input::PeerDown(node), out),
                 Owner::Lookups => self.lookups_lost(now, node, out),
-                Owner::Views => self.views_lost(now, node, out),
+                Owner::Gatherings => self.run_operator(now, operator::Input::PeerDown(node), out),
                 Owner::Handoff => self.handoff_lost(now, node, out),
                 // The leases were told above, and the answer to a drain is ignored.
-                Owner::Rivals | Owner::Doubles | Owner::Operator => {}
+                Owner::Rivals | Owner::Doubles | Owner::Drain => {}
             }
         }
     }
@@ -132,10 +136,10 @@ const OWNERS: [Owner; 10] = [
     Owner::Rivals,
     Owner::Doubles,
     Owner::Lookups,
-    Owner::Views,
+    Owner::Gatherings,
     Owner::Repair,
     Owner::Coordinator,
-    Owner::Operator,
+    Owner::Drain,
     Owner::Handoff,
 ];
 /// Bits of a request's number.

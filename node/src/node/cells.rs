@@ -18,6 +18,7 @@ use shoal_protocol::time::{Instant, Now};
 
 use super::work::Work;
 use super::{Asker, Effect};
+use crate::operator::StoreFigures;
 use crate::replica::{RefillsError, Repaired, Replica};
 use crate::storage::{CellId, CellPlace, DiskSpace, Memory, PersistTicket, Store, WriteVolume};
 
@@ -104,11 +105,6 @@ impl Cells {
         self.cells.iter().any(|cell| cell.store().is_serving())
     }
 
-    /// Returns the cells that have failed storage, which is being reopened.
-    pub(super) fn failed(&self) -> Vec<CellId> {
-        self.iter().filter(|(_, cell)| !cell.store().is_serving()).map(|(id, _)| id).collect()
-    }
-
     /// Returns the highest pressure of all stores. A write is admitted before its cell is known.
     pub(super) fn pressure(&self) -> f32 {
         self.cells.iter().map(|cell| cell.store().pressure()).fold(0.0, f32::max)
@@ -133,33 +129,28 @@ impl Cells {
         self.cells.iter().map(lease).collect()
     }
 
-    /// Returns what all stores together have written to their rows, and the bytes written to their logs since
-    /// each was opened.
-    pub(super) fn written(&self) -> (WriteVolume, u64) {
-        let (mut sum, mut log_bytes) = (WriteVolume::default(), 0);
-        for (_, cell) in self.iter() {
-            let (written, log) = cell.store().written();
-            sum.add(&written);
-            log_bytes += log;
+    /// Returns the figures of all cells together.
+    pub(super) fn figures(&self) -> StoreFigures {
+        let mut sum = StoreFigures {
+            count: self.count(),
+            failed_count: self.cells.iter().filter(|cell| !cell.store().is_serving()).count(),
+            waiting_count: self.waiting_count(),
+            pressure: self.pressure(),
+            disk_space: self.room(),
+            writes_near_limits: self.cells.iter().map(Replica::writes_near_limits).sum(),
+            written: WriteVolume::default(),
+            log_bytes: 0,
+            memory: Memory::default(),
+            repaired: Repaired::default(),
+        };
+
+        for cell in &self.cells {
+            let (written, log_bytes) = cell.store().written();
+            sum.written.add(&written);
+            sum.log_bytes += log_bytes;
+            sum.memory.add(&cell.store().memory());
+            sum.repaired.add(cell.repaired());
         }
-        (sum, log_bytes)
-    }
-
-    pub(super) fn memory(&self) -> Memory {
-        let mut sum = Memory::default();
-        self.cells.iter().for_each(|cell| sum.add(&cell.store().memory()));
-        sum
-    }
-
-    /// Returns the number of writes to objects that are close to a limit.
-    pub(super) fn writes_near_limits(&self) -> u64 {
-        self.cells.iter().map(Replica::writes_near_limits).sum()
-    }
-
-    /// Returns what all cells together have merged for repair.
-    pub(super) fn repaired(&self) -> Repaired {
-        let mut sum = Repaired::default();
-        self.cells.iter().for_each(|cell| sum.add(cell.repaired()));
         sum
     }
 

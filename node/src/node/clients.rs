@@ -22,12 +22,12 @@ use shoal_protocol::id::Actor;
 use shoal_protocol::time::{Instant, Now};
 
 use super::lookups::Lookups;
-use super::views::Subject;
 use super::writers::{Left, Writers};
 use super::{Caller, ClientTag, Effect, Node, Principal};
 use crate::budget::{Budget, Hold, admits};
 use crate::coordinator::{Call, Coordinator, names, session_lives};
 use crate::departure::DRAINING;
+use crate::operator::{self, GatherRequest, Topic};
 use crate::system::{IntentCommand, SessionKey};
 
 /// The requests of clients that are under way, and the limits on further ones.
@@ -169,24 +169,28 @@ impl Node {
     fn manage_cluster(&mut self, now: Now, tag: ClientTag, call: Call<ClusterRequest>, out: &mut Vec<Effect>) {
         let (client, request) = call.split();
         let waiting = WaitingClient { tag, deadline: client.deadline };
+        let about = |topic, held| GatherRequest { tag, deadline: client.deadline, topic, held };
         match request {
             ClusterRequest::Status => answer(tag, Ok(ClientResponse::Status(self.status(now.instant))), out),
-            ClusterRequest::MemberViews => self.gather_views(now, waiting, (Subject::Members, None), out),
-            ClusterRequest::Repair => self.gather_views(now, waiting, (Subject::Repair, None), out),
-            ClusterRequest::WeighLayouts => self.gather_views(now, waiting, (Subject::Sizes, None), out),
-            ClusterRequest::Explain { place } => match self.subject_of(&client, place) {
-                Ok(subject) => self.gather_views(now, waiting, subject, out),
+            ClusterRequest::MemberViews => self.gather(now, about(Topic::Members, None), out),
+            ClusterRequest::Repair => self.gather(now, about(Topic::Repair, None), out),
+            ClusterRequest::WeighLayouts => self.gather(now, about(Topic::Sizes, None), out),
+            ClusterRequest::Explain { place } => match self.topic_of(&client, place) {
+                Ok((topic, held)) => self.gather(now, about(topic, Some(held)), out),
                 Err(error) => answer(tag, Err(error), out),
             },
             ClusterRequest::Drain { node } => self.let_drain(now, tag, node, out),
             ClusterRequest::Layouts => answer(tag, Ok(ClientResponse::Layouts(self.layouts_report())), out),
             ClusterRequest::ChangeLayout(change) => self.change_layout(now, waiting, change, out),
-            ClusterRequest::Routes { class } => answer(tag, self.routes(class).map(ClientResponse::Routes), out),
+            ClusterRequest::Routes { class } => {
+                let routes = self.operator_view().routes(class).ok_or_else(|| self.not_serving());
+                answer(tag, routes.map(ClientResponse::Routes), out);
+            }
         }
     }
 
     /// Checks that a client may read a key, and reserves memory for what its replicas show.
-    fn subject_of(&self, client: &Call<()>, place: Place) -> Result<(Subject, Option<Hold>), RequestError> {
+    fn topic_of(&self, client: &Call<()>, place: Place) -> Result<(Topic, Hold), RequestError> {
         let gone = RequestError::KeyspaceGone { id: place.keyspace };
         let info = self.cluster.system.keyspace_by_id(place.keyspace).ok_or(gone)?;
         client.rights.check(Right::Read, &info.name, Some(&place.collection))?;
@@ -195,7 +199,7 @@ impl Node {
         // The answer contains the object of each replica.
         let held = client.account.reserve(2 * self.clients.budget.answer_bytes_max());
         let held = held.ok_or(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS })?;
-        Ok((Subject::Key(place, partition), Some(held)))
+        Ok((Topic::Key(place, partition), held))
     }
 
     /// Returns the reason to refuse a request before any work is done for it, if there is one.
@@ -222,7 +226,7 @@ impl Node {
             request,
             ClientRequest::Data(DataRequest::Write(_) | DataRequest::Operate(_)) | ClientRequest::Batch(_)
         );
-        let waiting = self.clients.lookups.len() + self.views.len() + self.routing.system_calls.changes.len();
+        let waiting = self.clients.lookups.len() + self.gatherings.len() + self.routing.system_calls.changes.len();
         let under_way = self.clients.coordinator.in_flight() + waiting;
         if !admits(self.config.limits.requests_max, under_way, account.requests_count(), 1) {
             return Some(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS });
@@ -232,7 +236,8 @@ impl Node {
     }
 
     pub(super) fn not_serving(&self) -> RequestError {
-        RequestError::NotServing { reason: self.standing() }
+        let reason = operator::formation_progress(&self.cluster.system, &self.cluster.peers.failed_seeds);
+        RequestError::NotServing { reason }
     }
 }
 

@@ -30,7 +30,7 @@ impl Node {
         if node == self.config.node {
             self.run_departure(now, departure::Input::Drain, out);
         } else if self.cluster.peers.alive.contains(&node) {
-            let id = self.routing.calls.fresh(Owner::Operator);
+            let id = self.routing.calls.fresh(Owner::Drain);
             out.push(self.call(node, id, DRAIN_ANSWER_WITHIN, PeerRequest::Node(NodeRequest::Drain)));
         } else {
             let reason = format!("node {node} cannot be reached from here");

@@ -129,11 +129,11 @@ impl Node {
                 self.route(turn);
                 response
             }
-            NodeRequest::Members => PeerResponse::Members(self.members_status()),
-            NodeRequest::Report => PeerResponse::Report(Box::new(self.repair_report(now.instant))),
+            NodeRequest::Members => self.members_report(),
+            NodeRequest::Report => self.repair_report(now.instant),
             NodeRequest::Drain => {
                 self.run_departure(now, departure::Input::Drain, out);
-                PeerResponse::Members(self.members_status())
+                self.members_report()
             }
         };
         out.push(peer.answer(response));

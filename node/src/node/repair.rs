@@ -359,31 +359,4 @@ impl Node {
         }
         turn.work.extend(effects.into_iter().map(|effect| Work::Replica(CellId::HOME, effect)));
     }
-
-    pub(super) fn repair_figures(&self) -> Vec<(String, u64)> {
-        let (figures, repaired) = (self.repairs.room.figures(), self.cells.repaired());
-        let pulls = self.repairs.room.pulls();
-        let named = [
-            ("repair_exchanges", figures.exchanges_count),
-            ("repair_partitions_clean_age_max_s", self.repairs.room.clean_age_max().as_secs()),
-            ("repair_partitions_never_clean", self.repairs.room.never_clean_count() as u64),
-            ("repair_bytes_compared", figures.exchanged.bytes),
-            ("repair_bytes_exchange", repaired.exchange.bytes),
-            ("repair_keys_exchange", repaired.exchange.keys),
-            ("repair_bytes_transfer", figures.streamed.bytes),
-            ("repair_keys_transfer", figures.streamed.objects),
-            ("repair_bytes_read_repair", repaired.read_repair.bytes),
-            ("repair_keys_read_repair", repaired.read_repair.keys),
-            ("repair_bytes_handoff", repaired.handoff.bytes),
-            ("repair_keys_handoff", repaired.handoff.keys),
-            ("repair_bytes_scrub", figures.healed.bytes),
-            ("repair_keys_scrub", figures.healed.objects),
-            ("repair_pulls_wanted", pulls.wanted_count as u64),
-            ("repair_pulls_done", pulls.done_count as u64),
-            ("scrub_partitions", figures.scrubbed_count),
-            ("tombstones", self.repairs.room.censuses().map(|census| census.tombstones_count).sum()),
-            ("damaged_rows", figures.damaged_count - figures.healed_count),
-        ];
-        named.map(|(name, value)| (name.to_owned(), value)).into()
-    }
 }

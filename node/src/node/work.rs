@@ -19,6 +19,7 @@ use super::{Asker, ClientTag, Effect, Node, Traced, traced};
 use crate::coordinator::{self, Ask, ClusterView, Coordinator};
 use crate::departure;
 use crate::leases;
+use crate::operator;
 use crate::repair::{RepairEffect, RepairInput, ServeEffect};
 use crate::replica::{Question, Replica, ReplicaEffect};
 use crate::storage::{CellId, PersistTicket, RepairEvent, is_hint_partition};
@@ -224,7 +225,10 @@ impl Node {
             Asker::Peer(link, request) => turn.out.push(Effect::AnswerPeer { link, request, response }),
             Asker::Handoff(id) => self.handoff_delivered(turn, id, &response),
             Asker::Repair(ask) => self.notify_repair(turn, RepairInput::Answered { ask, response }),
-            Asker::View(ask) => self.view_answered(turn.now, self.config.node, (ask, response), turn.out),
+            Asker::Gathering(number) => {
+                let answered = operator::Input::Answered { from: self.config.node, number, response };
+                self.run_operator(turn.now, answered, turn.out);
+            }
             Asker::Coordinator(ask) => {
                 self.trace_answer(ask, &response, turn.out);
                 self.run_coordinator(turn, |coordinator, view, effects| {
@@ -237,7 +241,12 @@ impl Node {
 
 /// Returns a refusal that needs no cell.
 pub(super) fn refused(to: Asker, why: Refusal) -> Work {
-    Work::Replica(CellId::HOME, ReplicaEffect::Answer { to, response: PeerResponse::Refused(why) })
+    answered(to, PeerResponse::Refused(why))
+}
+
+/// Returns an answer that needs no cell.
+pub(super) fn answered(to: Asker, response: PeerResponse) -> Work {
+    Work::Replica(CellId::HOME, ReplicaEffect::Answer { to, response })
 }
 
 /// Most elements for which an empty queue keeps memory. Guess: as many as a busy node needs for one input.

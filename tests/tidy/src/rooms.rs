@@ -21,6 +21,10 @@ const ROOMS: &[(&str, &[&str])] = &[
     ("transition", &["ring", "rules", "storage", "system"]),
     ("departure", &["repair", "ring"]),
     (
+        "operator",
+        &["budget", "coordinator", "departure", "repair", "replica", "ring", "storage", "system", "transition"],
+    ),
+    (
         "node",
         &[
             "budget",
@@ -34,6 +38,7 @@ const ROOMS: &[(&str, &[&str])] = &[
             "leases",
             "transition",
             "departure",
+            "operator",
         ],
     ),
     ("documents", &[]),

@@ -11,28 +11,27 @@ use shoal_protocol::id::{Actor, NodeId, Partition};
 use shoal_protocol::object::Object;
 use shoal_protocol::peer::{PeerResponse, Refusal};
 
-use super::Node;
-use super::views::{Answers, Source};
+use super::OperatorView;
+use super::topic::{Answers, Respondent};
 
-impl Node {
+impl OperatorView<'_> {
     /// Returns the nodes to ask about a key: its replicas, and each node that may keep a hint for one of them.
-    pub(super) fn sources_about(&self, partition: Partition) -> Vec<Source> {
-        let Some(rings) = &self.cluster.rings else { return Vec::new() };
+    pub(super) fn respondents_about(&self, partition: Partition) -> Vec<Respondent> {
+        let Some(rings) = self.rings else { return Vec::new() };
         let holders = rings.owners(partition);
         let kept = |node: NodeId| {
             let others = holders.iter().copied().filter(move |target| *target != node);
-            others.map(move |target| Source { node, kept_for: Some(target) })
+            others.map(move |target| Respondent { node, kept_for: Some(target) })
         };
-        holders.iter().copied().map(Source::of).chain(self.known_nodes().into_keys().flat_map(kept)).collect()
+        holders.iter().copied().map(Respondent::of).chain(self.known_nodes().into_keys().flat_map(kept)).collect()
     }
 
     /// Combines the answers.
     pub(super) fn explanation(&self, partition: Partition, answers: &Answers) -> Explanation {
-        let owners =
-            self.cluster.rings.as_ref().map(|rings| (rings.owners(partition), rings.target().preference(partition)));
+        let owners = self.rings.map(|rings| (rings.owners(partition), rings.target().preference(partition)));
         let (holders, preference) = owners.map_or_else(Default::default, |(all, list)| (all, list.clone()));
         let replica = |node: NodeId, role| {
-            let held = (role != ReplicaRole::Fallback).then(|| held(answers.get(&Source::of(node))));
+            let held = (role != ReplicaRole::Fallback).then(|| held(answers.get(&Respondent::of(node))));
             ReplicaView { node, name: self.name_of(node), role, held }
         };
         let role = |node: NodeId| if preference.is_primary(node) { ReplicaRole::Primary } else { ReplicaRole::Former };
@@ -41,7 +40,7 @@ impl Node {
         Explanation {
             partition,
             replicas: replicas.chain(fallbacks.map(|&node| replica(node, ReplicaRole::Fallback))).collect(),
-            hints: answers.iter().filter_map(|(source, answer)| hint(*source, answer)).collect(),
+            hints: answers.iter().filter_map(|(respondent, answer)| hint(*respondent, answer)).collect(),
             stores: self.known_stores().into_iter().collect(),
         }
     }
@@ -50,13 +49,13 @@ impl Node {
     /// tell it.
     fn known_stores(&self) -> BTreeMap<Actor, String> {
         let mut stores = BTreeMap::new();
-        for layout in self.cluster.system.state().formed().into_iter().chain(self.cluster.system.layouts()) {
+        for layout in self.system.state().formed().into_iter().chain(self.system.layouts()) {
             stores.extend(layout.stores().iter().map(|(node, store)| (store.incarnation, self.name_of(*node))));
         }
-        for (member, _) in self.cluster.peers.gossip.members() {
+        for (member, _) in self.gossip.members() {
             stores.extend(member.stores.iter().map(|store| (store.incarnation, member.name.clone())));
         }
-        stores.extend(self.cells.leases().into_iter().map(|store| (store.incarnation, self.config.name.clone())));
+        stores.extend(self.state.stores.iter().map(|store| (store.incarnation, self.own.name.to_owned())));
         stores
     }
 }
@@ -70,8 +69,8 @@ fn held(answer: Option<&PeerResponse>) -> Result<Held, String> {
     }
 }
 
-fn hint(source: Source, answer: &PeerResponse) -> Option<HintView> {
-    let (Some(target), PeerResponse::State { object, .. }) = (source.kept_for, answer) else { return None };
+fn hint(respondent: Respondent, answer: &PeerResponse) -> Option<HintView> {
+    let (Some(target), PeerResponse::State { object, .. }) = (respondent.kept_for, answer) else { return None };
     let is_there = Object::decode(object).is_ok_and(|delta| delta != Object::default());
-    is_there.then(|| HintView { holder: source.node, target, delta: object.clone() })
+    is_there.then(|| HintView { holder: respondent.node, target, delta: object.clone() })
 }

@@ -1,0 +1,109 @@
+//! Reports on the members of the cluster: their names, addresses and states, and the partitions that they hold.
+
+use std::collections::BTreeMap;
+
+use shoal_protocol::client::{MemberStatus, NodeEndpoint, Routes};
+use shoal_protocol::id::{Actor, Class, NodeId, PARTITIONS_COUNT, Partition};
+use shoal_protocol::layout::StoreMark;
+use shoal_protocol::member::{Liveness, Member};
+
+use super::OperatorView;
+
+impl OperatorView<'_> {
+    /// Returns the state of each member as this node sees it, this node first.
+    pub(crate) fn members_status(&self) -> Vec<MemberStatus> {
+        let layout = self.system.target();
+        let lists = |node: NodeId| layout.is_some_and(|layout| layout.lists(node));
+        // Gossip tells of a new store seconds before the system state does. Until the layout names it, it lacks data.
+        let is_other_store = |member: &Member| {
+            let named = layout.and_then(|layout| layout.stores().get(&member.node));
+            let is_other = |(mark, incarnation): (&StoreMark, Actor)| mark.incarnation != incarnation;
+            lists(member.node) && named.zip(member.incarnation()).is_some_and(is_other)
+        };
+        let others = self.gossip.members().map(|(member, liveness)| MemberStatus {
+            endpoint: self.endpoint(member.node),
+            liveness,
+            linked: self.linked.contains_key(&member.node),
+            version: member.version.clone(),
+            incarnation: member.incarnation(),
+            in_layout: lists(member.node),
+            catching_up: self.replaced.contains_key(&member.node) || is_other_store(member),
+            presence: member.presence,
+            round_trip_us: self
+                .gossip
+                .round_trip(member.node)
+                .map(|time| u32::try_from(time.as_micros()).unwrap_or(u32::MAX)),
+        });
+        let me = MemberStatus {
+            endpoint: self.endpoint(self.own.node),
+            liveness: Liveness::Alive,
+            linked: self.state.any_serves,
+            version: self.own.version.to_owned(),
+            incarnation: Some(self.state.incarnation),
+            in_layout: lists(self.own.node),
+            catching_up: lists(self.own.node) && !self.state.is_synced,
+            presence: self.state.presence,
+            round_trip_us: None,
+        };
+        std::iter::once(me).chain(others).collect()
+    }
+
+    /// Returns the holders of each partition of a class; `None` until there is a layout.
+    pub(crate) fn routes(&self, class: Class) -> Option<Routes> {
+        let ring = self.rings?.target();
+        let nodes = ring.layout().members();
+        let index = |node: &NodeId| nodes.binary_search(node).ok().and_then(|at| u16::try_from(at).ok());
+        let list = |index_of: u16| {
+            let preference = ring.preference(Partition { class, index: index_of });
+            preference.primaries.iter().filter_map(index).collect()
+        };
+        Some(Routes {
+            view: self.system.view(),
+            preference: (0..PARTITIONS_COUNT).map(list).collect(),
+            nodes: nodes.iter().map(|&node| self.endpoint(node)).collect(),
+        })
+    }
+
+    /// Returns the names of all known nodes, including this one.
+    pub(super) fn known_nodes(&self) -> BTreeMap<NodeId, String> {
+        let others = self.gossip.members().map(|(member, _)| (member.node, member.name.clone()));
+        others.chain([(self.own.node, self.own.name.to_owned())]).collect()
+    }
+
+    pub(super) fn name_of(&self, node: NodeId) -> String {
+        if node == self.own.node {
+            return self.own.name.to_owned();
+        }
+        self.gossip.member(node).map(|member| member.name.clone()).unwrap_or_default()
+    }
+
+    /// Returns the address and placement of a node, as far as this one knows them.
+    fn endpoint(&self, node: NodeId) -> NodeEndpoint {
+        let listed = self.system.target().and_then(|layout| layout.intent().nodes.get(&node)).map(|role| role.weight);
+        if node == self.own.node {
+            return NodeEndpoint {
+                node,
+                name: self.own.name.to_owned(),
+                zone: self.own.zone.to_owned(),
+                weight: listed.unwrap_or(self.own.weight),
+                addresses: self.own.advertise_client.to_vec(),
+            };
+        }
+        match self.gossip.member(node) {
+            Some(member) => NodeEndpoint {
+                node,
+                name: member.name.clone(),
+                zone: member.zone.clone(),
+                weight: listed.unwrap_or(member.weight),
+                addresses: member.advertise_client.clone(),
+            },
+            None => NodeEndpoint {
+                node,
+                name: String::new(),
+                zone: String::new(),
+                weight: listed.unwrap_or(0),
+                addresses: Vec::new(),
+            },
+        }
+    }
+}

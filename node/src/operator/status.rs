@@ -1,0 +1,107 @@
+//! The status of this node: whether it serves, and its warnings.
+
+use std::collections::BTreeMap;
+
+use shoal_protocol::client::Status;
+use shoal_protocol::member::Presence;
+use shoal_protocol::time::Instant;
+
+use super::{ReportView, StoreFigures};
+use crate::departure::DRAINING;
+use crate::storage::DiskSpace;
+use crate::system::System;
+
+impl<T: Copy> ReportView<'_, T> {
+    /// Returns this node's state, and what it knows of the other nodes.
+    pub(crate) fn status(&self, now: Instant) -> Status {
+        Status {
+            node: self.view.own.node,
+            name: self.view.own.name.to_owned(),
+            cluster: self.view.own.cluster,
+            version: self.view.own.version.to_owned(),
+            incarnation: self.view.state.incarnation,
+            layout: self.view.system.target().map(|layout| layout.id()),
+            serving: self.serving(),
+            members: self.view.members_status(),
+            warnings: self.warnings(),
+            figures: self.figures(now),
+        }
+    }
+
+    fn serving(&self) -> Result<(), String> {
+        let StoreFigures { failed_count, count, .. } = self.stores;
+        if failed_count > 0 {
+            return Err(format!("storage failed and is being reopened ({failed_count} of {count} stores)"));
+        }
+        if self.health.waits_for_double {
+            return Err("another process runs as this node: this one waits until that one has ended".into());
+        }
+        if self.view.rings.is_none() {
+            return Err(formation_progress(self.view.system, self.health.failed_seeds));
+        }
+        if self.health.is_draining {
+            return Err(DRAINING.into());
+        }
+        if self.view.system.is_superseded() {
+            return Err("another store goes on as this node".into());
+        }
+        if !self.health.is_proven {
+            return Err("a majority of the members must confirm that they have seen no later state of its data".into());
+        }
+        Ok(())
+    }
+
+    /// Returns warnings about limits that are near, and about data that this version does not limit
+    /// (docs/design/README.md#not-bounded-yet).
+    fn warnings(&self) -> Vec<String> {
+        let mut warnings = vec!["unbounded: tombstones and retired actors are kept for ever in this version".into()];
+        if self.stores.pressure > 0.0 {
+            warnings.push("memtables are more than half full: writers are slowed".into());
+        }
+        match self.stores.disk_space {
+            DiskSpace::Enough => {}
+            DiskSpace::Scarce => {
+                warnings.push(
+                    "the disk fills up: clients that have written much are refused, so that others can go on".into(),
+                );
+            }
+            DiskSpace::Low => {
+                warnings.push("the disk is nearly full: writes are refused, reads and deletes go on".into())
+            }
+            DiskSpace::None => warnings.push("the disk is full: the ballast file was deleted; free some space".into()),
+        }
+        if self.handoff.is_half_full() {
+            warnings.push(
+                "hints use more than half of their space: when that is full, sloppy writes will be refused".into(),
+            );
+        }
+        if self.view.state.presence == Presence::Parting {
+            warnings.push("this node is departing and still passes hints on: do not stop it yet".into());
+        }
+        if self.view.transition.is_lossy() {
+            warnings.push(
+                "this node lost its data when too few other replicas were complete: writes that only lost disks had acknowledged are gone"
+                    .into(),
+            );
+        }
+        if let Some(ahead_ms) = self.health.clock_ahead_ms {
+            let (seconds, side) = (ahead_ms.unsigned_abs() / 1_000, if ahead_ms > 0 { "ahead of" } else { "behind" });
+            warnings.push(format!(
+                "this node's clock is {seconds} s {side} those of most nodes: it uses their time; correct the clock"
+            ));
+        }
+        if self.health.has_double {
+            warnings.push(
+                "another process runs under this node's id: stop one, and give each a data directory of its own".into(),
+            );
+        }
+        warnings.extend(self.health.failed_seeds.iter().map(|(seed, reason)| format!("seed {seed}: {reason}")));
+        warnings
+    }
+}
+
+/// Returns what the formation of the cluster waits for.
+pub(crate) fn formation_progress(system: &System, failed_seeds: &BTreeMap<String, String>) -> String {
+    let failed = failed_seeds.iter().map(|(seed, reason)| format!("; seed {seed}: {reason}"));
+    std::iter::once(system.standing().to_string()).chain(failed).collect()
+}

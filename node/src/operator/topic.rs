@@ -1,0 +1,135 @@
+//! The topics about which all nodes are asked: the question for each, and how the answers are combined.
+//!
+//! Side by side, the nodes' lists of members show a network split that only one side has noticed.
+
+use std::collections::BTreeMap;
+
+use shoal_protocol::address::Place;
+use shoal_protocol::client::{ClientResponse, MemberView};
+use shoal_protocol::healing::RepairView;
+use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::peer::{NodeRequest, PeerRequest, PeerResponse, ReplicaRequest};
+use shoal_protocol::repair::{RepairAnswer, RepairAsk};
+
+use super::OperatorView;
+
+/// The data that a client asks for.
+#[derive(Clone, Debug)]
+pub(crate) enum Topic {
+    Members,
+    Repair,
+    Sizes,
+    Key(Place, Partition),
+}
+
+/// The question to one node.
+#[derive(Debug)]
+pub(crate) enum NodeQuery {
+    Members,
+    Repair,
+    Sizes,
+    Object(ReplicaRequest),
+}
+
+impl Topic {
+    pub(super) fn query(&self, respondent: Respondent) -> NodeQuery {
+        match self {
+            Self::Members => NodeQuery::Members,
+            Self::Repair => NodeQuery::Repair,
+            Self::Sizes => NodeQuery::Sizes,
+            Self::Key(place, _) => NodeQuery::Object(respondent.request(place)),
+        }
+    }
+}
+
+impl From<NodeQuery> for PeerRequest {
+    fn from(query: NodeQuery) -> Self {
+        match query {
+            NodeQuery::Members => Self::Node(NodeRequest::Members),
+            NodeQuery::Repair => Self::Node(NodeRequest::Report),
+            NodeQuery::Sizes => Self::Repair(RepairAsk::Sizes),
+            NodeQuery::Object(request) => Self::Replica(request),
+        }
+    }
+}
+
+/// The node to ask, and for what: its own data, or the hint that it keeps for another node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Respondent {
+    pub(super) node: NodeId,
+    pub(super) kept_for: Option<NodeId>,
+}
+
+impl Respondent {
+    pub(super) const fn of(node: NodeId) -> Self {
+        Self { node, kept_for: None }
+    }
+
+    /// Returns the request for what the node has of an object.
+    fn request(&self, place: &Place) -> ReplicaRequest {
+        let place = place.clone();
+        match self.kept_for {
+            None => ReplicaRequest::Get { place, have: None },
+            Some(target) => ReplicaRequest::Held { target, place },
+        }
+    }
+}
+
+pub(super) type Answers = BTreeMap<Respondent, PeerResponse>;
+
+impl OperatorView<'_> {
+    /// Returns the nodes to ask about a topic.
+    pub(super) fn respondents(&self, topic: &Topic) -> Vec<Respondent> {
+        match topic {
+            Topic::Members | Topic::Repair | Topic::Sizes => {
+                self.known_nodes().into_keys().map(Respondent::of).collect()
+            }
+            Topic::Key(_, partition) => self.respondents_about(*partition),
+        }
+    }
+
+    /// Combines the answers of nodes into the answer to the client.
+    pub(super) fn combine(&self, topic: &Topic, answers: &Answers) -> ClientResponse {
+        let nodes = self.known_nodes().into_iter();
+        match topic {
+            Topic::Members => ClientResponse::MemberViews(
+                nodes
+                    .map(|(node, name)| {
+                        let members = match answers.get(&Respondent::of(node)) {
+                            Some(PeerResponse::Members(members)) => Some(members.clone()),
+                            Some(_) | None => None,
+                        };
+                        MemberView { node, name, members }
+                    })
+                    .collect(),
+            ),
+            Topic::Repair => ClientResponse::Repair(
+                nodes
+                    .map(|(node, name)| {
+                        let report = match answers.get(&Respondent::of(node)) {
+                            Some(PeerResponse::Report(report)) => Some((**report).clone()),
+                            Some(_) | None => None,
+                        };
+                        RepairView { node, name, report }
+                    })
+                    .collect(),
+            ),
+            Topic::Sizes => ClientResponse::Layouts(self.layouts(Some(&largest(answers)))),
+            Topic::Key(_, partition) => ClientResponse::Explained(self.explanation(*partition, answers)),
+        }
+    }
+}
+
+/// Returns the size in bytes of each partition at the holder that has most of it. Other holders may still be
+/// pulling it.
+fn largest(answers: &Answers) -> BTreeMap<Partition, u64> {
+    let mut sizes = BTreeMap::new();
+    for answer in answers.values() {
+        let PeerResponse::Repair(RepairAnswer::Sizes(held)) = answer else { continue };
+        for (partition, size) in held {
+            let known = sizes.entry(*partition).or_default();
+            *known = size.bytes.max(*known);
+        }
+    }
+    sizes
+}
