@@ -171,11 +171,15 @@ impl Node {
         out: &mut Vec<Effect>,
     ) -> Result<Self, StoredError> {
         let mut rng = ChaCha8Rng::from_seed(seed);
+
+        // Read the node's own data from the home store.
         let home = recovered.first().expect("a node has a home store");
         let stored = home.blobs.get(SYSTEM_BLOB).cloned();
         let system = System::open(system_config(&config, home.leases.incarnation, &mut rng), stored.as_deref())?;
         let refills = home.blobs.get(REFILLS_BLOB).cloned();
         let leases = Leases::open(home.blobs.get(LEASES_BLOB).map(AsRef::as_ref), config.boot_nonce)?;
+
+        // Open the stores.
         let damaged: Vec<_> = recovered.iter().map(|recovered| recovered.damaged_records).collect();
         let budget = config.limits.storage.shared_by(u8::try_from(recovered.len()).unwrap_or(u8::MAX));
         let open = |(cell, recovered)| {
@@ -185,6 +189,8 @@ impl Node {
             store
         };
         let stores = (0..).map(CellId).zip(recovered).map(open).collect();
+
+        // Create the rooms.
         let mut gossip_seed = [0; 32];
         rng.fill_bytes(&mut gossip_seed);
         let mut repair_seed = [0; 32];
@@ -205,6 +211,8 @@ impl Node {
             rng,
             config,
         };
+
+        // Begin the work that the stored state calls for.
         for (cell, damaged_records) in (0..).map(CellId).zip(damaged).filter(|(_, records)| *records > 0) {
             node.found_damaged(cell, damaged_records, out);
         }
@@ -270,6 +278,7 @@ impl Node {
                 self.route(turn);
             }
         }
+
         // One check of the transition covers everything that this input has changed.
         if self.transition.next_deadline().is_some() {
             self.run_transition(now, crate::transition::Input::Tick, out);

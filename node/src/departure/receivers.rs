@@ -28,6 +28,8 @@ impl Departure {
         if view.alive.contains(&target) || self.presence(view) == Presence::Stays {
             return Receivers { nodes: vec![target], hold_for: None };
         }
+
+        // This node departs, and cannot wait for the target.
         let stays = |node: &NodeId| {
             let member = view.gossip.member(*node).filter(|member| member.presence == Presence::Stays);
             view.alive.contains(node) && member.is_some() && !rings.is_owner(*node, partition)
@@ -35,6 +37,7 @@ impl Departure {
         if let Some(fallback) = preference.fallbacks.iter().copied().find(stays) {
             return Receivers { nodes: vec![fallback], hold_for: Some(target) };
         }
+
         // On fewer holders, the write would be on fewer disks than were acknowledged.
         let holders: Vec<NodeId> =
             rings.owners(partition).into_iter().filter(|node| view.alive.contains(node)).collect();

@@ -70,7 +70,9 @@ mod tests {
     /// Missed writes cannot be delivered to such a node, so only a comparison can repair it.
     #[test]
     fn a_node_that_asks_but_cannot_be_reached_is_not_put_off_for_ever() {
-        let (mut returning, node, began) = (Returning::default(), NodeId(1), Instant(1_000_000));
+        let mut returning = Returning::default();
+        let node = NodeId(1);
+        let began = Instant(1_000_000);
         returning.asks(began, node);
         returning.asks(began + PUT_OFF_MAX / 2, node);
         assert!(returning.is_back(began + PUT_OFF_MAX / 2, node));

@@ -47,6 +47,7 @@ impl<T: Copy> Leases<T> {
             self.question = None;
             return;
         }
+
         let me = view.me;
         let question = self.question.take().filter(|question| question.stores == stores);
         let mut question = question.unwrap_or_else(|| Confirmation {
@@ -58,6 +59,7 @@ impl<T: Copy> Leases<T> {
             is_taken: false,
         });
         question.again_at = now + ANSWER_WITHIN;
+
         for &to in view.alive.iter().filter(|node| **node != me) {
             let is_asked = question.confirmed_by.contains(&to) || question.asked.values().any(|asked| *asked == to);
             if !is_asked {
@@ -71,6 +73,7 @@ impl<T: Copy> Leases<T> {
                 out.push(Effect::Ask { to, check: LeaseCheck::Confirmation, number, within: ANSWER_WITHIN, request });
             }
         }
+
         self.question = Some(question);
         self.count_confirmations(now, view, out);
     }
@@ -123,6 +126,7 @@ impl<T: Copy> Leases<T> {
             question.is_taken = true;
             return self.found_rival(view, from, out);
         }
+
         // After any other refusal the node counts as asked, until the question is repeated.
         if let PeerResponse::Leases { seen } = response {
             question.asked.remove(&number);
@@ -157,6 +161,7 @@ impl<T: Copy> Leases<T> {
         }
         let Some(layout) = view.layout else { return };
         let Some(question) = &mut self.question else { return };
+
         let confirmed = question.confirmed_by.iter().filter(|node| layout.lists(**node)).count();
         // The node that knows better need not be among the first to answer. So after a start all members must
         // answer, connected or not, and later all nodes that were asked. But the wait never exceeds
@@ -166,6 +171,7 @@ impl<T: Copy> Leases<T> {
         if question.is_answered || question.is_taken || !is_heard || confirmed < layout.majority() {
             return;
         }
+
         question.is_answered = true;
         out.extend(question.stores.iter().map(|(&cell, &lease)| Effect::Confirmed { cell, lease }));
         if !std::mem::replace(&mut self.is_proven, true) {

@@ -68,6 +68,7 @@ impl<T: Copy> Leases<T> {
         let Some(linked) = view.linked.get(&node).copied().filter(|linked| *linked != process) else {
             return Ok(());
         };
+
         let known = self.doubles.asked.get(&node).filter(|inquiry| inquiry.process == linked);
         match known {
             Some(Inquiry { stays: Some(false), .. }) => Ok(()),

@@ -114,7 +114,10 @@ impl<T: Copy> Leases<T> {
     /// it takes from now on, so they get new incarnations.
     pub(super) fn found_rival(&mut self, view: &LeasesView<'_>, witness: NodeId, out: &mut Vec<Effect<T>>) {
         if !std::mem::replace(&mut self.rivals.has_own, true) {
-            tracing::error!(%witness, "another process runs as this node: this one serves nothing until that one has ended");
+            tracing::error!(
+                %witness,
+                "another process runs as this node: this one serves nothing until that one has ended"
+            );
             self.doubles.has_own = true;
             out.push(Effect::Renew(view.all_cells()));
         }

@@ -177,10 +177,13 @@ mod tests {
     }
 
     fn after_data(last: &DataRequest, place: Place) -> Option<DataRequest> {
-        let (context, w, quorum) = (None, None, None);
+        let context = None;
+        let w = None;
+        let quorum = None;
         Some(match last {
             DataRequest::Get(_) => {
-                let (delta, contexts) = (Bytes::new(), Vec::new());
+                let delta = Bytes::new();
+                let contexts = Vec::new();
                 DataRequest::Write(Write { place, delta, contexts, w, quorum })
             }
             DataRequest::Write(_) => {
@@ -233,8 +236,7 @@ mod tests {
     }
 
     fn scan(keyspace: KeyspaceId, scope: ScanScope) -> Scan {
-        let (prefix, cursor, reverse, limit, values) = (Bytes::new(), None, false, 1, true);
-        Scan { keyspace, scope, prefix, cursor, reverse, limit, values, r: None }
+        Scan { keyspace, scope, prefix: Bytes::new(), cursor: None, reverse: false, limit: 1, values: true, r: None }
     }
 
     /// Sends every request with one grant, and returns the kinds of requests that were not refused as
@@ -242,7 +244,8 @@ mod tests {
     fn allowed(rig: &mut Rig, grant: &str, place: &Place) -> Vec<String> {
         let principal =
             Principal { name: "x".into(), rights: Rights::of(&[grant.parse().unwrap()]), ..Principal::operator() };
-        let (mut last, mut allowed) = (None, Vec::new());
+        let mut last = None;
+        let mut allowed = Vec::new();
         while let Some(request) = after(last.as_ref(), place) {
             let answer = rig.ask_as(principal.clone(), request.clone());
             let refused = match &answer {

@@ -38,6 +38,7 @@ impl Node {
                 return clients::answer(tag, Ok(ClientResponse::Keyspaces(self.keyspaces_for(&rights))), out);
             }
         };
+
         let request = self.routing.calls.fresh(Owner::System);
         self.routing.system_calls.changes.insert(request, tag);
         self.notify_system(now, SystemInput::Change(KeyspaceCall { request, deadline, command }), out);

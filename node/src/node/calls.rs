@@ -81,6 +81,7 @@ impl Node {
         let Some(CallId { owner, number }) = CallId::read(request) else { return };
         let about_leases =
             |check| leases::Input::Answered(check, LeaseAnswer { from, number, response: &answer.response });
+
         match owner {
             Owner::Coordinator => {
                 self.trace_answer(request, &answer.response, out);

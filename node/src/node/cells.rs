@@ -225,6 +225,7 @@ mod tests {
         let mut rig = Rig::start(COUNT);
         let keyspace = rig.keyspace();
         assert_eq!(rig.status().serving, Ok(()));
+
         rig.stored(1, StoreDone::Failed(StoreFailure::Full));
         get_from(&mut rig, keyspace, 1);
         assert_eq!((std::mem::take(&mut rig.refusals), rig.reads.len()), (vec![Refusal::Storage], 0));
@@ -232,9 +233,11 @@ mod tests {
         assert_eq!((rig.refusals.len(), std::mem::take(&mut rig.reads)), (0, BTreeSet::from([CellId(2)])));
         let status = rig.status();
         assert!(status.serving.unwrap_err().contains("1 of 3") && status.members[0].is_reachable());
+
         rig.stored(0, StoreDone::Failed(StoreFailure::Full));
         rig.stored(2, StoreDone::Failed(StoreFailure::Full));
         assert!(!rig.status().members[0].is_reachable());
+
         for cell in 0..COUNT {
             rig.stored(cell, StoreDone::Reopened(Box::new(recovered(cell, 0))));
             assert!(rig.status().members[0].is_reachable());
@@ -252,12 +255,14 @@ mod tests {
         let before = [0, 1, 2].map(|cell| of(&rig, cell));
         assert_eq!(before, [Actor(100), Actor(101), Actor(102)]);
         assert!(!rig.status().members[0].catching_up);
+
         // The home store cannot be renewed while it has failed, so that happens once it serves again.
         rig.stored(0, StoreDone::Failed(StoreFailure::Full));
         rig.stored(2, StoreDone::Failed(StoreFailure::Full));
         rig.stored(2, StoreDone::Reopened(Box::new(recovered(2, 1))));
         assert_eq!((of(&rig, 0), of(&rig, 2) == before[2]), (before[0], false));
         assert!(rig.status().members[0].catching_up);
+
         rig.stored(0, StoreDone::Reopened(Box::new(recovered(0, 0))));
         assert_ne!(of(&rig, 0), before[0]);
         assert_eq!(of(&rig, 1), before[1]);
@@ -283,6 +288,7 @@ mod tests {
         }));
         rig.asked(PeerRequest::Replica(ReplicaRequest::Get { place, have: None }));
         assert_eq!((rig.refusals.len(), rig.node.cells.waiting_count()), (0, 2));
+
         let role = RoleChange { weight: Some(50), ..RoleChange::default() };
         rig.ask(ClientRequest::Cluster(ClusterRequest::ChangeLayout(LayoutChange::Set {
             node: NodeId(1),

@@ -22,7 +22,7 @@ use shoal_protocol::id::Actor;
 use shoal_protocol::time::{Instant, Now};
 
 use super::lookups::Lookups;
-use super::writers::{Left, Writers};
+use super::writers::{WriteSpace, Writers};
 use super::{Caller, ClientTag, Effect, Node, Principal};
 use crate::budget::{Budget, Hold, admits};
 use crate::coordinator::{Call, Coordinator, names, session_lives};
@@ -79,6 +79,7 @@ impl Node {
                 ),
             });
         }
+
         let session = self.session(now, hello.session, principal)?;
         Ok(Welcome {
             version: high,
@@ -170,6 +171,7 @@ impl Node {
         let (client, request) = call.split();
         let waiting = WaitingClient { tag, deadline: client.deadline };
         let about = |topic, held| GatherRequest { tag, deadline: client.deadline, topic, held };
+
         match request {
             ClusterRequest::Status => answer(tag, Ok(ClientResponse::Status(self.status(now.instant))), out),
             ClusterRequest::MemberViews => self.gather(now, about(Topic::Members, None), out),
@@ -231,7 +233,7 @@ impl Node {
         if !admits(self.config.limits.requests_max, under_way, account.requests_count(), 1) {
             return Some(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS });
         }
-        let left = Left { pressure: self.cells.pressure(), room: self.cells.room() };
+        let left = WriteSpace { pressure: self.cells.pressure(), room: self.cells.room() };
         writes.then(|| self.clients.writers.admit(now.instant, account.name(), request, left).err()).flatten()
     }
 
@@ -289,7 +291,8 @@ mod tests {
 
     #[test]
     fn a_client_can_ask_so_much_about_the_cluster_in_each_turn_and_others_can_ask_too() {
-        let (mut answers, [ada, bob]) = (QuickAnswers::default(), ["ada", "bob"].map(Arc::from));
+        let mut answers = QuickAnswers::default();
+        let [ada, bob] = ["ada", "bob"].map(Arc::from);
         let admitted = (0..1_000).filter(|_| answers.admit(Instant(5), &ada)).count();
         assert_eq!(admitted, QUICK_ANSWERS_MAX);
         assert!(answers.admit(Instant(5), &bob));

@@ -135,7 +135,8 @@ mod tests {
         for holds in [false, true] {
             let mut rig = Rig::start(1);
             let place = place_in(rig.keyspace(), 0, 1);
-            let (target, delta) = (NodeId(9), Object::default().encode());
+            let target = NodeId(9);
+            let delta = Object::default().encode();
             let hold = ReplicaRequest::Hold { target, place: place.clone(), delta };
             if holds {
                 rig.asked(PeerRequest::Replica(hold.clone()));

@@ -144,6 +144,7 @@ impl Node {
         if self.presence() != Presence::Stays {
             return Err(Refusal::NotReplica);
         }
+
         let partition = hint_partition(place.partition(class));
         let (cell, replica) = self.cells.of(partition);
         if !replica.store().is_serving() {
@@ -152,6 +153,7 @@ impl Node {
         if replica.store().room() >= DiskSpace::Low {
             return Err(Refusal::Full);
         }
+
         // Primaries refuse writes to objects above the limit, but none has checked this write. Without a
         // limit here, a hint could become too large for a message, and could never be delivered.
         let mut is_large = false;
@@ -160,6 +162,7 @@ impl Node {
         if is_large {
             return Err(Refusal::Full);
         }
+
         let bytes = HINT_BYTES + place.collection.len() + place.key.len() + delta.len();
         if self.repairs.handoff.admit(turn.now.instant, target, partition, bytes) {
             Ok(partition)
@@ -236,6 +239,7 @@ impl Node {
             }
             return;
         }
+
         let Some((id, _)) = self.repairs.handoff_calls.deliveries.get(&request).filter(|(_, to)| *to == from).copied()
         else {
             return;
@@ -343,8 +347,7 @@ impl Node {
     fn read_feed(&mut self, job: JobId, partition: Partition, after: Lsn, out: &mut Vec<Effect>) {
         let (cell, replica) = self.cells.of(partition);
         let mut effects = Vec::new();
-        let (rows_max, bytes_max) = (PAGE_ROWS, PAGE_BYTES);
-        let request = FeedRequest { id: FeedId(0), partition, after, rows_max, bytes_max };
+        let request = FeedRequest { id: FeedId(0), partition, after, rows_max: PAGE_ROWS, bytes_max: PAGE_BYTES };
         let id = replica.store_mut().feed(request, &mut effects);
         self.repairs.handoff_calls.feeds.insert((cell, id), job);
         out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));

@@ -107,7 +107,10 @@ impl Node {
     /// Handles the loss of acknowledged writes in a cell's log.
     pub(super) fn found_damaged(&mut self, cell: CellId, damaged_records: usize, out: &mut Vec<Effect>) {
         let store = self.place(cell);
-        tracing::error!(%store, damaged_records, "a log is damaged: this node lost acknowledged writes and is catching up");
+        tracing::error!(
+            %store, damaged_records,
+            "a log is damaged: this node lost acknowledged writes and is catching up"
+        );
         self.begin_incarnations([cell], out);
     }
 

@@ -152,7 +152,8 @@ impl Node {
                 PeerRequest::Node(NodeRequest::CompareSystem { fingerprint, wall: self.cluster.peers.clocks.last() });
             out.push(self.call(to, id, ROUND_MAX, request));
         }
-        let (heard, until) = (BTreeSet::from([self.config.node]), now.instant + ROUND_MAX);
+        let heard = BTreeSet::from([self.config.node]);
+        let until = now.instant + ROUND_MAX;
         self.clients.lookups.round = Some(LookupRound { waiting, heard, until, look_at: until });
     }
 
@@ -198,12 +199,12 @@ impl Node {
 
     fn resolve_lookups(&mut self, now: Now, out: &mut Vec<Effect>) {
         let Some(round) = &self.clients.lookups.round else { return };
-        let (is_over, until) = (round.waiting.is_empty() || round.until <= now.instant, round.until);
-        let (for_name, for_id) = (
-            self.heard(round, |ring| ring.layout().majority()),
-            self.heard(round, |ring| ring.layout().members().len()),
-        );
+        let is_over = round.waiting.is_empty() || round.until <= now.instant;
+        let until = round.until;
+        let for_name = self.heard(round, |ring| ring.layout().majority());
+        let for_id = self.heard(round, |ring| ring.layout().members().len());
         let is_settled = self.cluster.system.is_settled();
+
         let mut look_at = until;
         for asked in std::mem::take(&mut self.clients.lookups.open) {
             let AnswerCount { replied, needed } = if asked.is_for_name() { for_name } else { for_id };
@@ -216,10 +217,13 @@ impl Node {
                 self.clients.lookups.open.push(asked);
             }
         }
+
+        // Requests can also expire while they wait for the next round.
         for asked in self.clients.lookups.next.extract_if(.., |asked| asked.call.deadline <= now.instant) {
             let AnswerCount { needed, .. } = if asked.is_for_name() { for_name } else { for_id };
             clients::answer(asked.tag, Err(RequestError::Unavailable { replied: 0, needed }), out);
         }
+
         if let Some(round) = &mut self.clients.lookups.round {
             round.look_at =
                 self.clients.lookups.next.iter().map(|asked| asked.call.deadline).fold(look_at, Instant::min);

@@ -40,6 +40,7 @@ impl Node {
     pub(super) fn gossip(&mut self, now: Now, input: GossipInput, out: &mut Vec<Effect>) {
         let mut outputs = Vec::new();
         self.cluster.peers.gossip.handle(now.instant, input, &mut outputs);
+
         for output in outputs {
             match output {
                 Output::Packet { to, bytes } => out.push(Effect::Gossip { to, parcel: Parcel::Packet(bytes) }),
@@ -100,6 +101,7 @@ impl Node {
         } else {
             self.cluster.peers.suspects.remove(&node);
         }
+
         if is_alive && self.cluster.peers.alive.insert(node) {
             self.notify_system_of(now, node, out);
             self.notify_leases(now, leases::Input::Changed, out);

@@ -60,6 +60,7 @@ impl Node {
         if hello.versions.0 > PROTOCOL_VERSIONS.1 || hello.versions.1 < PROTOCOL_VERSIONS.0 {
             return incompatible(format!("protocol versions {PROTOCOL_VERSIONS:?} against {:?}", hello.versions));
         }
+
         if hello.member.node == self.config.node && hello.member.boot_nonce != self.config.boot_nonce {
             return Err(if self.leases.is_proven() {
                 RequestError::Doubled { name: hello.member.name.clone() }
@@ -67,6 +68,7 @@ impl Node {
                 RequestError::NotServing { reason: "another process of this node is starting, too".into() }
             });
         }
+
         let founded = self.cluster.system.state().formed().map(Layout::id);
         if founded.is_some() && hello.founded.is_some() && founded != hello.founded {
             return incompatible("this is another cluster, which was formed with the same name and secret".into());
@@ -80,6 +82,7 @@ impl Node {
             let response = PeerResponse::Refused(Refusal::OtherEpoch);
             return out.push(peer.answer(response));
         }
+
         let asker = Asker::Peer(peer.link, peer.request);
         match call.request {
             PeerRequest::Node(ask) => self.node_asked(now, peer, ask, out),

@@ -108,7 +108,9 @@ impl Node {
         if self.repairs.held_by.as_ref() == Some(&held_by) {
             return None;
         }
-        let (me, mut held) = (self.config.node, HeldData::default());
+
+        let me = self.config.node;
+        let mut held = HeldData::default();
         for partition in &held_by.leftovers {
             let others: BTreeSet<NodeId> = rings.owners(*partition).into_iter().collect();
             held.partitions.insert(*partition, Holding { heal_count: others.len(), others, is_leftover: true });
@@ -127,6 +129,7 @@ impl Node {
                 held.partitions.insert(partition, Holding { others, heal_count, is_leftover: false });
             }
         }
+
         held.keyspaces = held_by.keyspaces.clone();
         self.repairs.held_by = Some(held_by);
         Some(held)
@@ -220,7 +223,8 @@ impl Node {
 
     /// Handles the result of a store's work.
     pub(super) fn repair_stored(&mut self, turn: &mut Turn<'_>, cell: CellId, event: RepairEvent) {
-        let (server, mut effects) = (&mut self.repairs.server, Vec::new());
+        let server = &mut self.repairs.server;
+        let mut effects = Vec::new();
         match event {
             RepairEvent::Digests { partition, digests } => server.digests_read(partition, &digests, &mut effects),
             RepairEvent::Partitions { partitions } if self.routing.lists.pop(cell) == Some(ListedFor::Transition) => {
@@ -344,6 +348,7 @@ impl Node {
         let incarnation = self.cells.incarnation();
         let generation = self.cluster.system.store_generation().map_or(0, |store| store.generation);
         let mut effects = Vec::new();
+
         for partition in partitions {
             let (cell, replica) = self.cells.of(*partition);
             let next = replica.store().next_dot();

@@ -73,7 +73,9 @@ impl Rig {
                     self.reads.insert(cell);
                 }
                 Effect::Store { cell, effect: StoreEffect::Reads(ReadEffect::Scan(request)) } => {
-                    let (id, at, rows) = (request.id, RowsAt::default(), Vec::new());
+                    let id = request.id;
+                    let at = RowsAt::default();
+                    let rows = Vec::new();
                     let nothing = ScannedRows { id, rows, nameless_count: 0, finished: true, at };
                     self.stored(cell.0, StoreDone::Scanned(nothing));
                 }
@@ -105,7 +107,8 @@ impl Rig {
     ) -> Result<ClientResponse, RequestError> {
         let call = ClientCall { deadline_ms: 1_000, request };
         let caller = Caller { principal: Arc::new(principal), ..Caller::operator(Actor::session(30_000, 1)) };
-        let (connection, request) = (ConnectionId(1), RequestId(1));
+        let connection = ConnectionId(1);
+        let request = RequestId(1);
         self.handle(Input::ClientCall { connection, request, caller, call });
         self.answers.pop().expect("it answers at once")
     }
@@ -136,8 +139,13 @@ impl Rig {
 }
 
 pub(super) fn spec() -> KeyspaceSpec {
-    let (layout, conflict, quorum) = (KeyspaceLayout::Key, Conflict::Siblings, QuorumMode::Strict);
-    KeyspaceSpec { class: CLASS, layout, conflict, quorum, ttl_s: None }
+    KeyspaceSpec {
+        class: CLASS,
+        layout: KeyspaceLayout::Key,
+        conflict: Conflict::Siblings,
+        quorum: QuorumMode::Strict,
+        ttl_s: None,
+    }
 }
 
 /// Returns a place whose partition is in number `cell` of `cells`.

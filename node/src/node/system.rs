@@ -75,6 +75,7 @@ impl Node {
     pub(super) fn notify_system(&mut self, now: Now, input: SystemInput, out: &mut Vec<Effect>) {
         let mut effects = Vec::new();
         self.cluster.system.handle(now, input, &mut effects);
+
         for effect in effects {
             match effect {
                 SystemEffect::Persist { version, state } => self.persist(version, state, out),
@@ -116,6 +117,7 @@ impl Node {
                 }
             }
         }
+
         self.run_transition(now, transition::Input::Met { peers_count: self.cluster.system.met_count() }, out);
     }
 
@@ -145,6 +147,7 @@ impl Node {
         let mut refusals = VecDeque::new();
         self.cells.serve_under(self.cluster.system.view(), &mut refusals);
         self.route(Turn { now, work: refusals, out });
+
         let layouts = self.cluster.system.layouts();
         if self.cluster.rings.as_ref().is_none_or(|rings| !rings.are_of(layouts))
             && let Some(rings) = Rings::new(layouts, self.cluster.rings.as_ref())
@@ -158,6 +161,8 @@ impl Node {
             self.run_transition(now, transition::Input::LayoutsChanged, out);
             self.forget_missed_writes();
         }
+
+        // Tell the stores how to merge and hash objects.
         let keyspaces = self.cluster.system.keyspaces().values();
         let lww: BTreeSet<_> =
             keyspaces.filter(|info| info.spec.conflict == Conflict::Lww).map(|info| info.id).collect();
@@ -170,6 +175,7 @@ impl Node {
             }
             out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
         }
+
         self.hold(now, out);
         self.notify_leases(now, leases::Input::SystemChanged, out);
         self.run_transition(now, transition::Input::Changed, out);

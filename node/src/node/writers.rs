@@ -26,7 +26,7 @@ pub(super) struct Writers {
 
 /// The memory and disk space that are left for writes.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Left {
+pub(super) struct WriteSpace {
     /// How full the memory for writes is; 1 means full.
     pub(super) pressure: f32,
     /// The room on the fullest disk.
@@ -48,7 +48,7 @@ impl Writers {
         now: Instant,
         name: &Arc<str>,
         request: &ClientRequest,
-        Left { pressure, room }: Left,
+        WriteSpace { pressure, room }: WriteSpace,
     ) -> Result<(), RequestError> {
         let bytes = OPERATION_BYTES + request.written_bytes();
         if room == DiskSpace::Scarce
@@ -169,9 +169,10 @@ mod tests {
 
     #[test]
     fn a_principal_that_fills_the_memory_is_refused_and_others_go_on() {
-        let (mut writers, now) = (Writers::new(), Instant(0));
+        let mut writers = Writers::new();
+        let now = Instant(0);
         let mut admits = |name: &str, request: &ClientRequest, pressure: f32| {
-            writers.admit(now, &name.into(), request, Left { pressure, room: DiskSpace::Enough }).is_ok()
+            writers.admit(now, &name.into(), request, WriteSpace { pressure, room: DiskSpace::Enough }).is_ok()
         };
         let (large, small) = (write(1 << 20), write(10));
         assert!((0..10).all(|_| admits("hog", &large, 0.9)));
@@ -183,9 +184,10 @@ mod tests {
 
     #[test]
     fn a_principal_that_fills_the_disk_may_only_remove_and_others_go_on() {
-        let (mut writers, now) = (Writers::new(), Instant(0));
+        let mut writers = Writers::new();
+        let now = Instant(0);
         let mut admit = |name: &str, request: &ClientRequest, room: DiskSpace| {
-            writers.admit(now, &name.into(), request, Left { pressure: 0.0, room })
+            writers.admit(now, &name.into(), request, WriteSpace { pressure: 0.0, room })
         };
         let large = operate(Operation::Put { value: Value::json("x".repeat(1 << 20)) });
         assert!((0..200).all(|_| admit("hog", &large, DiskSpace::Enough).is_ok()));

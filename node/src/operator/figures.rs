@@ -53,9 +53,11 @@ impl<T: Copy> ReportView<'_, T> {
             clean_s: clean.at.map(|at| now.since(at).as_secs()),
             held_s: now.since(clean.since).as_secs(),
         });
-        let (figures, joined) = (room.figures(), self.stores.repaired);
+        let figures = room.figures();
+        let joined = self.stores.repaired;
         let (left, all) = self.view.transition.counts();
         let pulls = room.pulls();
+
         RepairReport {
             compared: compared.collect(),
             owed: self.handoff.undelivered(now),
@@ -98,6 +100,7 @@ impl<T: Copy> ReportView<'_, T> {
             ("writes_near_limits".into(), self.stores.writes_near_limits),
             ("disk_low".into(), u64::from(self.stores.disk_space >= DiskSpace::Low)),
         ];
+
         let StoreFigures { written, log_bytes, memory, .. } = &self.stores;
         let storage = [
             ("storage_log_bytes_written", *log_bytes),
@@ -109,6 +112,7 @@ impl<T: Copy> ReportView<'_, T> {
             ("storage_objects_loaded", memory.loads_count),
         ];
         figures.extend(storage.map(|(name, figure)| (name.to_owned(), figure)));
+
         figures.extend(self.repair_figures());
         figures.extend(allocations);
         figures.extend(self.handoff_figures(now).map(|(name, figure)| (name.to_owned(), figure)));
@@ -116,7 +120,8 @@ impl<T: Copy> ReportView<'_, T> {
     }
 
     fn repair_figures(&self) -> Vec<(String, u64)> {
-        let (figures, repaired) = (self.repair.figures(), self.stores.repaired);
+        let figures = self.repair.figures();
+        let repaired = self.stores.repaired;
         let pulls = self.repair.pulls();
         let named = [
             ("repair_exchanges", figures.exchanges_count),

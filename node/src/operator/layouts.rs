@@ -16,14 +16,22 @@ impl OperatorView<'_> {
     /// holds and that move.
     pub(crate) fn layouts(&self, sizes: Option<&Sizes>) -> Layouts {
         let Some(rings) = self.rings else {
-            let (active, nodes, moves, waits, parting) = Default::default();
-            return Layouts { active, nodes, moves, waits, pulls: (0, 0), parting };
+            return Layouts {
+                active: Vec::new(),
+                nodes: Vec::new(),
+                moves: Vec::new(),
+                waits: Vec::new(),
+                pulls: (0, 0),
+                parting: Vec::new(),
+            };
         };
+
         let target = rings.target();
         let staged = self.system.state().staged();
         let planned = target.layout().intent().join(&Intent { nodes: staged.clone() });
         let after = Ring::new(Layout::new(planned, target.layout().stores().clone()));
         let before = rings.older().last().unwrap_or(target);
+
         let classes = self.system.state().classes();
         let shares = |ring: &Ring| {
             let mut shares: BTreeMap<NodeId, DataShare> = BTreeMap::new();
@@ -37,6 +45,7 @@ impl OperatorView<'_> {
             shares
         };
         let (now, then) = (shares(before), shares(&after));
+
         let intent = target.layout().intent();
         let nodes: BTreeSet<NodeId> = intent.nodes.keys().chain(staged.keys()).copied().collect();
         let unusable = |node: NodeId| -> u32 {
@@ -55,6 +64,7 @@ impl OperatorView<'_> {
                 unusable: unusable(node),
             }
         };
+
         Layouts {
             active: rings.ids().collect(),
             nodes: nodes.into_iter().map(node).collect(),

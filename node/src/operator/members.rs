@@ -20,6 +20,7 @@ impl OperatorView<'_> {
             let is_other = |(mark, incarnation): (&StoreMark, Actor)| mark.incarnation != incarnation;
             lists(member.node) && named.zip(member.incarnation()).is_some_and(is_other)
         };
+
         let others = self.gossip.members().map(|(member, liveness)| MemberStatus {
             endpoint: self.endpoint(member.node),
             liveness,
@@ -34,6 +35,7 @@ impl OperatorView<'_> {
                 .round_trip(member.node)
                 .map(|time| u32::try_from(time.as_micros()).unwrap_or(u32::MAX)),
         });
+
         let me = MemberStatus {
             endpoint: self.endpoint(self.own.node),
             liveness: Liveness::Alive,
@@ -89,6 +91,7 @@ impl OperatorView<'_> {
                 addresses: self.own.advertise_client.to_vec(),
             };
         }
+
         match self.gossip.member(node) {
             Some(member) => NodeEndpoint {
                 node,

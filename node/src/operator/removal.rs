@@ -22,6 +22,7 @@ impl OperatorView<'_> {
         if self.is_there(node) {
             return refused(format!("node {node} can be reached: let it leave instead"));
         }
+
         let short = self.short_without(node);
         if short.is_empty() {
             let change = RoleChange { leaving: Some(true), ..RoleChange::default() };
@@ -31,8 +32,8 @@ impl OperatorView<'_> {
             return Ok(IntentCommand::GiveUp { nodes: vec![node] });
         }
         refused(format!(
-            "{} partitions would have fewer reachable replicas than a read or a write needs; start the nodes that hold them, \
-             or accept the loss of data that only lost nodes have ({})",
+            "{} partitions would have fewer reachable replicas than a read or a write needs; start the nodes \
+             that hold them, or accept the loss of data that only lost nodes have ({})",
             short.len(),
             names(&short),
         ))

@@ -75,17 +75,21 @@ impl<T: Copy> ReportView<'_, T> {
                 "hints use more than half of their space: when that is full, sloppy writes will be refused".into(),
             );
         }
+
         if self.view.state.presence == Presence::Parting {
             warnings.push("this node is departing and still passes hints on: do not stop it yet".into());
         }
         if self.view.transition.is_lossy() {
             warnings.push(
-                "this node lost its data when too few other replicas were complete: writes that only lost disks had acknowledged are gone"
+                "this node lost its data when too few other replicas were complete: writes that \
+                 only lost disks had acknowledged are gone"
                     .into(),
             );
         }
+
         if let Some(ahead_ms) = self.health.clock_ahead_ms {
-            let (seconds, side) = (ahead_ms.unsigned_abs() / 1_000, if ahead_ms > 0 { "ahead of" } else { "behind" });
+            let seconds = ahead_ms.unsigned_abs() / 1_000;
+            let side = if ahead_ms > 0 { "ahead of" } else { "behind" };
             warnings.push(format!(
                 "this node's clock is {seconds} s {side} those of most nodes: it uses their time; correct the clock"
             ));

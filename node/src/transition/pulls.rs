@@ -125,6 +125,7 @@ impl Pulls {
             .filter(|pull| pull.missing(self.pulled_for(purpose)) > 0)
             .map(|pull| (pull.partition, pull))
             .collect();
+
         for pull in missing.values() {
             let pulled = self.pulled_for(purpose);
             let mut left: Vec<PullSource> = pull.sources.iter().map(|node| (pull.partition, *node)).collect();
@@ -135,6 +136,7 @@ impl Pulls {
             });
             wanted.extend(left.into_iter().take(pull.missing(pulled)));
         }
+
         let has_all = missing.is_empty();
         if !has_all {
             self.missing.push((purpose, missing));

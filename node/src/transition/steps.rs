@@ -22,6 +22,7 @@ impl Transition {
         if view.is_renewing {
             return;
         }
+
         if self.aim(store, rings.target().layout().id()) || self.know_stores(view, rings) {
             return out.push(Effect::WithdrawPulls);
         }
@@ -82,6 +83,7 @@ impl Transition {
         if !view.system.state().has_rejoined(store.incarnation) {
             return;
         }
+
         for ring in rings.iter() {
             let layout = ring.layout();
             if !layout.lists(me) || layout.names(me, store) || self.has_caught_up(layout.id()) {
@@ -169,6 +171,7 @@ fn attest_fences(view: &TransitionView<'_>, rings: &Rings, mark: StoreMark, out:
     if rings.older().is_empty() || layouts.is_empty() || !rings.lists(me) {
         return;
     }
+
     let has_met = |ring: &Ring| {
         let layout = ring.layout();
         let is_known = !layout.lists(me) || layout.names(me, mark);
