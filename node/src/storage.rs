@@ -78,7 +78,7 @@ pub use effect::{
     StoreFailure,
 };
 pub use exchange::{KeysId, KeysRequest};
-pub use hint::{data_partition, hint_partition, hint_place, hinted, hints_for, is_hint_partition};
+pub use hint::{HintGroup, HintKey, data_partition, hint_partition, is_hint_partition};
 pub use key::{Extent, RowKey, RowRange};
 pub use lease::{DOTS_BLOCK, StoreLeases};
 pub use memory::Memory;

@@ -14,9 +14,7 @@ use shoal_protocol::address::Place;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Lsn, NodeId, Partition, RequestId};
 use shoal_protocol::member::Presence;
-use shoal_protocol::peer::{
-    ApplyCause, NodeRequest, PeerCall, PeerRequest, PeerResponse, PeerScan, Refusal, ReplicaRequest,
-};
+use shoal_protocol::peer::{ApplyCause, NodeRequest, PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::{Instant, Now};
 
 use super::calls::{Owner, PeerAnswer};
@@ -27,8 +25,8 @@ use crate::coordinator::MissedWrite;
 use crate::departure::{self, Receivers};
 use crate::repair::{DeliveryId, DeliveryOutcome, HandoffEffect, HandoffRow, HintsPage, JobId, RepairInput};
 use crate::storage::{
-    CellId, CellPlace, DiskSpace, DropId, FeedId, FeedRequest, RepairEvent, RowKey, ScanId, ScanPage, data_partition,
-    hint_partition, hint_place, hinted, hints_for,
+    CellId, CellPlace, DiskSpace, DropId, FeedId, FeedRequest, HintGroup, HintKey, RepairEvent, RowKey, ScanId,
+    ScanPage, data_partition, hint_partition,
 };
 
 /// A notice to a node that another one has missed writes of a partition.
@@ -157,7 +155,7 @@ impl Node {
         // Primaries refuse writes to objects above the limit, but none has checked this write. Without a
         // limit here, a hint could become too large for a message, and could never be delivered.
         let mut is_large = false;
-        let key = RowKey::new(partition, &hint_place(target, place));
+        let key = HintKey { target, place }.row_key(partition);
         self.run_cell(turn, cell, |replica, effects| is_large = replica.is_large(&key, effects));
         if is_large {
             return Err(Refusal::Full);
@@ -319,12 +317,12 @@ impl Node {
             match effect {
                 HandoffEffect::ReadFeed { job, partition, after } => self.read_feed(job, partition, after, turn.out),
                 HandoffEffect::ReadHints { job, target, partition, after } => {
-                    self.read_hints(job, (target, partition, after), turn.out);
+                    self.read_hints(job, HintGroup { target, partition }, after, turn.out);
                 }
                 HandoffEffect::DropHints { job, target, partition, through } => {
                     let (cell, replica) = self.cells.of(partition);
                     let mut effects = Vec::new();
-                    let extent = hints_for(target, partition);
+                    let extent = HintGroup { target, partition }.extent();
                     // If the store has failed, the job ends when the store is reopened.
                     if let Some(id) = replica.store_mut().drop_rows(extent, through, &mut effects) {
                         self.repairs.handoff_calls.drops.insert((cell, id), job);
@@ -353,23 +351,9 @@ impl Node {
         out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
     }
 
-    fn read_hints(
-        &mut self,
-        job: JobId,
-        (target, partition, after): (NodeId, Partition, Option<(Bytes, Bytes)>),
-        out: &mut Vec<Effect>,
-    ) {
-        let scan = PeerScan {
-            partition,
-            keyspace: shoal_protocol::id::KeyspaceId(target.0),
-            collection: None,
-            prefix: Bytes::new(),
-            after,
-            reverse: false,
-            rows_max: u32::try_from(PAGE_ROWS).unwrap_or(u32::MAX),
-            bytes_max: u32::try_from(PAGE_BYTES).unwrap_or(u32::MAX),
-        };
-        let (cell, replica) = self.cells.of(partition);
+    fn read_hints(&mut self, job: JobId, hints: HintGroup, after: Option<(Bytes, Bytes)>, out: &mut Vec<Effect>) {
+        let scan = hints.scan(after, PAGE_ROWS, PAGE_BYTES);
+        let (cell, replica) = self.cells.of(hints.partition);
         let mut effects = Vec::new();
         let at = replica.store().last();
         let id = replica.store_mut().scan(&scan, &mut effects);
@@ -381,16 +365,17 @@ impl Node {
     fn hints_page(&self, page: ScanPage, at: Lsn) -> HintsPage {
         let last = page.rows.last().map(|row| row.key.place());
         let next = last.filter(|_| !page.finished).map(|place| (place.collection, place.key));
-        let first = page.rows.first();
-        let target = first.map(|row| NodeId(row.key.keyspace().0));
-        let partition = first.map(|row| data_partition(row.key.partition()));
         let rows = page.rows.iter().filter_map(|row| {
-            let (_, place) = hinted(&row.key.place())?;
+            let place = HintKey::place_of(&row.key)?;
             Some(HandoffRow { place, delta: row.object.clone() })
         });
         let rows = rows.filter(|row| !self.cluster.system.state().is_dropped(row.place.keyspace));
         let is_damaged = !page.damaged.is_empty() || page.nameless_count > 0;
-        let receivers = target.zip(partition).map(|(to, of)| self.departure.receivers(&self.departure_view(), to, of));
+
+        let receivers = page.rows.first().map(|row| {
+            let HintGroup { target, partition } = HintGroup::of(&row.key);
+            self.departure.receivers(&self.departure_view(), target, data_partition(partition))
+        });
         let Receivers { nodes: receivers, hold_for } = receivers.unwrap_or_default();
         HintsPage { rows: rows.collect(), receivers, hold_for, next, is_damaged, at }
     }
@@ -398,9 +383,9 @@ impl Node {
     fn found_hints(&mut self, now: Now, cell: CellId, page: &ScanPage, out: &mut Vec<Effect>) {
         self.repairs.handoff_calls.searches.remove(&cell);
         for row in &page.rows {
-            let target = NodeId(row.key.keyspace().0);
+            let HintGroup { target, partition } = HintGroup::of(&row.key);
             let bytes = HINT_BYTES + row.key.as_bytes().len() + row.object.len();
-            self.repairs.handoff.found(now.instant, target, row.key.partition(), bytes);
+            self.repairs.handoff.found(now.instant, target, partition, bytes);
         }
         if let Some(last) = page.rows.last().filter(|_| !page.finished) {
             self.search_hints(cell, Some(&last.key), out);

@@ -14,7 +14,7 @@ use shoal_protocol::time::{Instant, Now};
 use shoal_protocol::watch::{WatchAnswer, WatchAsk};
 
 use super::{Question, Replica, ReplicaEffect, check, is_near_limit, refuse};
-use crate::storage::{ObjectRef, RowKey, Store, Visible, hint_place, is_hint_partition};
+use crate::storage::{HintKey, ObjectRef, RowKey, Store, Visible, is_hint_partition};
 
 /// The context of one attempt to serve a request.
 pub(super) struct RequestContext<'a, T> {
@@ -103,9 +103,11 @@ impl<T: Clone> Replica<T> {
                 self.bind(cx, &key(place), operation, observed.as_ref())
             }
             ReplicaRequest::Hold { target, place, delta } => {
-                self.join(cx, &key(&hint_place(*target, place)), take(delta), ApplyCause::Handoff)
+                self.join(cx, &HintKey { target: *target, place }.row_key(partition), take(delta), ApplyCause::Handoff)
             }
-            ReplicaRequest::Held { target, place } => self.read(cx, &key(&hint_place(*target, place)), None),
+            ReplicaRequest::Held { target, place } => {
+                self.read(cx, &HintKey { target: *target, place }.row_key(partition), None)
+            }
             ReplicaRequest::Watch(WatchAsk::Show { place }) => self.show(cx, &key(place)),
             ReplicaRequest::Watch(WatchAsk::Changes { place, after, wait_ms }) => {
                 return self.watch(cx, place, *after, *wait_ms);
