@@ -250,7 +250,7 @@ impl Replica {
             Input::Disconnected => self.disconnected(),
             Input::Answered { request, answer } => self.answered(now, request, answer, out),
             Input::Told(told) => self.told(told, out),
-            Input::CaughtUp { collection, cursor, gone } => self.caught_up(collection, (cursor, gone), out),
+            Input::CaughtUp { collection, cursor, gone } => self.caught_up(collection, cursor, gone, out),
             Input::WatchEnded(collection) => self.held.ended(&collection, now.instant),
             Input::Tick => self.delivery.tick(now.instant),
         }

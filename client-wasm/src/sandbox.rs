@@ -107,7 +107,7 @@ impl Sandbox {
                 }
                 FrameKind::Request => {
                     let Ok(call) = codec::decode::<ClientCall>(&frame.body) else { return false };
-                    self.asked((connection, frame.request), call.request, wall);
+                    self.asked(connection, frame.request, call.request, wall);
                 }
                 FrameKind::Welcome
                 | FrameKind::Response
@@ -129,7 +129,7 @@ impl Sandbox {
             let watches = self.connections.get_mut(&connection).map(|open| std::mem::take(&mut open.watches));
             for (request, watch) in watches.into_iter().flatten() {
                 let changes = Changes { rows: Vec::new(), cursor: watch.cursor };
-                self.answer((connection, request), Ok(ClientResponse::Changes(changes)));
+                self.answer(connection, request, Ok(ClientResponse::Changes(changes)));
             }
         }
     }
@@ -139,7 +139,7 @@ impl Sandbox {
         SessionGrant { actor: Actor::session(last_day, u64::from(connection)), mac: [0; 16] }
     }
 
-    fn asked(&mut self, to: (u32, RequestId), request: ClientRequest, wall: WallTime) {
+    fn asked(&mut self, connection: u32, id: RequestId, request: ClientRequest, wall: WallTime) {
         let answer = match request {
             ClientRequest::Keyspace(KeyspaceRequest::Show { name }) => {
                 Ok(ClientResponse::Keyspace(self.keyspace(name)))
@@ -150,7 +150,7 @@ impl Sandbox {
                 Ok(ClientResponse::Got(Got { object: object.encode(), context, replies: 1, weak: false }))
             }
             ClientRequest::Data(DataRequest::Write(write)) => {
-                self.write(to.0, &write, wall).map(ClientResponse::Written)
+                self.write(connection, &write, wall).map(ClientResponse::Written)
             }
             ClientRequest::Data(DataRequest::Scan(Scan {
                 keyspace, scope: ScanScope::Collection(collection), ..
@@ -161,8 +161,8 @@ impl Sandbox {
             }
             ClientRequest::Data(DataRequest::Watch(watch)) => {
                 let Some(changes) = self.changes(&watch) else {
-                    if let Some(open) = self.connections.get_mut(&to.0) {
-                        open.watches.push((to.1, watch));
+                    if let Some(open) = self.connections.get_mut(&connection) {
+                        open.watches.push((id, watch));
                     }
                     return;
                 };
@@ -176,10 +176,10 @@ impl Sandbox {
             | ClientRequest::Access(_) => Err(RequestError::BadRequest { reason: "the sandbox lacks this".into() }),
         };
 
-        self.answer(to, answer);
+        self.answer(connection, id, answer);
     }
 
-    fn answer(&mut self, (connection, request): (u32, RequestId), answer: Result<ClientResponse, RequestError>) {
+    fn answer(&mut self, connection: u32, request: RequestId, answer: Result<ClientResponse, RequestError>) {
         if let Some(open) = self.connections.get_mut(&connection) {
             write_frame(&mut open.out, FrameKind::Response, request, |out| codec::encode_to(&answer, out));
         }
@@ -226,7 +226,7 @@ impl Sandbox {
             let watches = self.connections.get_mut(&connection).map(|open| std::mem::take(&mut open.watches));
             for (request, watch) in watches.into_iter().flatten() {
                 match self.changes(&watch) {
-                    Some(changes) => self.answer((connection, request), Ok(ClientResponse::Changes(changes))),
+                    Some(changes) => self.answer(connection, request, Ok(ClientResponse::Changes(changes))),
                     None => {
                         if let Some(open) = self.connections.get_mut(&connection) {
                             open.watches.push((request, watch));

@@ -204,7 +204,11 @@ impl Tab {
                         return self.hang_up(now, answer.err(), out);
                     }
                     match asked.map(|at| self.asked.swap_remove(at).1) {
-                        Some(Asked::Subscription(collection)) => self.told(now, (request, &collection), answer, out),
+                        Some(Asked::Subscription(collection)) => {
+                            if self.subscription(&collection).is_some_and(|open| open.request == Some(request)) {
+                                self.subscription_answered(now, &collection, answer, out);
+                            }
+                        }
                         Some(asked) => self.answered(now, asked, answer, out),
                         None => self.handle(now, Input::Answered { request, answer }, out),
                     }
@@ -378,16 +382,15 @@ impl Tab {
         }
     }
 
-    /// Handles the answer to a request of a subscription.
-    fn told(
+    /// Handles the answer to the open request of a subscription.
+    fn subscription_answered(
         &mut self,
         now: Now,
-        (request, collection): (RequestId, &Collection),
+        collection: &Collection,
         answer: Result<ClientResponse, RequestError>,
         out: &mut Vec<Action>,
     ) {
-        let open = self.subscription(collection).filter(|open| open.request == Some(request));
-        let Some(subscription) = open else { return };
+        let Some(subscription) = self.subscription(collection) else { return };
 
         if let Err(error @ RequestError::Forbidden { .. }) = answer {
             self.unsubscribe(collection);
@@ -405,7 +408,9 @@ impl Tab {
         for (at, event) in events.into_iter().enumerate() {
             match event {
                 WatchEvent::Changed(row) => {
-                    self.row_came(now, collection, (row, cursor.clone().filter(|_| at == last)), out);
+                    if let Some(told) = self.read_row(collection, row, cursor.clone().filter(|_| at == last)) {
+                        self.handle(now, Input::Told(told), out);
+                    }
                 }
                 WatchEvent::CaughtUp => self.caught_up(now, collection, out),
                 WatchEvent::Restarted => {
@@ -420,20 +425,14 @@ impl Tab {
         self.ask_on(collection.clone(), out);
     }
 
-    fn row_came(
-        &mut self,
-        now: Now,
-        collection: &Collection,
-        (row, cursor): (Row, Option<Bytes>),
-        out: &mut Vec<Action>,
-    ) {
+    /// Notes that a row of a subscription has arrived, and decodes it.
+    fn read_row(&mut self, collection: &Collection, row: Row, cursor: Option<Bytes>) -> Option<Told> {
         let unnamed = self.subscription(collection).and_then(|open| open.unnamed.as_mut());
         unnamed.map(|unnamed| unnamed.remove(&row.key));
         let place = Place { keyspace: collection.keyspace, collection: row.collection, key: row.key };
         // An unreadable row is skipped. Otherwise it would end the subscription again and again.
-        if let (Ok(object), Some(context)) = (Object::decode_shared(&row.object), row.context) {
-            self.handle(now, Input::Told(Told { place, object, context, cursor }), out);
-        }
+        let object = Object::decode_shared(&row.object).ok()?;
+        Some(Told { place, object, context: row.context?, cursor })
     }
 
     fn caught_up(&mut self, now: Now, collection: &Collection, out: &mut Vec<Action>) {

@@ -164,7 +164,7 @@ impl Engine {
         }
         let send = |target: Arc<Target>, left: Left| async move {
             let call = || ClientCall { deadline_ms: self.deadline_ms(ask.deadline), request: request.clone() };
-            self.pool.call((&target, grant), call, &left).await
+            self.pool.call(&target, grant, call, &left).await
         };
         self.drive(attempts, &candidates.targets, send).await
     }

@@ -66,7 +66,7 @@ impl Collection {
     pub async fn watch(&self, from: WatchFrom) -> Result<Watch, Error> {
         let (client, info) = self.keyspace().parts();
         let place = Place { keyspace: info.id, collection: self.name().clone(), key: bytes::Bytes::new() };
-        Watch::begin((client.clone(), Arc::clone(info)), place, from).await
+        Watch::begin(client.clone(), Arc::clone(info), place, from).await
     }
 }
 
@@ -76,28 +76,28 @@ impl Key {
     /// # Errors
     /// `config`: the cursor belongs to another watch. `timeout`: no node returned a start position.
     pub async fn watch(&self, from: WatchFrom) -> Result<Watch, Error> {
-        Watch::begin((self.client.clone(), Arc::clone(&self.info)), self.place.clone(), from).await
+        Watch::begin(self.client.clone(), Arc::clone(&self.info), self.place.clone(), from).await
     }
 }
 
 impl Watch {
     /// Fetches the start position before returning. So the stream has all changes from then on, even if it is
     /// read later.
-    async fn begin((client, info): (Client, Arc<KeyspaceInfo>), place: Place, from: WatchFrom) -> Result<Self, Error> {
+    async fn begin(client: Client, info: Arc<KeyspaceInfo>, place: Place, from: WatchFrom) -> Result<Self, Error> {
         let wants_rows = match from {
             WatchFrom::Now => false,
             WatchFrom::Current => true,
             WatchFrom::Cursor(WatchCursor(watching)) if *watching.place() == place => {
-                return Ok(Self::new((client, info), watching));
+                return Ok(Self::new(client, info, watching));
             }
             WatchFrom::Cursor(_) => return Err(Error::Config { reason: "the cursor belongs to another watch".into() }),
         };
         let first = next_events(client.clone(), Arc::clone(&info), Watching::new(place, wants_rows));
         let (watching, events) = timeout(client.engine.settings.deadline, first).await.map_err(|_| Error::Timeout)?;
-        events.map(|_| Self::new((client, info), watching))
+        events.map(|_| Self::new(client, info, watching))
     }
 
-    fn new((client, info): (Client, Arc<KeyspaceInfo>), watching: Watching) -> Self {
+    fn new(client: Client, info: Arc<KeyspaceInfo>, watching: Watching) -> Self {
         let before = watching.clone();
         Self { client, info, watching, asking: None, ready: VecDeque::new(), before, has_ended: false }
     }

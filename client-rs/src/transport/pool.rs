@@ -105,7 +105,8 @@ impl Pool {
     /// token, it has done nothing; so if there can be a newer token, the request is sent again with that.
     pub(crate) async fn call(
         &self,
-        (target, grant): (&Target, SessionGrant),
+        target: &Target,
+        grant: SessionGrant,
         call: impl Fn() -> ClientCall,
         left: &AtomicBool,
     ) -> Result<ClientResponse, End> {

@@ -164,7 +164,8 @@ impl Replica {
     pub(super) fn caught_up(
         &mut self,
         collection: Collection,
-        (cursor, gone): (Bytes, SortedSet<Bytes>),
+        cursor: Bytes,
+        gone: SortedSet<Bytes>,
         out: &mut Vec<Effect>,
     ) {
         for place in self.held.forget(&collection, gone) {

@@ -235,11 +235,11 @@ fn table(layouts: &Layouts) -> Vec<Vec<String>> {
             role(|role| role.zone.clone()),
             role(|role| role.weight.to_string()),
             role(|role| documents::role_word(role.state).to_owned()),
-            change(node.partitions),
+            change(node.partitions.0, node.partitions.1),
             node.staged.as_ref().map_or_else(|| "-".to_owned(), staged),
         ];
         if let Some((before, after)) = node.bytes {
-            cells.insert(BYTES_COLUMN, change((HumanBytes(before), HumanBytes(after))));
+            cells.insert(BYTES_COLUMN, change(HumanBytes(before), HumanBytes(after)));
         }
         cells
     };
@@ -248,7 +248,7 @@ fn table(layouts: &Layouts) -> Vec<Vec<String>> {
 }
 
 /// Formats a value before and after the transition; once if both are equal.
-fn change((before, after): (impl ToString, impl ToString)) -> String {
+fn change(before: impl ToString, after: impl ToString) -> String {
     let (before, after) = (before.to_string(), after.to_string());
     if before == after { after } else { format!("{before} -> {after}") }
 }

@@ -76,7 +76,7 @@ pub(super) async fn run(args: Args, out: &mut Output) -> Result<(), Failure> {
     let common = args.common();
     let has_demo = args.web_dir().is_some_and(|dir| dir.join("demo").is_dir());
     let children =
-        addresses.iter().enumerate().map(|(index, at)| Child::new(&directory, (index, *at), &addresses, &common));
+        addresses.iter().enumerate().map(|(index, at)| Child::new(&directory, index, *at, &addresses, &common));
     let children = children.collect::<Result<_, _>>()?;
     let mut dev = Dev { directory, children, restart_after: args.restart_after.0 };
 
@@ -88,7 +88,7 @@ pub(super) async fn run(args: Args, out: &mut Output) -> Result<(), Failure> {
     let run = match started {
         Ok(Some(url)) => {
             // A failed print is ignored: the reader may have gone, and the cluster runs anyway.
-            let _ = greeting::print(&dev.directory, (&dev.info(url), has_demo), out);
+            let _ = greeting::print(&dev.directory, &dev.info(url), has_demo, out);
             dev.watch(stop.as_mut()).await
         }
         Ok(None) => Ok(()),

@@ -194,8 +194,8 @@ mod tests {
     const SESSION: Actor = Actor::session(30_000, 0xabcd);
     const NODE: Actor = Actor(7);
 
-    fn write(dot: (Actor, u64), value: &'static str, observed: &Object) -> Object {
-        let dot = Dot { actor: dot.0, n: dot.1 };
+    fn write(actor: Actor, n: u64, value: &'static str, observed: &Object) -> Object {
+        let dot = Dot { actor, n };
         let mint = Mint { dot, prev: dot.n - 1, hlc: Hlc(1), total: None };
         bind(&Operation::Replace { value: Value::json(value) }, &mint, observed).unwrap()
     }
@@ -209,8 +209,8 @@ mod tests {
     /// writes.
     #[test]
     fn siblings_and_the_writes_that_a_replica_lacks_are_listed() {
-        let first = write((NODE, 1), "1", &Object::default());
-        let (one, other) = (write((SESSION, 1), "2", &first), write((SESSION, 2), "3", &first));
+        let first = write(NODE, 1, "1", &Object::default());
+        let (one, other) = (write(SESSION, 1, "2", &first), write(SESSION, 2, "3", &first));
         let mut behind = first.clone();
         behind.merge_into(&one);
         let mut whole = behind.clone();
@@ -243,9 +243,9 @@ mod tests {
 
     #[test]
     fn outdated_content_is_listed_with_the_write_that_replaced_it() {
-        let first = write((NODE, 1), "1", &Object::default());
+        let first = write(NODE, 1, "1", &Object::default());
         let mut whole = first.clone();
-        whole.merge_into(&write((SESSION, 1), "2", &first));
+        whole.merge_into(&write(SESSION, 1, "2", &first));
         let explanation = |whole: &Object| Explanation {
             partition: Partition { class: Class { n: 3, r: 0, w: 0 }, index: 3 },
             replicas: vec![replica(1, Ok(whole)), replica(2, Ok(&first))],

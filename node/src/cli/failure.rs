@@ -28,17 +28,21 @@ pub(super) struct Failure {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    Coded {
-        code: &'static str,
-        exit: u8,
-    },
+    Coded(FailureCode),
     /// The reader of standard output has gone, so there is nothing to report.
     ReaderGone,
 }
 
+/// How scripts recognize a failure: by the name in its message, and by the exit code of the process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct FailureCode {
+    name: &'static str,
+    exit: u8,
+}
+
 impl Failure {
-    pub(super) fn new((code, exit): (&'static str, u8), message: impl fmt::Display) -> Self {
-        Self { kind: Kind::Coded { code, exit }, message: message.to_string(), hint: None, operation: None }
+    pub(super) fn new(code: FailureCode, message: impl fmt::Display) -> Self {
+        Self { kind: Kind::Coded(code), message: message.to_string(), hint: None, operation: None }
     }
 
     pub(super) fn usage(message: impl fmt::Display) -> Self {
@@ -67,16 +71,16 @@ impl Failure {
     pub(super) fn report(&self) -> ExitCode {
         match self.kind {
             Kind::ReaderGone => ExitCode::SUCCESS,
-            Kind::Coded { exit, .. } => {
+            Kind::Coded(code) => {
                 note(self);
-                ExitCode::from(exit)
+                ExitCode::from(code.exit)
             }
         }
     }
 
     pub(super) const fn code(&self) -> &'static str {
         match self.kind {
-            Kind::Coded { code, .. } => code,
+            Kind::Coded(code) => code.name,
             Kind::ReaderGone => "reader_gone",
         }
     }
@@ -92,7 +96,8 @@ impl fmt::Display for Failure {
 impl From<shoal_client::Error> for Failure {
     fn from(error: shoal_client::Error) -> Self {
         let operation = error.operation().cloned().map(Box::new);
-        let failure = Self { operation, ..Self::new((error.code(), error.exit_code()), &error) };
+        let code = FailureCode { name: error.code(), exit: error.exit_code() };
+        let failure = Self { operation, ..Self::new(code, &error) };
         match error.code() {
             "unknown" => failure.hint("read the key first: running the command again is a new write"),
             "unknown_keyspace" => failure.hint("`shoal keyspace list` shows all keyspaces"),
@@ -151,35 +156,35 @@ impl From<ServerFailure> for Failure {
 }
 
 /// The arguments are invalid or do not fit together.
-pub(super) const USAGE: (&str, u8) = ("usage", 2);
+pub(super) const USAGE: FailureCode = FailureCode { name: "usage", exit: 2 };
 /// A setting is missing or wrong. The client uses the same code.
-pub(super) const CONFIG: (&str, u8) = ("config", 2);
+pub(super) const CONFIG: FailureCode = FailureCode { name: "config", exit: 2 };
 /// The key is absent.
-pub(super) const NOT_FOUND: (&str, u8) = ("not_found", 3);
+pub(super) const NOT_FOUND: FailureCode = FailureCode { name: "not_found", exit: 3 };
 /// A file or stream of this machine cannot be used.
-pub(super) const IO: (&str, u8) = ("io", 1);
+pub(super) const IO: FailureCode = FailureCode { name: "io", exit: 1 };
 /// Another program uses the port.
-pub(super) const PORT_IN_USE: (&str, u8) = ("port_in_use", 1);
+pub(super) const PORT_IN_USE: FailureCode = FailureCode { name: "port_in_use", exit: 1 };
 /// The server cannot listen on the address.
-pub(super) const LISTEN: (&str, u8) = ("listen", 1);
+pub(super) const LISTEN: FailureCode = FailureCode { name: "listen", exit: 1 };
 /// The data directory is locked, belongs to another node, has a newer format, or is damaged.
-pub(super) const DATA_DIR: (&str, u8) = ("data_dir", 1);
+pub(super) const DATA_DIR: FailureCode = FailureCode { name: "data_dir", exit: 1 };
 /// A data directory or backup contains damaged data.
-pub(super) const DAMAGED: (&str, u8) = ("damaged", 1);
+pub(super) const DAMAGED: FailureCode = FailureCode { name: "damaged", exit: 1 };
 /// The operating system refused a thread, random numbers or a certificate.
-pub(super) const SYSTEM: (&str, u8) = ("system", 1);
+pub(super) const SYSTEM: FailureCode = FailureCode { name: "system", exit: 1 };
 /// A node ended by itself.
-pub(super) const ENDED: (&str, u8) = ("node_ended", 1);
+pub(super) const ENDED: FailureCode = FailureCode { name: "node_ended", exit: 1 };
 /// A node runs, but takes no requests yet. The cluster uses the same code.
-pub(super) const NOT_SERVING: (&str, u8) = ("not_serving", 4);
+pub(super) const NOT_SERVING: FailureCode = FailureCode { name: "not_serving", exit: 4 };
 /// Too few replicas answered, so rows may be missing.
-pub(super) const INCOMPLETE: (&str, u8) = ("incomplete", 4);
+pub(super) const INCOMPLETE: FailureCode = FailureCode { name: "incomplete", exit: 4 };
 /// Some records were not imported or restored.
-pub(super) const IMPORT: (&str, u8) = ("import", 1);
+pub(super) const IMPORT: FailureCode = FailureCode { name: "import", exit: 1 };
 /// A directory contains no usable backup, or already contains one.
-pub(super) const BACKUP: (&str, u8) = ("backup", 1);
+pub(super) const BACKUP: FailureCode = FailureCode { name: "backup", exit: 1 };
 /// A restore needs an empty keyspace.
-pub(super) const NOT_EMPTY: (&str, u8) = ("not_empty", 5);
+pub(super) const NOT_EMPTY: FailureCode = FailureCode { name: "not_empty", exit: 5 };
 
 #[cfg(test)]
 mod tests {
@@ -202,7 +207,9 @@ mod tests {
     fn docs_list_every_code_of_the_command_line_with_its_exit_code() {
         let document = include_str!("../../../docs/cli.md");
         let of_this_machine = [USAGE, NOT_FOUND, IO, PORT_IN_USE, LISTEN, DATA_DIR, DAMAGED, SYSTEM, ENDED];
-        for (code, exit) in of_this_machine.into_iter().chain([INCOMPLETE, IMPORT, BACKUP, NOT_EMPTY]) {
+        for FailureCode { name: code, exit } in
+            of_this_machine.into_iter().chain([INCOMPLETE, IMPORT, BACKUP, NOT_EMPTY])
+        {
             let row = document.lines().find(|line| line.starts_with(&format!("| `{code}` |")));
             let row = row.unwrap_or_else(|| panic!("{code} is not in docs/cli.md"));
             assert!(row.ends_with(&format!("| {exit} |")), "{row}");

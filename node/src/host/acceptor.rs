@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use quinn::crypto::rustls::HandshakeData;
-use quinn::{Connection, Endpoint, Incoming, RecvStream, SendStream, VarInt};
+use quinn::{Connection, Endpoint, Incoming, VarInt};
 use shoal_protocol::frame::{CLOSE_DONE, CLOSE_SLOW_READER};
 use tokio::task::spawn_local;
 use tokio::time::timeout;
@@ -50,7 +50,7 @@ pub(super) async fn accept(endpoint: Endpoint, web: Web, door: Door) {
         let door = door.clone();
         spawn_local(async move {
             // Dropping a connection ends it.
-            select(pin!(serve(incoming, web, (members, &seat), door)), pin!(seat.lost())).await;
+            select(pin!(serve(incoming, web, members, &seat, door)), pin!(seat.lost())).await;
         });
     }
 }
@@ -58,7 +58,7 @@ pub(super) async fn accept(endpoint: Endpoint, web: Web, door: Door) {
 /// Addresses from which nodes of the cluster have connected.
 type Members = Rc<RefCell<BTreeSet<IpAddr>>>;
 
-async fn serve(incoming: Incoming, web: Web, (members, seat): (Members, &Seat), door: Door) {
+async fn serve(incoming: Incoming, web: Web, members: Members, seat: &Seat, door: Door) {
     let from = incoming.remote_address();
     let connection = match timeout(HANDSHAKE_WITHIN, incoming.into_future()).await {
         Ok(Ok(connection)) => connection,
@@ -69,7 +69,7 @@ async fn serve(incoming: Incoming, web: Web, (members, seat): (Members, &Seat), 
     let handshake = connection.handshake_data().and_then(|any| any.downcast::<HandshakeData>().ok());
     let alpn = handshake.and_then(|data| data.protocol).unwrap_or_default();
     if alpn == ALPN_WEB {
-        return web_transport::serve(&connection, &web.origins, (seat, &door)).await;
+        return web_transport::serve(&connection, &web.origins, seat, &door).await;
     }
 
     if PeerIdentity::of(&connection).is_nodes() {
@@ -83,7 +83,17 @@ async fn serve(incoming: Incoming, web: Web, (members, seat): (Members, &Seat), 
     let Ok(Ok((send, receive))) = timeout(HELLO_WITHIN, connection.accept_bi()).await else {
         return debug!(%from, "no stream opened");
     };
-    let conversation = pin!(converse(&connection, &alpn, (send, receive), (seat, &door)));
+    let conversation = pin!(async {
+        if alpn == ALPN_PEER {
+            serve_peer(receive, send, PeerIdentity::of(&connection), &door).await
+        } else if alpn == ALPN_CLIENT {
+            serve_client(receive, send, true, seat, &door).await
+        } else if alpn == ALPN_GOSSIP {
+            gossip(&connection, send, receive, Opened::There, &door).await.1
+        } else {
+            LinkEnd::Dropped
+        }
+    });
     let Either::Left((end, _)) = select(conversation, pin!(refuse_one_way_streams(&connection))).await;
     debug!(%from, %end, "connection ended");
     close(&connection, &end).await;
@@ -97,23 +107,6 @@ async fn refuse_one_way_streams(connection: &Connection) -> Infallible {
     }
     // The conversation ends, too.
     pending().await
-}
-
-async fn converse(
-    connection: &Connection,
-    alpn: &[u8],
-    (send, receive): (SendStream, RecvStream),
-    (seat, door): (&Seat, &Door),
-) -> LinkEnd {
-    if alpn == ALPN_PEER {
-        serve_peer(receive, send, PeerIdentity::of(connection), door).await
-    } else if alpn == ALPN_CLIENT {
-        serve_client((receive, send), (true, seat), door).await
-    } else if alpn == ALPN_GOSSIP {
-        gossip(connection, (send, receive), Opened::There, door).await.1
-    } else {
-        LinkEnd::Dropped
-    }
 }
 
 /// Closes a connection after its conversation has ended. After a goodbye, the other end gets some time to

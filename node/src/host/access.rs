@@ -187,7 +187,7 @@ impl Doorkeeper {
 
         // A token without the prefix is a signed one.
         if !token.starts_with(TOKEN_PREFIX) {
-            let found = signed::recognize(token, credential, (self.audience.as_deref(), now));
+            let found = signed::recognize(token, credential, self.audience.as_deref(), now);
             return found.map(Arc::new).map_err(|reason| refused(&reason));
         }
 

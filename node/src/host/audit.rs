@@ -93,7 +93,7 @@ impl Audit {
         let request = Some(&*name);
         let by = if by.name.is_empty() { "operator" } else { &by.name };
         match (refusal(result), result, change) {
-            (Some(error), _, _) => self.refused(now, (by, request), error),
+            (Some(error), _, _) => self.refused(now, by, request, error),
             (None, Ok(_), Some(change)) => info!(target: "audit", by, request, "{change}"),
             (None, Err(error), Some(change)) => info!(target: "audit", by, request, %error, "{change}"),
             (None, _, None) => {}
@@ -111,7 +111,7 @@ impl Audit {
     }
 
     /// Logs and counts a refusal. `request` is the id of the request, if it has one.
-    pub(super) fn refused(&mut self, now: Instant, (by, request): (&str, Option<&str>), error: &RequestError) {
+    pub(super) fn refused(&mut self, now: Instant, by: &str, request: Option<&str>, error: &RequestError) {
         self.refusals.get_or_create(&[("code", error.code())]).inc();
         self.lines.clock().tell(now);
         if self.lines.len() >= BUCKETS_COUNT_MAX {
@@ -180,7 +180,7 @@ mod tests {
         let mut audit = Audit::new(Auth::On, &mut registry);
         let error = RequestError::Unauthenticated { reason: "a token is needed".into() };
         for ms in 0..3_000 {
-            audit.refused(Instant(ms * 1_000), ("unknown client", None), &error);
+            audit.refused(Instant(ms * 1_000), "unknown client", None, &error);
         }
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();

@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tracing::info_span;
 
 use super::acceptor::CLOSED;
-use super::access::{Badge, Doorkeeper};
+use super::access::Doorkeeper;
 use super::audit::Audit;
 use super::clock::{Clock, CpuTime};
 use super::endpoint::{self, Sides};
@@ -245,8 +245,12 @@ impl EventLoop {
             Event::Input(input) => self.input(now, input, None),
             Event::Trace { link, request, parent } => self.tracer.asked((link, request), parent, now.instant),
             Event::ClientHello { connection, hello, is_private, outbox, verdict } => {
-                let badge = Badge::new(hello.access_token.clone(), is_private).in_session(hello.session);
-                let _ = verdict.send(self.welcome(now, connection, (&hello, &badge), outbox));
+                let welcomed = self.welcome(now, &hello, is_private);
+                if let Ok((_, principal)) = &welcomed {
+                    outbox.bill(&self.node.budget().account(&principal.name));
+                    self.switchboard.add_client(connection, outbox);
+                }
+                let _ = verdict.send(welcomed);
             }
             Event::ClientGone { connection } => {
                 self.switchboard.remove_client(connection);
@@ -336,9 +340,8 @@ impl EventLoop {
         if let Input::ClientCall { connection, request, caller, call } = &input {
             let of = (*connection, *request);
             let id = name.map(|name| Arc::clone(&name.id));
-            let trace = name.and_then(|name| name.trace);
-            self.tracer.began(of, (operation(&call.request), id.as_deref()), trace, now.instant);
-            self.meter.began(of, (&call.request, id.clone()), now.instant);
+            self.tracer.began(of, operation(&call.request), name, now.instant);
+            self.meter.began(of, &call.request, id.clone(), now.instant);
             self.audit.began(of, &caller.principal, &call.request);
             if let Some(id) = id {
                 self.audit.name(of, id);
@@ -348,7 +351,7 @@ impl EventLoop {
                 Stage::Draining(_) | Stage::Leaving(_) | Stage::Parting(_) => Err(stopping()),
             };
             if let Err(error) = admitted {
-                return self.answer((*connection, *request), &Err(error), None);
+                return self.answer(*connection, *request, &Err(error), None);
             }
         }
         self.handle(now, input);
@@ -368,7 +371,8 @@ impl EventLoop {
 
     fn answer(
         &mut self,
-        (connection, request): (ConnectionId, RequestId),
+        connection: ConnectionId,
+        request: RequestId,
         result: &Result<ClientResponse, RequestError>,
         held: Option<Hold>,
     ) {
@@ -377,13 +381,13 @@ impl EventLoop {
         if let (Ok(ClientResponse::Changes(_)), Some(principal)) = (result, self.audit.principal((connection, request)))
             && let Err(error) = self.node.check_proof(now, principal)
         {
-            return self.answer((connection, request), &Err(error), None);
+            return self.answer(connection, request, &Err(error), None);
         }
         let now = now.instant;
         self.tracer.answered((connection, request), result.as_ref().err().map(RequestError::code), now);
         self.meter.answered((connection, request), result, now);
         self.audit.answered((connection, request), result, now);
-        self.switchboard.answer_client(connection, request, (result, held));
+        self.switchboard.answer_client(connection, request, result, held);
     }
 
     /// Sends gossip to a node. If there is no connection yet, one is opened.
@@ -420,7 +424,7 @@ impl EventLoop {
     fn perform_one(&mut self, effect: Effect) {
         match effect {
             Effect::AnswerClient { connection, request, result, held } => {
-                self.answer((connection, request), &result, held);
+                self.answer(connection, request, &result, held);
             }
             Effect::Call { to, request, call } => {
                 self.switchboard.call(to, request, &call, self.tracer.parent_of(request));

@@ -142,7 +142,8 @@ pub(super) enum Opened {
 /// Exchanges gossip on a connection until it ends. Returns whether the hellos succeeded.
 pub(super) async fn gossip(
     connection: &Connection,
-    (send, receive): (SendStream, RecvStream),
+    send: SendStream,
+    receive: RecvStream,
     opened: Opened,
     door: &Door,
 ) -> (bool, LinkEnd) {

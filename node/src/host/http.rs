@@ -65,16 +65,22 @@ pub(super) struct Web {
     pub(super) certificates: Arc<WebCertificates>,
 }
 
+/// The parts of a node that only HTTP uses.
+pub(super) struct HttpSetup {
+    pub(super) secure: Secure,
+    pub(super) access: AccessConfig,
+    /// The files of the browser client.
+    pub(super) files: Files,
+    /// The metrics of the host.
+    pub(super) measured: Registry,
+}
+
 /// Serves HTTP connections until the node ends.
 ///
 /// # Errors
 /// The listener cannot be used.
-pub(super) fn serve(
-    (listener, secure): (TcpListener, Secure),
-    web: Web,
-    (site_files, access, mut measured): (Files, AccessConfig, Registry),
-    door: Door,
-) -> io::Result<()> {
+pub(super) fn serve(listener: TcpListener, setup: HttpSetup, web: Web, door: Door) -> io::Result<()> {
+    let HttpSetup { secure, access, files: site_files, mut measured } = setup;
     let listener = tokio::net::TcpListener::from_std(listener)?;
     let (visits, visitors) = Visits::new();
     // WebSockets use at most half of the process's files, and HTTP connections a quarter. The rest is for
@@ -86,12 +92,13 @@ pub(super) fn serve(
     let routes =
         routes(Site { web, files: site_files, visits, long_work: Slots::new(LONG_WORK_COUNT_MAX), places, measured });
     let places = Places::new(CONNECTIONS_COUNT_MAX.min(files / 4));
-    spawn_local(accept((listener, secure), access, routes, places));
+    spawn_local(accept(listener, secure, access, routes, places));
     Ok(())
 }
 
 async fn accept(
-    (listener, secure): (tokio::net::TcpListener, Secure),
+    listener: tokio::net::TcpListener,
+    secure: Secure,
     access: AccessConfig,
     routes: Router,
     places: Places,
@@ -159,8 +166,8 @@ async fn receive(mut visitors: mpsc::Receiver<(Slot, Visit)>, door: Door) {
             Visit::Client(socket, is_private, seat) => {
                 let door = door.clone();
                 spawn_local(async move {
-                    let stream = tokio::io::split(Messages::new(*socket));
-                    let served = serve_client(stream, (is_private, &seat), &door);
+                    let (reader, writer) = tokio::io::split(Messages::new(*socket));
+                    let served = serve_client(reader, writer, is_private, &seat, &door);
                     match select(pin!(served), pin!(seat.lost())).await {
                         Either::Left((end, _)) => debug!(%end, "WebSocket ended"),
                         Either::Right(_) => debug!("WebSocket ended: its place was needed"),

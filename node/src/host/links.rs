@@ -31,11 +31,7 @@ use crate::node::{Caller, ConnectionId, Input, LinkId};
 
 /// Serves a client until its stream ends. `is_private`: the connection is encrypted, or the data does not
 /// leave this machine.
-pub(super) async fn serve_client<R, W>(
-    (reader, writer): (R, W),
-    (is_private, seat): (bool, &Seat),
-    door: &Door,
-) -> LinkEnd
+pub(super) async fn serve_client<R, W>(reader: R, writer: W, is_private: bool, seat: &Seat, door: &Door) -> LinkEnd
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,

@@ -71,7 +71,8 @@ impl Meter {
     pub(super) fn began(
         &mut self,
         of: (ConnectionId, RequestId),
-        (request, id): (&ClientRequest, Option<Arc<str>>),
+        request: &ClientRequest,
+        id: Option<Arc<str>>,
         now: Instant,
     ) {
         self.under_way.insert(of, Request { operation: operation(request), began: now, id });
@@ -133,7 +134,7 @@ mod tests {
         let mut meter = Meter::new(times.clone());
         let [answered, failed, left] = [(1, 1), (1, 2), (2, 1)].map(|(c, r)| (ConnectionId(c), RequestId(r)));
         for of in [answered, failed, left] {
-            meter.began(of, (&ClientRequest::Keyspace(KeyspaceRequest::List), None), Instant(0));
+            meter.began(of, &ClientRequest::Keyspace(KeyspaceRequest::List), None, Instant(0));
         }
         let now = Instant(0) + Duration::from_millis(3);
         meter.answered(answered, &Ok(ClientResponse::Keyspaces(Vec::new())), now);

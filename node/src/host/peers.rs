@@ -42,15 +42,11 @@ use crate::node::Input;
 
 /// The known nodes, and what is needed to dial them.
 pub(super) struct Peers {
-    endpoint: Endpoint,
-    /// The QUIC settings for dialing, shared by all tasks.
-    sides: Rc<RefCell<DialerSides>>,
-    door: Door,
+    dialer: Dialer,
     own: NodeId,
     known: BTreeMap<NodeId, Rc<Known>>,
     book: AddressBook,
     rng: ChaCha8Rng,
-    is_stopped: Rc<Cell<bool>>,
 }
 
 /// A node that this process or an earlier one has connected to, or has heard of by gossip.
@@ -68,18 +64,11 @@ struct Known {
 
 impl Peers {
     /// Begins to keep links to the nodes in the address book.
-    pub(super) fn new(
-        (endpoint, sides): (Endpoint, DialerSides),
-        door: Door,
-        own: NodeId,
-        seed: [u8; 32],
-        book: AddressBook,
-    ) -> Self {
-        let sides = Rc::new(RefCell::new(sides));
+    pub(super) fn new(dialer: Dialer, own: NodeId, seed: [u8; 32], book: AddressBook) -> Self {
         let remembered = book.known().clone();
         let known = BTreeMap::new();
         let rng = ChaCha8Rng::from_seed(seed);
-        let mut peers = Self { endpoint, sides, door, own, known, book, rng, is_stopped: Rc::default() };
+        let mut peers = Self { dialer, own, known, book, rng };
         for (node, addresses) in remembered.into_iter().filter(|(node, _)| *node != own) {
             peers.know(node).remembered.replace(addresses);
         }
@@ -89,7 +78,7 @@ impl Peers {
     /// Begins to look for a node at a seed's address. The search never ends, because another node may use the
     /// address later.
     pub(super) fn find(&mut self, seed: String) {
-        let dialer = self.dialer();
+        let dialer = self.dialer.clone();
         let waits = self.waits();
         spawn_local(find(dialer, seed, waits));
     }
@@ -118,7 +107,7 @@ impl Peers {
         }
         let known = Rc::<Known>::default();
         self.known.insert(node, Rc::clone(&known));
-        let dialer = self.dialer();
+        let dialer = self.dialer.clone();
         let waits = self.waits();
         spawn_local(keep(dialer, node, Rc::clone(&known), waits));
         known
@@ -128,7 +117,7 @@ impl Peers {
     /// the node is unknown.
     pub(super) fn dial_for_gossip(&self, node: NodeId) -> bool {
         let known = self.known.get(&node).map(Rc::clone);
-        known.map(|known| spawn_local(dial_for_gossip(self.dialer(), node, known))).is_some()
+        known.map(|known| spawn_local(dial_for_gossip(self.dialer.clone(), node, known))).is_some()
     }
 
     /// Dials all nodes without a link now.
@@ -140,19 +129,12 @@ impl Peers {
 
     /// Uses another certificate for new connections.
     pub(super) fn renew(&self, sides: DialerSides) {
-        self.sides.replace(sides);
+        self.dialer.sides.replace(sides);
     }
 
     /// Stops dialing.
     pub(super) fn stop(&self) {
-        self.is_stopped.set(true);
-    }
-
-    fn dialer(&self) -> Dialer {
-        let endpoint = self.endpoint.clone();
-        let sides = Rc::clone(&self.sides);
-        let door = self.door.clone();
-        Dialer { endpoint, sides, door, is_stopped: Rc::clone(&self.is_stopped) }
+        self.dialer.is_stopped.set(true);
     }
 
     fn waits(&mut self) -> Waits {
@@ -252,7 +234,9 @@ async fn resolve(name: &str) -> Vec<SocketAddr> {
     }
 }
 
-struct Dialer {
+/// Opens connections to other nodes. Clones share their settings, and stop together.
+#[derive(Clone)]
+pub(super) struct Dialer {
     endpoint: Endpoint,
     sides: Rc<RefCell<DialerSides>>,
     door: Door,
@@ -260,6 +244,10 @@ struct Dialer {
 }
 
 impl Dialer {
+    pub(super) fn new(endpoint: Endpoint, sides: DialerSides, door: Door) -> Self {
+        Self { endpoint, sides: Rc::new(RefCell::new(sides)), door, is_stopped: Rc::default() }
+    }
+
     /// Exchanges gossip on a new connection until it ends. Returns whether the hellos succeeded.
     async fn gossip(&self, address: SocketAddr, node: NodeId) -> (bool, LinkEnd) {
         let side = self.sides.borrow().gossip.clone();
@@ -269,7 +257,7 @@ impl Dialer {
             Err(end) => return (false, end),
         };
         let (was_up, end) = match connection.open_bi().await {
-            Ok(streams) => gossip(&connection, streams, Opened::Here(node), &self.door).await,
+            Ok((send, receive)) => gossip(&connection, send, receive, Opened::Here(node), &self.door).await,
             Err(error) => (false, failed(error)),
         };
         close(&connection, &end).await;

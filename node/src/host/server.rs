@@ -36,7 +36,7 @@ use super::gossip::GossipLinks;
 use super::http::{self, Secure, Web};
 use super::meter::Meter;
 use super::origins::Origins;
-use super::peers::Peers;
+use super::peers::{Dialer, Peers};
 use super::rates::Rates;
 use super::renewal::{Renewal, Renewer};
 use super::sockets::Sockets;
@@ -301,7 +301,7 @@ fn assemble(
     let mut entropy = entropy()?;
     let (done, stored) = mpsc::unbounded_channel();
     let commits = CommitTimes::default();
-    let (storage, recovered) = open_storage(&config, (cluster, node), &mut entropy, (&done, &commits))?;
+    let (storage, recovered) = open_storage(&config, node, &mut entropy, &done, &commits)?;
     let mut measured = Registry::with_prefix(http::PREFIX);
     commits.register(&mut measured);
 
@@ -311,6 +311,7 @@ fn assemble(
     let (sides, ca_pin) = renewal.sides()?;
     let endpoint = endpoint::open(sockets.udp, &sides, secrets.first(), node).map_err(system)?;
     let local_address = endpoint.local_addr().map_err(system)?;
+
     let (door, events) = Door::new(config.limits.link, config.limits.load);
     let origins =
         Origins::new(config.web.origins.clone(), config.advertise_client.iter().chain(&config.advertise_peer));
@@ -319,19 +320,20 @@ fn assemble(
     let audit = Audit::new(config.access.auth, &mut measured);
     let doorkeeper = Doorkeeper::new(&config.access, &secrets);
     let rates = Rates::new(config.limits.rate);
+
     let files = web_files(&config)?;
-    let access = config.access.clone();
     let secure = Secure::new(&config, local_address)?;
-    http::serve((sockets.tcp, secure), web.clone(), (files, access, measured), door.clone()).map_err(system)?;
+    let setup = http::HttpSetup { secure, access: config.access.clone(), files, measured };
+    http::serve(sockets.tcp, setup, web.clone(), door.clone()).map_err(system)?;
     spawn_local(accept(endpoint.clone(), web, door.clone()));
     let book = AddressBook::open(&config.data_dir).map_err(system)?;
-    let mut peers = Peers::new((endpoint.clone(), sides.dialer), door, node, seed(&mut entropy), book);
+    let mut peers = Peers::new(Dialer::new(endpoint.clone(), sides.dialer, door), node, seed(&mut entropy), book);
     config.seeds.iter().for_each(|seed| peers.find(seed.clone()));
 
     let clock = Clock::start();
     let mut effects = Vec::new();
     let tracer =
-        Tracer::start(&config.traces, (node, &config.name), clock.now(), ChaCha8Rng::from_seed(seed(&mut entropy)));
+        Tracer::start(&config.traces, node, &config.name, clock.now(), ChaCha8Rng::from_seed(seed(&mut entropy)));
     let boot_nonce = entropy.next_u64();
     let path = config.data_dir.clone();
     let settings = node_config(config, cluster, node, local_address, boot_nonce);
@@ -340,6 +342,7 @@ fn assemble(
     if tracer.is_active() {
         node_core.trace();
     }
+
     let event_loop = EventLoop {
         node: node_core,
         own: (node, boot_nonce),
@@ -411,16 +414,17 @@ fn web_files(config: &ServerConfig) -> Result<http::Files, StartError> {
 /// each.
 fn open_storage(
     config: &ServerConfig,
-    (cluster, node): (ClusterId, NodeId),
+    node: NodeId,
     entropy: &mut ChaCha8Rng,
-    (done, commits): (&Completions, &CommitTimes),
+    done: &Completions,
+    commits: &CommitTimes,
 ) -> Result<(Vec<StorageThreads>, Vec<Recovered>), StartError> {
     let refused = |error| StartError::Store { path: config.data_dir.clone(), error };
     let disk = DirectoryDisk::open(config.data_dir.clone()).map_err(refused)?;
     let limits = config.limits.disk;
     let options = OpenOptions {
         node,
-        cluster: Some(cluster),
+        cluster: Some(config.cluster()),
         place: CellPlace::ALONE,
         incarnation: Actor::incarnation(entropy.next_u64()),
         cache_bytes: limits.page_cache_bytes,

@@ -105,7 +105,8 @@ impl Switchboard {
         &mut self,
         connection: ConnectionId,
         request: RequestId,
-        (result, held): (&Result<ClientResponse, RequestError>, Option<Hold>),
+        result: &Result<ClientResponse, RequestError>,
+        held: Option<Hold>,
     ) {
         if let Some(guest) = self.guests.remove(&connection) {
             // The client may have disconnected.

@@ -27,6 +27,7 @@ use tokio::time::timeout;
 
 pub use self::config::{TraceConfig, TraceSettings};
 use super::clock::Clock;
+use super::http::RequestName;
 use crate::node::{ConnectionId, LinkId, Traced};
 
 /// Records traces if a collector is configured.
@@ -72,13 +73,12 @@ enum Kind {
 }
 
 impl Tracer {
-    /// Starts recording, if a collector is configured. `who` is this node.
+    /// Starts recording, if a collector is configured. `node` and `name` are those of this node.
     #[cfg(feature = "otel")]
-    pub(super) fn start(config: &TraceConfig, who: (NodeId, &str), now: Now, ids: ChaCha8Rng) -> Self {
+    pub(super) fn start(config: &TraceConfig, node: NodeId, name: &str, now: Now, ids: ChaCha8Rng) -> Self {
         let start = |collector| {
-            let (finished, export) = export::start(collector, who.1, now);
+            let (finished, export) = export::start(collector, name, now);
             let (requests, asks, answers) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-            let node = who.0;
             let one_in = config.one_in;
             Recorder { node, one_in, passed_over: one_in, ids, requests, asks, answers, finished, export }
         };
@@ -88,7 +88,7 @@ impl Tracer {
     /// Does nothing, because a program without the feature `otel` has no collector (`TraceSettings::resolve`
     /// checks that).
     #[cfg(not(feature = "otel"))]
-    pub(super) fn start(_: &TraceConfig, _: (NodeId, &str), _: Now, _: ChaCha8Rng) -> Self {
+    pub(super) fn start(_: &TraceConfig, _: NodeId, _: &str, _: Now, _: ChaCha8Rng) -> Self {
         Self::default()
     }
 
@@ -97,20 +97,21 @@ impl Tracer {
         self.0.is_some()
     }
 
-    /// Begins the span of a client's request. `given` came with the request; `id` is its name in the log.
+    /// Begins the span of a client's request. `name` is set for HTTP requests.
     pub(super) fn began(
         &mut self,
         of: (ConnectionId, RequestId),
-        (operation, id): (&str, Option<&str>),
-        given: Option<TraceParent>,
+        operation: &str,
+        name: Option<&RequestName>,
         now: Instant,
     ) {
         let Some(recorder) = &mut self.0 else { return };
+        let given = name.and_then(|name| name.trace);
         if !recorder.records(given) {
             return;
         }
-        let mut span = recorder.span(given, (Kind::Server, operation.to_owned()), now);
-        span.attributes.extend(id.map(|id| ("shoal.request_id", id.to_owned())));
+        let mut span = recorder.span(given, Kind::Server, operation.to_owned(), now);
+        span.attributes.extend(name.map(|name| ("shoal.request_id", name.id.to_string())));
         recorder.requests.insert(of, span);
     }
 
@@ -138,7 +139,7 @@ impl Tracer {
                 let Some(request) = recorder.requests.get(&caller) else { return };
                 let parent = request.own;
                 let kind = if to == recorder.node { Kind::Internal } else { Kind::Client };
-                let mut span = recorder.span(Some(parent), (kind, format!("replica {what}")), now);
+                let mut span = recorder.span(Some(parent), kind, format!("replica {what}"), now);
                 span.attributes.push(("shoal.node", to.to_string()));
                 recorder.asks.insert(ask, span);
                 recorder.give_up(now);
@@ -164,7 +165,7 @@ impl Tracer {
             recorder.answers.retain(|_, span| now.since(span.began) <= ANSWER_WITHIN);
         }
         if parent.is_sampled && recorder.answers.len() < ANSWERS_COUNT_MAX {
-            let span = recorder.span(Some(parent), (Kind::Server, "answer".to_owned()), now);
+            let span = recorder.span(Some(parent), Kind::Server, "answer".to_owned(), now);
             recorder.answers.insert(of, span);
         }
     }
@@ -211,7 +212,7 @@ impl Recorder {
         is_due
     }
 
-    fn span(&mut self, parent: Option<TraceParent>, (kind, name): (Kind, String), now: Instant) -> Span {
+    fn span(&mut self, parent: Option<TraceParent>, kind: Kind, name: String, now: Instant) -> Span {
         let mut id = || self.ids.next_u64().max(1);
         let trace = parent.map_or_else(|| u128::from(id()) << 64 | u128::from(id()), |parent| parent.trace);
         let own = TraceParent { trace, span: id(), is_sampled: true };

@@ -29,12 +29,12 @@ use super::outbox::LinkEnd;
 use super::places::Seat;
 
 /// Serves a browser until its session ends, then closes the connection.
-pub(super) async fn serve(connection: &Connection, origins: &Origins, at: (&Seat, &Door)) {
+pub(super) async fn serve(connection: &Connection, origins: &Origins, seat: &Seat, door: &Door) {
     let from = connection.remote_address();
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(STREAMS_COUNT_MAX));
     match timeout(HELLO_WITHIN, Session::accept(connection, origins)).await {
         Ok(Ok(session)) => {
-            let end = session.serve(connection, at).await;
+            let end = session.serve(connection, seat, door).await;
             debug!(%from, %end, "WebTransport ended");
         }
         Ok(Err(error)) => debug!(%from, %error, "no WebTransport"),
@@ -71,9 +71,9 @@ impl Session {
         Ok(Self { _settings: settings, request, answer, stream: (send, receive) })
     }
 
-    async fn serve(mut self, connection: &Connection, (seat, door): (&Seat, &Door)) -> LinkEnd {
+    async fn serve(mut self, connection: &Connection, seat: &Seat, door: &Door) -> LinkEnd {
         let (send, receive) = self.stream;
-        let client = async { Err::<Infallible, _>(serve_client((receive, send), (true, seat), door).await) };
+        let client = async { Err::<Infallible, _>(serve_client(receive, send, true, seat, door).await) };
         let page = async {
             let Err(_) = tokio::try_join!(keep_alive(&mut self.answer), until_ended(&mut self.request));
             // This also ends the client's conversation, in the normal way.

@@ -37,7 +37,8 @@ impl Child {
     /// cluster (docs/design/layouts.md#formation).
     pub(super) fn new(
         directory: &Directory,
-        (index, address): (usize, SocketAddr),
+        index: usize,
+        address: SocketAddr,
         addresses: &[SocketAddr],
         common: &[String],
     ) -> Result<Self, Failure> {

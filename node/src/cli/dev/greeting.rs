@@ -8,11 +8,7 @@ use super::super::output::Output;
 use super::Directory;
 
 /// Prints the addresses, and commands to try.
-pub(super) fn print(
-    directory: &Directory,
-    (info, has_demo): (&DevInfo, bool),
-    out: &mut Output,
-) -> Result<(), Failure> {
+pub(super) fn print(directory: &Directory, info: &DevInfo, has_demo: bool, out: &mut Output) -> Result<(), Failure> {
     if out.is_json() {
         let nodes = info.nodes.iter().map(|node| {
             json!({
@@ -23,12 +19,12 @@ pub(super) fn print(
         let nodes: Vec<_> = nodes.collect();
         out.document(&json!({ "url": info.url, "data_dir": directory.path(), "nodes": nodes }))?;
     } else {
-        text(directory, (info, has_demo), out)?;
+        text(directory, info, has_demo, out)?;
     }
     out.flush()
 }
 
-fn text(directory: &Directory, (info, has_demo): (&DevInfo, bool), out: &mut Output) -> Result<(), Failure> {
+fn text(directory: &Directory, info: &DevInfo, has_demo: bool, out: &mut Output) -> Result<(), Failure> {
     let shoal = std::env::args().next().unwrap_or_else(|| "shoal".to_owned());
     let nodes_count = info.nodes.len();
     out.line(format_args!("{nodes_count} nodes serve; data and logs are in {}", directory.path().display()))?;

@@ -133,8 +133,7 @@ impl<'a> Applier<'a> {
         open.iter().for_each(|open| batch.read(&open.key));
         for (open, answer) in open.iter().zip(send(batch).await?) {
             let BatchAnswer::Read(there) = answer? else { continue };
-            let steps =
-                steps(&open.line.record.view, there.view(), (self.keyspace.info().spec.conflict, self.counters));
+            let steps = steps(&open.line.record.view, there.view(), self.keyspace.info().spec.conflict, self.counters);
             count += u64::from(steps.is_ok_and(|steps| steps.is_empty()).not());
         }
         Ok(count)
@@ -173,7 +172,7 @@ impl<'a> Applier<'a> {
         for (at, open) in lines.iter().enumerate().filter(|(at, _)| tried[*at].is_none()).collect::<Vec<_>>() {
             let snapshot = snapshots[at].as_ref();
             let there = snapshot.map_or(&View::Absent, Snapshot::view);
-            match steps(&open.line.record.view, there, (conflict, self.counters)) {
+            match steps(&open.line.record.view, there, conflict, self.counters) {
                 Err(why) => tried[at] = Some(Tried::Bad(why)),
                 Ok(steps) => {
                     for step in steps {

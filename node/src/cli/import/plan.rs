@@ -34,11 +34,7 @@ pub(super) fn is_blind(record: &View, conflict: Conflict) -> bool {
 }
 
 /// Returns the steps from the current content `there` to the record's content.
-pub(super) fn steps(
-    record: &View,
-    there: &View,
-    (conflict, counters): (Conflict, Counters),
-) -> Result<Vec<Step>, String> {
+pub(super) fn steps(record: &View, there: &View, conflict: Conflict, counters: Counters) -> Result<Vec<Step>, String> {
     let mut planner = Planner { conflict, counters, counts: 0, steps: Vec::new() };
     let there = nested::views_at(there.clone(), &Path::new()).map_err(|error| error.to_string())?;
     planner.plan(record, &Path::new(), &there)?;
@@ -156,7 +152,7 @@ mod tests {
     }
 
     fn siblings(record: &View, there: &View) -> Vec<Step> {
-        steps(record, there, (Conflict::Siblings, Counters::Add)).unwrap()
+        steps(record, there, Conflict::Siblings, Counters::Add).unwrap()
     }
 
     #[test]
@@ -176,7 +172,7 @@ mod tests {
         let expected =
             [operate(Operation::Replace { value: value("1") }), operate(Operation::AddSibling { value: value("2") })];
         assert_eq!(siblings(&register(&["1", "2"]), &register(&["1"])), expected);
-        let refused = steps(&register(&["1", "2"]), &View::Absent, (Conflict::Lww, Counters::Add)).unwrap_err();
+        let refused = steps(&register(&["1", "2"]), &View::Absent, Conflict::Lww, Counters::Add).unwrap_err();
         assert!(refused.contains("keeps one"), "{refused}");
     }
 
@@ -193,7 +189,7 @@ mod tests {
 
     #[test]
     fn setting_a_counter_adds_the_difference() {
-        let set = |value, there| steps(&View::Counter(value), &there, (Conflict::Siblings, Counters::Set)).unwrap();
+        let set = |value, there| steps(&View::Counter(value), &there, Conflict::Siblings, Counters::Set).unwrap();
         let count = |number, by| Step::Count(number, Operation::CounterAdd { by });
         assert_eq!(set(5, View::Counter(7)), [count(0, -2)]);
         assert_eq!(set(7, View::Counter(7)), []);
@@ -218,7 +214,7 @@ mod tests {
     #[test]
     fn a_record_of_another_type_is_refused_with_its_error_code() {
         let refused =
-            |record: &View, there: &View| steps(record, there, (Conflict::Siblings, Counters::Add)).unwrap_err();
+            |record: &View, there: &View| steps(record, there, Conflict::Siblings, Counters::Add).unwrap_err();
         assert!(refused(&View::Counter(1), &View::Flag(true)).contains("[wrong_type]"));
         let several = View::Conflict(vec![View::Flag(true), View::Counter(1)]);
         assert!(refused(&View::Counter(1), &several).contains("[type_conflict]"));

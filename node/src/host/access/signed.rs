@@ -60,7 +60,8 @@ impl Audience {
 pub(super) fn recognize<'a>(
     token: &str,
     credential: impl FnOnce(CredentialId) -> Option<&'a Credential>,
-    (audience, now): (Option<&str>, WallTime),
+    audience: Option<&str>,
+    now: WallTime,
 ) -> Result<Principal, String> {
     let (message, signature) = token.rsplit_once('.').ok_or("it is not a JSON Web Token")?;
     let (header, claims) = message.split_once('.').ok_or("it is not a JSON Web Token")?;
@@ -156,8 +157,8 @@ mod tests {
         let known = Credential { name: "backend".into(), proof: Proof::SigningKey(key), grants, expires_at: None };
         let kid = known.id().to_string();
         let credential = |id| Some(&known).filter(|known| known.id() == id);
-        let ask = |token: &str| recognize(token, credential, (None, NOW));
-        let ask_in_shop = |token: &str| recognize(token, credential, (Some("shop"), NOW));
+        let ask = |token: &str| recognize(token, credential, None, NOW);
+        let ask_in_shop = |token: &str| recognize(token, credential, Some("shop"), NOW);
         let header = json!({ "alg": "EdDSA", "kid": kid, "typ": "JWT" });
         let exp = NOW.0 / 1_000 + 60;
         let claims = json!({ "sub": "ada", "exp": exp, "grants": ["write:app/user:ada"], "iat": 1 });

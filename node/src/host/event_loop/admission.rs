@@ -20,24 +20,23 @@ use crate::budget::Account;
 use crate::host::access::Badge;
 use crate::host::gossip::GossipLink;
 use crate::host::outbox::Outbox;
-use crate::node::{Caller, ConnectionId, Input, LinkId, Principal};
+use crate::node::{Caller, Input, LinkId, Principal};
 
 impl EventLoop {
+    /// Authenticates a client that has sent its hello, and returns the answer to it.
     pub(super) fn welcome(
         &mut self,
         now: Now,
-        connection: ConnectionId,
-        (hello, badge): (&ClientHello, &Badge),
-        outbox: Rc<Outbox>,
+        hello: &ClientHello,
+        is_private: bool,
     ) -> Result<(Welcome, Arc<Principal>), RequestError> {
         if self.stage != Stage::Serving {
             return Err(stopping());
         }
-        let principal = self.recognize(now, badge)?;
+        let badge = Badge::new(hello.access_token.clone(), is_private).in_session(hello.session);
+        let principal = self.recognize(now, &badge)?;
         self.rates.admit_one(now.instant, &principal)?;
         let welcome = self.node.welcome(now, hello, &principal)?;
-        outbox.bill(&self.node.budget().account(&principal.name));
-        self.switchboard.add_client(connection, outbox);
         Ok((welcome, principal))
     }
 
@@ -77,7 +76,7 @@ impl EventLoop {
         let found = found.and_then(|principal| self.node.check_proof(now, &principal).map(|()| principal));
         found
             .inspect(|principal| badge.belongs_to(principal))
-            .inspect_err(|error| self.audit.refused(now.instant, ("unknown client", None), error))
+            .inspect_err(|error| self.audit.refused(now.instant, "unknown client", None, error))
     }
 
     /// Checks that a caller has `right` on every keyspace, and returns its account. `None` only checks that
@@ -89,7 +88,7 @@ impl EventLoop {
         let Some(right) = right else { return Ok(account) };
         self.rates.admit_one(now.instant, &known)?;
         let permitted = known.rights.check_everywhere(right);
-        permitted.inspect_err(|error| self.audit.refused(now.instant, (&known.name, None), error))?;
+        permitted.inspect_err(|error| self.audit.refused(now.instant, &known.name, None, error))?;
         Ok(account)
     }
 

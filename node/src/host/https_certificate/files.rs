@@ -160,7 +160,8 @@ mod tests {
         (params.self_signed(&key).unwrap().pem(), key.serialize_pem())
     }
 
-    fn text((certificate, key): (String, String)) -> Text {
+    fn text() -> Text {
+        let (certificate, key) = pair();
         Text { certificate: certificate.into(), key: key.into() }
     }
 
@@ -178,13 +179,13 @@ mod tests {
     #[test]
     fn a_pair_that_cannot_be_used_leaves_the_last_one() {
         let files = HttpsFiles { certificate: "cert.pem".into(), key: "key.pem".into() };
-        let (first, (certificate, _), (_, key)) = (text(pair()), pair(), pair());
+        let first = text();
         let followed = Followed { shown: Mutex::new(Arc::new(files.judge(&first).unwrap())), files };
         let shown = followed.shown();
-        followed.take(&Ok(text((certificate, key))));
+        followed.take(&Ok(Text { certificate: text().certificate, key: text().key }));
         followed.take(&Err("gone".to_owned()));
         assert!(Arc::ptr_eq(&shown, &followed.shown()));
-        followed.take(&Ok(text(pair())));
+        followed.take(&Ok(text()));
         assert_ne!(shown.cert, followed.shown().cert);
     }
 

@@ -58,7 +58,7 @@ pub(super) async fn run(visitor: Visitor, uri: Uri, body: Bytes) -> Result<Json<
     }
     let bytes_count = AtomicUsize::new(0);
     let answers = items.into_iter().map(async |item| {
-        let answer = one(&visitor, &writing, (item, &bytes_count)).await;
+        let answer = one(&visitor, &writing, item, &bytes_count).await;
         answer.unwrap_or_else(|problem| raw(&problem.document()))
     });
     Ok(Json(iter(answers).buffered(AT_ONCE).collect().await))
@@ -67,7 +67,8 @@ pub(super) async fn run(visitor: Visitor, uri: Uri, body: Bytes) -> Result<Json<
 async fn one(
     visitor: &Visitor,
     writing: &Writing,
-    (item, bytes_count): (Box<RawValue>, &AtomicUsize),
+    item: Box<RawValue>,
+    bytes_count: &AtomicUsize,
 ) -> Result<Box<RawValue>, Problem> {
     let mut item: Members = serde_json::from_str(item.get())
         .map_err(|error| Problem::request(format!("the operation is not a JSON object: {error}")))?;

@@ -65,18 +65,19 @@ pub(super) async fn show(visitor: Visitor, uri: &Uri, headers: &HeaderMap) -> Re
     keyspaces::check_layout(&info, true)?;
     let collection = Bytes::from(decode_part(collection));
     if wants_events {
-        return watch(visitor, (info, collection), headers.get(&LAST_EVENT_ID).map(AsRef::as_ref)).await;
+        return watch(visitor, info, collection, headers.get(&LAST_EVENT_ID).map(AsRef::as_ref)).await;
     }
-    list(&visitor, (&info, collection), &listing).await
+    list(&visitor, &info, collection, &listing).await
 }
 
 async fn list(
     visitor: &Visitor,
-    (info, collection): (&KeyspaceInfo, Bytes),
+    info: &KeyspaceInfo,
+    collection: Bytes,
     listing: &Listing,
 ) -> Result<Response, Problem> {
     let scope = ScanScope::Collection(collection);
-    let page = scan(visitor, info, listing, (scope, cursor(listing)?.map(Bytes::from))).await?;
+    let page = scan(visitor, info, listing, scope, cursor(listing)?.map(Bytes::from)).await?;
     answer(visitor, info.spec.conflict, page).await
 }
 
@@ -102,7 +103,7 @@ async fn list_all(visitor: &Visitor, info: &KeyspaceInfo, listing: &Listing) -> 
         }
 
         let listing = Listing { limit: Some(left), ..listing.clone() };
-        let page = scan(visitor, info, &listing, (ScanScope::Partition(partition), inner.take())).await?;
+        let page = scan(visitor, info, &listing, ScanScope::Partition(partition), inner.take()).await?;
         all.complete &= page.complete;
         bytes_count += page.rows.iter().map(|row| row.object.len()).sum::<usize>();
         all.rows.extend(page.rows);
@@ -124,7 +125,8 @@ async fn scan(
     visitor: &Visitor,
     info: &KeyspaceInfo,
     listing: &Listing,
-    (scope, cursor): (ScanScope, Option<Bytes>),
+    scope: ScanScope,
+    cursor: Option<Bytes>,
 ) -> Result<Page, Problem> {
     let scan = Scan {
         keyspace: info.id,
@@ -171,7 +173,8 @@ fn view(conflict: Conflict, row: &Row) -> Result<View, Problem> {
 
 async fn watch(
     visitor: Visitor,
-    (info, collection): (KeyspaceInfo, Bytes),
+    info: KeyspaceInfo,
+    collection: Bytes,
     last_event_id: Option<&[u8]>,
 ) -> Result<Response, Problem> {
     let place = Place { keyspace: info.id, collection, key: Bytes::new() };

@@ -10,8 +10,10 @@ use axum::http::Uri;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use shoal_protocol::client::QuorumMode;
+use shoal_protocol::time::WallTime;
 
 use super::Problem;
+use crate::host::clock::wall_time;
 
 /// For requests without parameters.
 #[derive(Deserialize)]
@@ -40,6 +42,13 @@ pub(super) struct Writing {
     pub(super) timeout_ms: Option<u32>,
     /// Lifetime of register values, in seconds.
     pub(super) expires_in: Option<NonZeroU32>,
+}
+
+impl Writing {
+    /// Returns the time at which a value expires if it is written now.
+    pub(super) fn expires_at(&self) -> Option<WallTime> {
+        self.expires_in.map(|seconds| WallTime(wall_time().0 + u64::from(seconds.get()) * 1_000))
+    }
 }
 
 /// Parameters of a delete.

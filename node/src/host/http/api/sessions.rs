@@ -65,7 +65,8 @@ impl Turn {
     pub(super) fn bind(
         self,
         found: &Object,
-        (operation, expires_at): (&Operation, Option<WallTime>),
+        operation: &Operation,
+        expires_at: Option<WallTime>,
         seen: Option<&EncodedContext>,
     ) -> Result<Bytes, Problem> {
         // The node has accepted this context for the read of the key, so it is genuine.

@@ -96,15 +96,14 @@ impl Target {
         if writing.expires_in.is_some() && !writes_value(&change.operation) {
             return Err(Problem::request("expires_in: only the value of a register can expire"));
         }
-        let seconds = writing.expires_in.map(|seconds| u64::from(seconds.get()));
-        let expires_at = seconds.map(|seconds| WallTime(wall_time().0 + seconds * 1_000));
+
         let answer = if let Some(turn) = change.turn {
             let visitor = visitor.in_session(turn.session);
-            let write = self.bind(&visitor, writing, (&change, turn, expires_at)).await?;
+            let write = self.bind(&visitor, writing, &change, turn).await?;
             visitor.ask(writing.timeout_ms, ClientRequest::Data(DataRequest::Write(write))).await?
         } else {
             let Change { mut operation, seen: context, turn: _ } = change;
-            operation.expire_by_default(expires_at);
+            operation.expire_by_default(writing.expires_at());
             let w = writing.w;
             let quorum = writing.quorum.map(Quorum::mode);
             let operate = Operate { place: self.place.clone(), operation, context, w, quorum };
@@ -117,8 +116,10 @@ impl Target {
         &self,
         visitor: &Visitor,
         writing: &Writing,
-        (change, turn, expires_at): (&Change, Turn, Option<WallTime>),
+        change: &Change,
+        turn: Turn,
     ) -> Result<client::Write, Problem> {
+        let expires_at = writing.expires_at();
         let reading = Reading { r: None, timeout_ms: writing.timeout_ms };
         let got = self.get(visitor, &reading, change.seen.clone()).await?;
         let by_default = || self.info.spec.ttl_s.map(|s| WallTime(wall_time().0 + u64::from(s) * 1_000));
@@ -128,7 +129,7 @@ impl Target {
         let seen = change.seen.clone();
         let bind = move || {
             let found = Object::decode_shared(&object).map_err(Problem::damaged)?;
-            turn.bind(&found, (&operation, expires_at), seen.as_ref())
+            turn.bind(&found, &operation, expires_at, seen.as_ref())
         };
         let delta = visitor.beside(got.object.len(), bind).await??;
         let w = writing.w;
