@@ -8,6 +8,7 @@
 //! connection gets a goodbye.
 
 mod admission;
+mod shutdown;
 
 use std::collections::BTreeSet;
 
@@ -21,10 +22,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 use tracing::info_span;
 
-use super::acceptor::CLOSED;
+pub(super) use self::shutdown::Stage;
 use super::access::Doorkeeper;
 use super::audit::Audit;
 use super::clock::{Clock, CpuTime};
@@ -92,18 +93,6 @@ pub(super) struct EventLoop {
     /// When the loop last looked for HTTP requests without a client.
     pub(super) looked_at: Instant,
     pub(super) cpu: CpuTime,
-}
-
-/// The progress of a graceful stop.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stage {
-    Serving,
-    /// New requests are refused. Open ones can finish until this time.
-    Draining(Instant),
-    /// The other nodes are being told that this one leaves, until this time at most.
-    Leaving(Instant),
-    /// Every connection got its goodbye, and can close until this time.
-    Parting(Instant),
 }
 
 /// The reason for which the loop has ended.
@@ -439,45 +428,6 @@ impl EventLoop {
             Effect::Store { cell, effect } => self.storage[usize::from(cell.0)].add(effect),
         }
     }
-
-    /// Continues a graceful stop. Returns `true` when it is complete.
-    fn has_parted(&mut self) -> bool {
-        let now = Instant::now();
-        if let Stage::Draining(until) = self.stage
-            && (now >= until || self.switchboard.client_requests_count() == 0 && self.node.may_stop())
-        {
-            let clocks = self.now();
-            self.node.handle(clocks, Input::Leave, &mut self.effects);
-            self.perform();
-            self.stage = Stage::Leaving(now + LEAVE_WITHIN);
-        }
-
-        if let Stage::Leaving(until) = self.stage
-            && (now >= until || self.node.has_left())
-        {
-            self.peers.stop();
-            self.gossip_links.end_all();
-            self.switchboard.dismiss_all(&stopping());
-            self.endpoint.set_server_config(None);
-            self.stage = Stage::Parting(now + PART_WITHIN);
-        }
-
-        match self.stage {
-            Stage::Serving | Stage::Draining(_) | Stage::Leaving(_) => false,
-            Stage::Parting(until) => now >= until || self.switchboard.is_empty(),
-        }
-    }
-
-    async fn finish(self) -> LoopEnd {
-        // The other ends close their connections after the goodbye. Only those that do not are cut off.
-        let _ = timeout(PART_WITHIN, self.endpoint.wait_idle()).await;
-        self.endpoint.close(CLOSED, b"");
-        let _ = timeout(PART_WITHIN, self.endpoint.wait_idle()).await;
-        self.tracer.end().await;
-        // Closes the files when all submitted work is done.
-        drop(self.storage);
-        LoopEnd::Stopped
-    }
 }
 
 fn stopping() -> RequestError {
@@ -496,7 +446,3 @@ const STOPPING: &str = "the node is stopping";
 /// How long a stop waits for open requests, and for other nodes to take hints. Few requests have a later
 /// deadline.
 const DRAIN_WITHIN: Duration = Duration::from_secs(5);
-/// How long a stop may spend on telling the other nodes. A node that is not told notices the end by itself.
-const LEAVE_WITHIN: Duration = Duration::from_secs(1);
-/// How long the connections have to close after the goodbye.
-const PART_WITHIN: Duration = Duration::from_secs(1);
