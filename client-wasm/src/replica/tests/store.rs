@@ -1,0 +1,123 @@
+//! Tests of the browser's store: it fails, is rolled back or copied, or has another format.
+
+use super::*;
+
+#[test]
+fn a_store_that_was_rolled_back_never_sends_again_what_it_may_have_sent() {
+    let (mut server, mut browser) = pair();
+    browser.settle(&mut server);
+    browser.disconnect();
+    browser.write(&note(), add(5));
+    browser.settle_store();
+    let before = browser.history.len();
+    browser.settle(&mut server);
+    let old = browser.connection.unwrap();
+    browser.restart(true, browser.history.len() - before);
+    assert!(matches!(browser.replica.given_up()[..], [GivenUp { failure: Failure::Uncertain, .. }]));
+    browser.write(&note(), add(1));
+    browser.settle(&mut server);
+    assert_ne!(browser.connection.unwrap(), old);
+    assert_eq!(browser.view(&note()), Ok(View::Counter(6)));
+}
+
+#[test]
+fn a_copy_of_store_and_witness_ends_the_session_when_a_node_shows_its_dots() {
+    let (mut server, mut browser) = pair();
+    browser.write(&note(), element(1));
+    browser.settle(&mut server);
+    let session = browser.connection.unwrap();
+    let mut copy = Browser::holding(start(), &keyspace(), &collection("notes"));
+    (copy.history, copy.witness) = (browser.history.clone(), browser.witness);
+    copy.restart(true, 0);
+    browser.write(&note(), element(2));
+    browser.settle(&mut server);
+    copy.settle(&mut server);
+    copy.write(&note(), element(3));
+    copy.settle(&mut server);
+    assert_ne!(copy.connection.unwrap(), session);
+    assert_eq!(copy.view(&note()), Ok(set(&[1, 2, 3])));
+}
+
+#[test]
+fn a_failed_commit_is_repeated() {
+    let (mut server, mut browser) = pair();
+    browser.settle(&mut server);
+    let write = browser.write(&note(), add(1));
+    browser.commit = None;
+    browser.give(Input::CommitFailed);
+    assert!(browser.flying.is_empty() && !browser.outcomes.contains_key(&write));
+    browser.settle(&mut server);
+    assert_eq!(browser.outcomes[&write], [Outcome::Durable, Outcome::Acked]);
+    browser.restart(true, 0);
+    assert_eq!(browser.view(&note()), Ok(View::Counter(1)));
+}
+
+#[test]
+fn an_older_store_is_loaded_and_a_newer_one_is_refused_unchanged() {
+    let (_, mut browser) = pair();
+    browser.write(&note(), add(5));
+    browser.settle_store();
+    let database = browser.history.last().unwrap().clone();
+
+    let load = |format: &'static [u8]| {
+        let records = database.iter().map(|((table, key), stored)| {
+            let is_format = *table == Table::Meta && *key == Record::Format.key().1;
+            let value = match table {
+                _ if is_format => Bytes::from_static(format),
+                // Format 1 did not have the last field, the ids of the writes.
+                Table::Outbox if *format == [1] => without_writes(stored),
+                Table::State | Table::Outbox | Table::Meta => stored.clone(),
+            };
+            StoredRecord { table: *table, key: key.clone(), value: Some(value) }
+        });
+        Replica::load(records.collect(), browser.witness, 1, &mut Vec::new())
+    };
+
+    assert_eq!(load(&[3]).unwrap_err(), StoreError::Format { found: 3 });
+    assert!(matches!(load(&[0xc1]), Err(StoreError::Damaged { .. })));
+    for format in [&[1], &[2]] {
+        assert_eq!(load(format).unwrap().pending_count(), 1);
+    }
+
+    let mut effects = Vec::new();
+    load(&[1]).unwrap().handle(start(), Input::Tick, &mut effects);
+    let told = |record: &StoredRecord| record.key == Record::Format.key().1 && record.value.as_deref() == Some(&[2]);
+    assert!(matches!(&effects[..], [Effect::Commit(records)] if records.iter().any(told)), "{effects:?}");
+}
+
+fn without_writes(entry: &Bytes) -> Bytes {
+    let writes = codec::encode(&[WriteId(1)]);
+    let fields = entry[0];
+    let rest = entry[1..].strip_suffix(&writes[..]).expect("the names of writes come last");
+    [&[fields - 1], rest].concat().into()
+}
+
+#[test]
+fn a_replica_that_loads_a_store_reports_the_outcome_of_each_write() {
+    let (mut server, mut browser) = pair();
+    browser.settle(&mut server);
+    let writes = [browser.write(&note(), add(1)), browser.write(&note(), add(2))];
+    browser.settle_store();
+    browser.outcomes.clear();
+    browser.restart(true, 0);
+    browser.settle(&mut server);
+    for write in writes {
+        assert_eq!(browser.outcomes[&write].last(), Some(&Outcome::Acked));
+    }
+}
+
+#[test]
+fn a_browser_that_cannot_store_the_witness_keeps_its_session() {
+    let (mut server, mut browser) = pair();
+    browser.write(&note(), add(1));
+    browser.settle(&mut server);
+    browser.witness = None;
+    browser.give(Input::NotKept);
+    browser.disconnect();
+    browser.write(&note(), add(2));
+    browser.settle_store();
+    browser.witness = None;
+    browser.restart(true, 0);
+    browser.settle(&mut server);
+    assert_eq!((browser.replica.given_up(), browser.view(&note())), (vec![], Ok(View::Counter(3))));
+}
