@@ -33,6 +33,8 @@ mod members;
 mod output;
 mod progress;
 mod repair;
+#[cfg(test)]
+mod samples;
 mod server;
 mod session_file;
 mod signals;

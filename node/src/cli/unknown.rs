@@ -97,25 +97,8 @@ const VERSION: u8 = 1;
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-    use shoal_protocol::address::Place;
-    use shoal_protocol::causality::Dot;
-    use shoal_protocol::client::SessionGrant;
-    use shoal_protocol::id::{Actor, KeyspaceId};
-
     use super::*;
-
-    fn bound(n: u64) -> BoundOperation {
-        BoundOperation {
-            grant: SessionGrant { actor: Actor(1), mac: [0; 16] },
-            place: Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() },
-            dot: Dot { actor: Actor(1), n },
-            delta: Bytes::from_static(b"delta"),
-            contexts: Vec::new(),
-            w: None,
-            quorum: None,
-        }
-    }
+    use crate::cli::samples::bound;
 
     #[test]
     fn unknown_writes_are_stored_per_cluster_and_in_order() {

@@ -267,6 +267,7 @@ struct Line<'a> {
     value: Option<&'a RawValue>,
 }
 
+/// A field of a map. `Line` repeats these members, because serde's `flatten` cannot read raw values.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Nested<'a> {

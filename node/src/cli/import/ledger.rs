@@ -190,28 +190,11 @@ const VERSION: u16 = 2;
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-    use shoal_protocol::address::Place;
-    use shoal_protocol::causality::Dot;
-    use shoal_protocol::client::SessionGrant;
-    use shoal_protocol::id::{Actor, KeyspaceId};
-
     use super::*;
+    use crate::cli::samples::bound;
 
     fn id(line: u64) -> CountId {
         CountId { line, hash: [7; 16], index: 0 }
-    }
-
-    fn bound(n: u64) -> BoundOperation {
-        BoundOperation {
-            grant: SessionGrant { actor: Actor(1), mac: [0; 16] },
-            place: Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() },
-            dot: Dot { actor: Actor(1), n },
-            delta: Bytes::from_static(b"delta"),
-            contexts: Vec::new(),
-            w: None,
-            quorum: None,
-        }
     }
 
     #[test]
