@@ -27,7 +27,7 @@ impl Source {
     pub(super) fn resolve(self) -> Result<ServerConfig, Failure> {
         let environment = Settings::from_env(variables()?)?;
         let file = self.config.map(|path| Settings::from_file(&path)).transpose()?.unwrap_or_default();
-        Ok(self.flags.over(environment).over(file).resolve()?)
+        Ok(Settings::merge([file, environment, self.flags])?.resolve()?)
     }
 
     /// Whether a configuration file was given.

@@ -9,9 +9,9 @@
 //! `ServerConfig::show` contains only their number.
 
 mod error;
+mod layers;
 mod shown;
 
-use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
@@ -138,111 +138,6 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Reads a settings file.
-    ///
-    /// # Errors
-    /// `ConfigError::File` if the file cannot be read, `ConfigError::Toml` if it is not a valid settings
-    /// file.
-    pub fn from_file(path: &Path) -> Result<Self, ConfigError> {
-        let text = read(path)?;
-        toml::from_str(&text).map_err(|error| ConfigError::Toml { path: path.to_owned(), reason: error.to_string() })
-    }
-
-    /// Reads settings from environment variables. Empty variables count as not set.
-    ///
-    /// # Errors
-    /// `ConfigError::Variable` or `ConfigError::Secret` if a value is invalid.
-    pub fn from_env(variables: impl IntoIterator<Item = (String, String)>) -> Result<Self, ConfigError> {
-        let mut settings = Self::default();
-        for (name, value) in variables.into_iter().filter(|(_, value)| !value.is_empty()) {
-            settings.read_variable(&name, value)?;
-        }
-        Ok(settings)
-    }
-
-    fn read_variable(&mut self, name: &str, value: String) -> Result<(), ConfigError> {
-        let list = || value.split(',').map(|part| part.trim().to_owned()).filter(|part| !part.is_empty()).collect();
-        match name {
-            "SHOAL_DATA_DIR" => self.data_dir = Some(value.into()),
-            "SHOAL_LISTEN" => self.listen = Some(parse(name, &value)?),
-            "SHOAL_NAME" => self.name = Some(value),
-            "SHOAL_ZONE" => self.zone = Some(value),
-            "SHOAL_WEIGHT" => self.weight = Some(parse(name, &value)?),
-            "SHOAL_CLUSTER" => self.cluster = Some(value),
-            "SHOAL_CLUSTER_ID" => self.cluster_id = Some(value),
-            "SHOAL_SECRET" => {
-                let secret = ClusterSecrets::parse(&value);
-                self.secret = Some(secret.map_err(|error| ConfigError::Secret { from: name.to_owned(), error })?);
-            }
-            "SHOAL_SECRET_FILE" => self.secret_file = Some(value.into()),
-            "SHOAL_CERT_FILE" => self.cert_file = Some(value.into()),
-            "SHOAL_KEY_FILE" => self.key_file = Some(value.into()),
-            "SHOAL_CA_FILE" => self.ca_file = Some(value.into()),
-            "SHOAL_HTTP_CERT_FILE" => self.http_cert_file = Some(value.into()),
-            "SHOAL_HTTP_KEY_FILE" => self.http_key_file = Some(value.into()),
-            "SHOAL_SEEDS" => self.seeds = Some(list()),
-            "SHOAL_EXPECT" => self.expect = Some(parse(name, &value)?),
-            "SHOAL_JOIN" => self.join = Some(parse(name, &value)?),
-            "SHOAL_ADVERTISE_PEER" => self.advertise_peer = Some(list()),
-            "SHOAL_ADVERTISE_CLIENT" => self.advertise_client = Some(list()),
-            "SHOAL_WEB_DIR" => self.web_dir = Some(value.into()),
-            "SHOAL_WEB_ORIGINS" => self.web_origins = Some(list()),
-            "SHOAL_AUTH" => self.auth = Some(parse(name, &value)?),
-            "SHOAL_TRUSTED_PROXIES" => {
-                let networks: Vec<String> = list();
-                self.trusted_proxies = Some(networks.iter().map(|text| parse(name, text)).collect::<Result<_, _>>()?);
-            }
-            "SHOAL_TOKEN_AUDIENCE" => self.token_audience = Some(value),
-            "SHOAL_STORES" => self.stores = Some(parse(name, &value)?),
-            _ => {
-                self.traces.read_variable(name, &value)?;
-                self.limits.read_variable(name, &value)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Combines two layers; these settings override those of `lower`. The secret and its file count as one
-    /// setting: a layer that sets either of them hides both of the lower layer.
-    #[must_use]
-    pub fn over(self, lower: Self) -> Self {
-        let (secret, secret_file) = if self.secret.is_some() || self.secret_file.is_some() {
-            (self.secret, self.secret_file)
-        } else {
-            (lower.secret, lower.secret_file)
-        };
-        Self {
-            data_dir: self.data_dir.or(lower.data_dir),
-            listen: self.listen.or(lower.listen),
-            name: self.name.or(lower.name),
-            zone: self.zone.or(lower.zone),
-            weight: self.weight.or(lower.weight),
-            cluster: self.cluster.or(lower.cluster),
-            cluster_id: self.cluster_id.or(lower.cluster_id),
-            secret_file,
-            cert_file: self.cert_file.or(lower.cert_file),
-            key_file: self.key_file.or(lower.key_file),
-            ca_file: self.ca_file.or(lower.ca_file),
-            http_cert_file: self.http_cert_file.or(lower.http_cert_file),
-            http_key_file: self.http_key_file.or(lower.http_key_file),
-            seeds: self.seeds.or(lower.seeds),
-            expect: self.expect.or(lower.expect),
-            join: self.join.or(lower.join),
-            advertise_peer: self.advertise_peer.or(lower.advertise_peer),
-            advertise_client: self.advertise_client.or(lower.advertise_client),
-            stores: self.stores.or(lower.stores),
-            web_dir: self.web_dir.or(lower.web_dir),
-            web_origins: self.web_origins.or(lower.web_origins),
-            auth: self.auth.or(lower.auth),
-            trusted_proxies: self.trusted_proxies.or(lower.trusted_proxies),
-            token_audience: self.token_audience.or(lower.token_audience),
-            limits: self.limits.over(lower.limits),
-            traces: self.traces.over(lower.traces),
-            found_alone: self.found_alone || lower.found_alone,
-            secret,
-        }
-    }
-
     /// Returns the cluster's secrets, read from the file if one is configured.
     ///
     /// # Errors
@@ -467,10 +362,6 @@ fn read(path: &Path) -> Result<String, ConfigError> {
         .map_err(|_| ConfigError::Toml { path: path.to_owned(), reason: "not UTF-8 text".to_owned() })
 }
 
-pub(super) fn parse<T: std::str::FromStr<Err: fmt::Display>>(name: &str, value: &str) -> Result<T, ConfigError> {
-    value.parse().map_err(|error: T::Err| ConfigError::Variable { name: name.to_owned(), reason: error.to_string() })
-}
-
 /// Whether the text is a `host:port` with a port other than 0 and a host no longer than a DNS name can be.
 fn is_address(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else { return false };
@@ -522,7 +413,7 @@ mod tests {
         let file = file("name = \"f\"\nzone = \"f\"\ncluster = \"f\"\ndata_dir = \"f\"").unwrap();
         let env = env(&[("SHOAL_NAME", "e"), ("SHOAL_ZONE", "e"), ("SHOAL_SEEDS", "x:1, y:2"), ("SHOAL_CLUSTER", "")]);
         let flags = Settings { name: Some("flag".to_owned()), ..Settings::default() };
-        let config = flags.over(env.unwrap()).over(file).resolve().unwrap();
+        let config = Settings::merge([file, env.unwrap(), flags]).unwrap().resolve().unwrap();
         assert_eq!((&*config.name, &*config.zone, &*config.cluster), ("flag", "e", "f"));
         assert_eq!(config.seeds, ["x:1", "y:2"]);
         assert_eq!(config.listen, LISTEN_DEFAULT);
@@ -542,7 +433,7 @@ mod tests {
     fn limits_come_from_all_layers_and_are_checked() {
         let lowest = file("name = \"a\"\ndata_dir = \"d\"\n[limits]\nrequests_max = 1\nsiblings_max = 2").unwrap();
         let env = env(&[("SHOAL_SIBLINGS_MAX", "3"), ("SHOAL_CLIENT_BYTES_MAX", "4")]).unwrap();
-        let limits = env.over(lowest).resolve().unwrap().limits;
+        let limits = Settings::merge([lowest, env]).unwrap().resolve().unwrap().limits;
         assert_eq!((limits.node.requests_max, limits.node.objects.siblings_max), (1, 3));
         assert_eq!(limits.node.client_bytes_max, 4);
         let none = LimitSettings { link_requests_max: Some(0), ..LimitSettings::default() };
@@ -596,5 +487,46 @@ mod tests {
         assert!(shown.contains("[limits]\nrequests_max = 7\n"), "{shown}");
         let again = Settings { secret: ClusterSecrets::parse(&secret).ok(), ..file(&shown).unwrap() };
         assert_eq!(again.resolve().unwrap(), config);
+    }
+
+    #[test]
+    fn a_variable_is_read_as_the_type_of_its_setting() {
+        let read = env(&[
+            ("SHOAL_NAME", "007"),
+            ("SHOAL_ZONE", "a, b"),
+            ("SHOAL_WEIGHT", "7"),
+            ("SHOAL_LISTEN", "[::1]:1"),
+            ("SHOAL_AUTH", "off"),
+            ("SHOAL_TRUSTED_PROXIES", "10.0.0.0/8,fd00::/8"),
+            ("SHOAL_TRACE_ONE_IN", "2"),
+        ]);
+        let same = r#"
+            name = "007"
+            zone = "a, b"
+            weight = 7
+            listen = "[::1]:1"
+            auth = "off"
+            trusted_proxies = ["10.0.0.0/8", "fd00::/8"]
+            traces.trace_one_in = 2
+        "#;
+        assert_eq!(read.unwrap(), file(same).unwrap());
+    }
+
+    #[test]
+    fn an_error_names_a_variable_that_is_not_a_number() {
+        let refused = env(&[("SHOAL_GAPS_MAX", "many")]).unwrap_err();
+        assert!(refused.to_string().contains("SHOAL_GAPS_MAX"), "{refused}");
+        for unknown in ["SHOAL_SOMETHING_ELSE", "SHOAL_LIMITS", "SHOAL_FOUND_ALONE"] {
+            assert_eq!(env(&[(unknown, "true")]).unwrap(), Settings::default());
+        }
+    }
+
+    #[test]
+    fn a_secret_hides_the_file_of_an_earlier_layer_but_not_of_its_own() {
+        let secret = "ab".repeat(32);
+        let layers = [file("secret_file = \"f\"").unwrap(), env(&[("SHOAL_SECRET", &secret)]).unwrap()];
+        assert!(Settings::merge(layers).unwrap().secrets().unwrap().is_some());
+        let both = env(&[("SHOAL_SECRET", &secret), ("SHOAL_SECRET_FILE", "f")]).unwrap();
+        assert!(matches!(Settings::merge([both]).unwrap().secrets(), Err(ConfigError::TwoSecrets)));
     }
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use shoal_protocol::frame::{CLIENT_FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 use shoal_protocol::object::DEPTH_MAX;
 
-use super::config::{ConfigError, parse};
+use super::config::ConfigError;
 use crate::node::NodeLimits;
 
 /// All limits of a server.
@@ -133,29 +133,11 @@ macro_rules! limits {
             $(
                 $(#[doc = $doc])+
                 #[cfg_attr(feature = "cli", arg(long, value_name = $unit))]
-                #[serde(skip_serializing_if = "Option::is_none")]
                 pub $name: Option<usize>,
             )+
         }
 
         impl LimitSettings {
-            /// Reads the environment variable `SHOAL_<NAME>`, if it is the name of a limit.
-            pub(super) fn read_variable(&mut self, variable: &str, value: &str) -> Result<(), ConfigError> {
-                let name = variable.strip_prefix("SHOAL_").unwrap_or_default();
-                $(
-                    if name.eq_ignore_ascii_case(stringify!($name)) {
-                        self.$name = Some(parse(variable, value)?);
-                    }
-                )+
-                Ok(())
-            }
-
-            /// Combines two layers; these settings override those of `lower`.
-            #[must_use]
-            pub(super) fn over(self, lower: Self) -> Self {
-                Self { $($name: self.$name.or(lower.$name),)+ }
-            }
-
             /// Returns `limits` with the values that these settings contain.
             pub(super) fn resolve(self, mut limits: ServerLimits) -> ServerLimits {
                 $(limits.$($field).+ = self.$name.unwrap_or(limits.$($field).+);)+
@@ -254,12 +236,14 @@ const DAY_MS: usize = 24 * 60 * 60 * 1_000;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::host::config::Settings;
 
     #[test]
     fn a_layer_hides_what_lies_below_and_the_rest_is_the_default() {
         let upper = LimitSettings { requests_max: Some(1), ..LimitSettings::default() };
         let lower = LimitSettings { requests_max: Some(2), siblings_max: Some(3), ..LimitSettings::default() };
-        let limits = upper.over(lower).resolve(ServerLimits::default());
+        let layers = [lower, upper].map(|limits| Settings { limits, ..Settings::default() });
+        let limits = Settings::merge(layers).unwrap().limits.resolve(ServerLimits::default());
         let mut expected = ServerLimits::default();
         (expected.node.requests_max, expected.node.objects.siblings_max) = (1, 3);
         assert_eq!(limits, expected);
@@ -281,19 +265,10 @@ mod tests {
         for (name, value, is_good) in
             [("requests_max", 0, false), ("map_depth_max", DEPTH_MAX, true), ("map_depth_max", DEPTH_MAX + 1, false)]
         {
-            let mut settings = LimitSettings::default();
-            settings.read_variable(&format!("SHOAL_{}", name.to_uppercase()), &value.to_string()).unwrap();
+            let variable = (format!("SHOAL_{}", name.to_uppercase()), value.to_string());
+            let settings = Settings::from_env([variable]).unwrap().limits;
             let checked = settings.resolve(ServerLimits::default()).check();
             assert_eq!(checked.is_ok(), is_good, "{name} = {value}: {checked:?}");
         }
-    }
-
-    #[test]
-    fn an_error_names_a_variable_that_is_not_a_number() {
-        let mut settings = LimitSettings::default();
-        let refused = settings.read_variable("SHOAL_GAPS_MAX", "many").unwrap_err();
-        assert!(refused.to_string().contains("SHOAL_GAPS_MAX"), "{refused}");
-        settings.read_variable("SHOAL_SOMETHING_ELSE", "x").unwrap();
-        assert_eq!(settings, LimitSettings::default());
     }
 }

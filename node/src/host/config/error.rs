@@ -25,6 +25,9 @@ pub enum ConfigError {
     /// An environment variable has an invalid value.
     #[error("{name}: {reason}")]
     Variable { name: String, reason: String },
+    /// The layers of settings cannot be combined, for example because a path is not UTF-8.
+    #[error("invalid setting: {reason}")]
+    Layer { reason: String },
     /// The cluster secret is malformed.
     #[error("{from}: {error}")]
     Secret {

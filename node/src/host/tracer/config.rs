@@ -3,7 +3,7 @@
 use axum::http::Uri;
 use serde::{Deserialize, Serialize};
 
-use crate::host::config::{ConfigError, parse};
+use crate::host::config::ConfigError;
 
 /// One layer of settings for traces. A lower layer provides those that this one does not set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -13,11 +13,9 @@ pub struct TraceSettings {
     /// Collector of OpenTelemetry traces that accepts OTLP over HTTP: `http://host:4318`. Without one, nothing is
     /// recorded.
     #[cfg_attr(feature = "cli", arg(long, value_name = "URL"))]
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub otlp_endpoint: Option<String>,
     /// Of the requests that do not belong to a trace already, record one in this many [default: 1].
     #[cfg_attr(feature = "cli", arg(long, value_name = "COUNT"))]
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub trace_one_in: Option<u32>,
 }
 
@@ -37,24 +35,6 @@ impl Default for TraceConfig {
 }
 
 impl TraceSettings {
-    /// Reads an environment variable, if it belongs to these settings.
-    pub(in crate::host) fn read_variable(&mut self, name: &str, value: &str) -> Result<(), ConfigError> {
-        match name {
-            "SHOAL_OTLP_ENDPOINT" => self.otlp_endpoint = Some(value.to_owned()),
-            "SHOAL_TRACE_ONE_IN" => self.trace_one_in = Some(parse(name, value)?),
-            _ => {}
-        }
-        Ok(())
-    }
-
-    /// Combines two layers; these settings override those of `lower`.
-    pub(in crate::host) fn over(self, lower: Self) -> Self {
-        Self {
-            otlp_endpoint: self.otlp_endpoint.or(lower.otlp_endpoint),
-            trace_one_in: self.trace_one_in.or(lower.trace_one_in),
-        }
-    }
-
     /// Checks the settings and adds defaults.
     pub(in crate::host) fn resolve(self) -> Result<TraceConfig, ConfigError> {
         let one_in = self.trace_one_in.unwrap_or(1);
