@@ -215,13 +215,13 @@ impl Sandbox {
         admit(held, &delta, &Limits::default(), wall).map_err(RequestError::from)?;
         held.merge_into(&delta);
         self.feed.push(write.place.clone());
-        self.tell();
+        self.answer_watches();
         let context = EncodedContext::seal(&self.keys, &write.place, delta.context());
         Ok(Written { acks: 1, fallbacks: 0, context, weak: false, hlc: delta.hlc_max() })
     }
 
     /// Answers the watches that wait for a change that has now come.
-    fn tell(&mut self) {
+    fn answer_watches(&mut self) {
         for connection in self.connections.keys().copied().collect::<Vec<_>>() {
             let watches = self.connections.get_mut(&connection).map(|open| std::mem::take(&mut open.watches));
             for (request, watch) in watches.into_iter().flatten() {

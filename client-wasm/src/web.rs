@@ -172,7 +172,7 @@ impl Engine {
         let read = || {
             let place = self.place(&place).ok()?;
             let reading = self.tab.replica().read(&place).ok()?;
-            Some(told(plain::reading(&reading, self.conflict(place.keyspace), now().wall)))
+            Some(plain_array(plain::reading(&reading, self.conflict(place.keyspace), now().wall)))
         };
         read().into()
     }
@@ -225,7 +225,7 @@ impl Engine {
                 out,
             );
         });
-        told(Plain { text, ..value })
+        plain_array(Plain { text, ..value })
     }
 
     fn place(&self, place: &Array) -> Result<Place, JsValue> {
@@ -250,12 +250,12 @@ impl Engine {
     fn act(&mut self, act: impl FnOnce(&mut Tab, Now, &mut Vec<Action>)) -> Array {
         let mut actions = Vec::new();
         act(&mut self.tab, now(), &mut actions);
-        actions.into_iter().filter_map(|action| self.told(action)).collect()
+        actions.into_iter().filter_map(|action| self.action_array(action)).collect()
     }
 
     /// Converts an action for JavaScript. `None`: the action concerns a name that is not UTF-8, or a dropped
     /// keyspace.
-    fn told(&self, action: Action) -> Option<Array> {
+    fn action_array(&self, action: Action) -> Option<Array> {
         let text = |text: &str| JsValue::from_str(text);
         Some(match action {
             Action::Commit(records) => {
@@ -297,7 +297,7 @@ impl Engine {
                 let (code, answer) = match answer {
                     Ok(Answer::Keyspace) => ("", JsValue::UNDEFINED),
                     Ok(Answer::Object(place, reading)) => {
-                        ("", told(plain::reading(&reading, self.conflict(place.keyspace), now().wall)).into())
+                        ("", plain_array(plain::reading(&reading, self.conflict(place.keyspace), now().wall)).into())
                     }
                     Err(error) => (error.code(), text(&error.to_string())),
                 };
@@ -375,7 +375,7 @@ fn bytes(bytes: &[u8]) -> JsValue {
     Uint8Array::from(bytes).into()
 }
 
-fn told(Plain { text, bytes: named }: Plain) -> Array {
+fn plain_array(Plain { text, bytes: named }: Plain) -> Array {
     std::iter::once(text.into()).chain(named.iter().map(|each| bytes(each))).collect()
 }
 

@@ -146,7 +146,7 @@ enum Command {
     /// HTTPS.
     ConnectInfo(inspect::ConnectInfoArgs),
     /// Succeed if a node takes requests.
-    Healthcheck(config::Source),
+    Healthcheck(config::ConfigSource),
     /// Measure puts, gets and mixed workloads.
     Bench(bench::Args),
     /// Check or print a server's configuration.

@@ -12,7 +12,7 @@ mod repair;
 mod transfer;
 mod value;
 
-pub(crate) use explain::{Known, content, role};
+pub(crate) use explain::{ExplainedKey, content, role};
 pub(crate) use gone::{Gone, Range};
 pub(crate) use keyspace::{KeyspaceDocument, KeyspaceSettings, is_weak};
 pub(crate) use layouts::{layouts, role_word};

@@ -2,9 +2,7 @@
 //!
 //! Shape: the event loop (`event_loop`) turns frames, results of disk work and expired deadlines into `Input`s of
 //! the node, and performs the `Effect`s that come back.
-//! Some types have names from a building. Connection tasks send messages to the event loop through a `Door`. The
-//! `Doorkeeper` authenticates callers by their `Badge`. A connection occupies a `Seat`, which it can lose when
-//! there are too many. A node's certificate is made from its `Papers`.
+//! Connection tasks send their messages to the event loop with an `EventSender`.
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
@@ -17,6 +15,8 @@ mod address_book;
 mod audit;
 pub(crate) mod clock;
 pub mod config;
+mod connection_limit;
+mod connections;
 pub mod disk;
 mod endpoint;
 mod event;
@@ -33,7 +33,6 @@ mod meter;
 mod origins;
 mod outbox;
 mod peers;
-mod places;
 pub(crate) mod private_files;
 mod rates;
 pub(crate) mod record;
@@ -44,7 +43,6 @@ mod slots;
 mod sockets;
 pub mod stopped;
 pub mod storage_threads;
-mod switchboard;
 pub mod tls;
 pub mod tracer;
 mod web_certificate;

@@ -79,7 +79,7 @@ impl Cluster {
     /// # Errors
     /// `ClusterError`.
     pub async fn start(count: u16) -> Result<Self, ClusterError> {
-        Self::start_with(count, ServerLimits { disk: small(), ..ServerLimits::default() }).await
+        Self::start_with(count, ServerLimits { disk: small_disk(), ..ServerLimits::default() }).await
     }
 
     /// Starts `count` nodes with these limits, and waits until they serve.
@@ -336,6 +336,6 @@ const SETTLED_WITHIN: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 /// Returns limits with small files, which are created quickly: a test cluster holds little data.
-fn small() -> DiskLimits {
+fn small_disk() -> DiskLimits {
     DiskLimits { log_segment_bytes: 1 << 20, reserve_bytes: 1 << 20, ..DiskLimits::default() }
 }

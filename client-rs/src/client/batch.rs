@@ -14,7 +14,7 @@ use shoal_protocol::time::Instant;
 
 use super::engine::Ask;
 use super::operate::{not_a, operate, read, written};
-use super::shared_session::{Open, SharedSession};
+use super::shared_session::{OpenGuard, SharedSession};
 use super::{Client, Key, Snapshot};
 use crate::error::Error;
 use crate::nested;
@@ -156,7 +156,7 @@ impl Batch {
 
         // Bind as many operations as fit into one request.
         let mut sent = Vec::new();
-        let mut open = Vec::<Open>::new();
+        let mut open = Vec::<OpenGuard>::new();
         let mut later = Vec::new();
         let mut bytes = 0;
         for at in left {
@@ -189,7 +189,7 @@ impl Batch {
             return self.write_one(*at, verdicts).await.map(|()| later.split_off(1));
         }
 
-        open.iter_mut().for_each(Open::sending);
+        open.iter_mut().for_each(OpenGuard::sending);
         let requests = open.iter().map(|open| BatchItem::Write(open.operation.request())).collect();
         let answers = self.ask(&session, requests, Repeat::CountsOnce, deadline).await;
         for ((at, mut open), answer) in sent.into_iter().zip(open).zip(answers) {
@@ -286,7 +286,7 @@ fn answers(response: ClientResponse, count: usize) -> Result<Vec<Result<ClientRe
 }
 
 /// Closes a bound operation with the answer from its batch.
-fn close(open: &mut Open, answer: Result<ClientResponse, Error>) -> Result<BatchAnswer, Error> {
+fn close(open: &mut OpenGuard, answer: Result<ClientResponse, Error>) -> Result<BatchAnswer, Error> {
     let error = match answer.and_then(written) {
         Ok(written) => {
             open.decide(Verdict::Applied);

@@ -278,13 +278,13 @@ impl Scan {
 /// A stream of rows. It requests the next page when all rows of the last one were taken.
 pub struct Rows {
     scan: Scan,
-    asking: Option<Asking>,
+    asking: Option<PageFuture>,
     ready: VecDeque<Row>,
     ended: bool,
     complete: bool,
 }
 
-type Asking = Pin<Box<dyn Future<Output = Result<Page, Error>> + Send>>;
+type PageFuture = Pin<Box<dyn Future<Output = Result<Page, Error>> + Send>>;
 
 impl Rows {
     /// Returns whether every page so far was complete.

@@ -54,7 +54,7 @@ impl SharedSession {
         clock: &Clock,
         deadline: HostInstant,
         intent: &Intent<'_>,
-    ) -> Result<Open, BindFailure> {
+    ) -> Result<OpenGuard, BindFailure> {
         loop {
             let mut decided = std::pin::pin!(self.decided.notified());
             // From here on a verdict wakes this task, even if it comes before the task waits.
@@ -73,11 +73,11 @@ impl SharedSession {
     }
 
     /// Binds an operation without waiting.
-    pub(super) fn try_bind(self: &Arc<Self>, clock: &Clock, intent: &Intent<'_>) -> Result<Open, BindError> {
+    pub(super) fn try_bind(self: &Arc<Self>, clock: &Clock, intent: &Intent<'_>) -> Result<OpenGuard, BindError> {
         let mut core = locked(&self.core);
         let session = core.as_mut().ok_or(BindError::SessionOver)?;
         let operation = session.bind(clock.now(), intent)?;
-        Ok(Open { session: Arc::clone(self), operation, sent: false, decided: false })
+        Ok(OpenGuard { session: Arc::clone(self), operation, sent: false, decided: false })
     }
 
     fn verdict(&self, operation: &BoundOperation, verdict: Verdict) {
@@ -97,14 +97,14 @@ pub(super) enum BindFailure {
 }
 
 /// A bound operation without a verdict.
-pub(super) struct Open {
+pub(super) struct OpenGuard {
     session: Arc<SharedSession>,
     pub(super) operation: BoundOperation,
     sent: bool,
     decided: bool,
 }
 
-impl Open {
+impl OpenGuard {
     /// Notes that the operation may be stored from now on.
     pub(super) const fn sending(&mut self) {
         self.sent = true;
@@ -116,7 +116,7 @@ impl Open {
     }
 }
 
-impl Drop for Open {
+impl Drop for OpenGuard {
     fn drop(&mut self) {
         if !self.decided {
             self.session.verdict(&self.operation, if self.sent { Verdict::Unknown } else { Verdict::Refused });

@@ -49,14 +49,14 @@ pub struct Watch {
     client: Client,
     info: Arc<KeyspaceInfo>,
     watching: Watching,
-    asking: Option<Asking>,
+    asking: Option<EventsFuture>,
     ready: VecDeque<WatchEvent<Row>>,
     /// Position before the events in `ready`.
     before: Watching,
     has_ended: bool,
 }
 
-type Asking = Pin<Box<dyn Future<Output = (Watching, Result<Vec<WatchEvent<Row>>, Error>)> + Send>>;
+type EventsFuture = Pin<Box<dyn Future<Output = (Watching, Result<Vec<WatchEvent<Row>>, Error>)> + Send>>;
 
 impl Collection {
     /// Watches all keys of the collection.

@@ -6,12 +6,12 @@ use shoal_protocol::time::WallTime;
 use wasm_bindgen::prelude::*;
 
 /// Makes `super::Sandbox` available to JavaScript.
-#[wasm_bindgen]
+#[wasm_bindgen(js_name = Sandbox)]
 #[derive(Debug)]
-pub struct Sandbox(super::Sandbox);
+pub struct WebSandbox(super::Sandbox);
 
-#[wasm_bindgen]
-impl Sandbox {
+#[wasm_bindgen(js_class = Sandbox)]
+impl WebSandbox {
     /// Creates an empty node. In keyspaces with one of the names `lww` the last write wins.
     #[wasm_bindgen(constructor)]
     #[must_use]

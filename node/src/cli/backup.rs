@@ -21,7 +21,7 @@ use super::failure::Failure;
 use super::output::{Output, note};
 use super::progress;
 use crate::host::clock::wall_time;
-use directory::Directory;
+use directory::BackupDirectory;
 use manifest::{Manifest, Saved};
 
 pub(super) use restore::{Args as RestoreArgs, run as restore};
@@ -46,7 +46,7 @@ pub(super) async fn run(command: Command, connect: &Connect, out: &mut Output) -
     match command {
         Command::Create(args) => create::run(args, connect, out).await,
         Command::Verify { dir } => {
-            let directory = Directory::new(dir);
+            let directory = BackupDirectory::new(dir);
             let manifest = directory.whole()?;
             verify(&directory, &manifest.keyspaces().iter().collect::<Vec<_>>())?;
             print(&manifest, out)?;
@@ -58,7 +58,7 @@ pub(super) async fn run(command: Command, connect: &Connect, out: &mut Output) -
 }
 
 /// Reads the files of these keyspaces and compares them with their digests.
-fn verify(directory: &Directory, keyspaces: &[&Saved]) -> Result<(), Failure> {
+fn verify(directory: &BackupDirectory, keyspaces: &[&Saved]) -> Result<(), Failure> {
     let bar = progress::bytes(Some(keyspaces.iter().map(|saved| saved.total().stored_bytes).sum()));
     let verified = keyspaces.iter().try_for_each(|saved| directory.verify(saved, &bar));
     bar.finish_and_clear();

@@ -95,23 +95,23 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         clients.push(connect.open().await?);
     }
 
-    let bar = progress::said();
+    let bar = progress::message();
     let mut subjects = Vec::new();
     for mix in &args.mixes {
         let mut keys = Vec::new();
         for client in &clients {
             keys.push(Keys::open(client, *mix, &args).await?);
         }
-        if !args.filled && !subjects.iter().any(|known: &Subject| known.mix.content() == mix.content()) {
+        if !args.filled && !subjects.iter().any(|known: &Workload| known.mix.content() == mix.content()) {
             bar.set_message(format!("{}: writing the keys", mix.name()));
             keys[0].write_all(*mix, &args).await?;
         }
-        subjects.push(Subject { mix: *mix, keys, measured: Measured::new() });
+        subjects.push(Workload { mix: *mix, keys, measured: Measured::new() });
     }
 
     let registers_count = Cell::new(u64::from(args.keys));
     for round in 0..args.rounds {
-        for Subject { mix, keys, measured } in &mut subjects {
+        for Workload { mix, keys, measured } in &mut subjects {
             let title = format!("round {} of {}, {}", round + 1, args.rounds, mix.name());
             let before = Usage::now(&nodes.pids, &nodes.clients).await?;
             let time = Phase::new(*mix, &args, &registers_count, measured).run(keys, &bar, &title).await;
@@ -124,7 +124,7 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
 }
 
 /// A mix with its keys and measurements.
-struct Subject {
+struct Workload {
     mix: Mix,
     /// The keys for each connection.
     keys: Vec<Keys>,

@@ -24,9 +24,9 @@ pub(super) enum Command {
     /// Print the layouts, each node's share, and what a transition is waiting for.
     Status,
     /// Make a node a member that holds data, or cancel its leaving.
-    Join(Change),
+    Join(RoleArgs),
     /// Change a member's weight or zone.
-    Set(Change),
+    Set(RoleArgs),
     /// Move all data off a node. It can be stopped once that is done.
     Leave(Leave),
     /// Replace a node that will not return; its data is copied from the other replicas.
@@ -38,7 +38,7 @@ pub(super) enum Command {
 }
 
 #[derive(Debug, clap::Args)]
-pub(super) struct Change {
+pub(super) struct RoleArgs {
     /// Name or id of the node.
     node: String,
     /// The node's share of the data relative to the other nodes.
@@ -110,7 +110,7 @@ pub(super) async fn run(command: Command, connect: &Connect, out: &mut Output) -
     print(&client, &layouts, out).await
 }
 
-async fn set(client: &Client, args: &Change, leaving: Option<bool>) -> Result<LayoutChange, Failure> {
+async fn set(client: &Client, args: &RoleArgs, leaving: Option<bool>) -> Result<LayoutChange, Failure> {
     let role = RoleChange { zone: args.zone.clone(), weight: args.weight, leaving };
     Ok(LayoutChange::Set { node: find(client, &args.node).await?, role, staged: args.stage })
 }
@@ -128,7 +128,7 @@ pub(super) async fn find(client: &Client, wanted: &str) -> Result<NodeId, Failur
 
 /// Waits until only one layout is left and returns it.
 async fn settled(client: &Client) -> Result<Layouts, Failure> {
-    let bar = progress::told();
+    let bar = progress::count_with_message();
     loop {
         let layouts = client.layouts().await?;
         if layouts.active.len() <= 1 && layouts.parting.is_empty() {

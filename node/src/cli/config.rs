@@ -14,7 +14,7 @@ use crate::host::https_certificate::HttpsFiles;
 
 /// The sources of a server's settings.
 #[derive(Clone, Debug, clap::Args)]
-pub(super) struct Source {
+pub(super) struct ConfigSource {
     /// File with settings (TOML).
     #[arg(long, env = "SHOAL_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
@@ -22,7 +22,7 @@ pub(super) struct Source {
     flags: Settings,
 }
 
-impl Source {
+impl ConfigSource {
     /// Combines the sources: flags override `SHOAL_*`, which override the file, which overrides the defaults.
     pub(super) fn resolve(self) -> Result<ServerConfig, Failure> {
         let environment = Settings::from_env(variables()?)?;
@@ -39,7 +39,7 @@ impl Source {
 /// Returns the URL of the node that the environment configures, as inside its container.
 pub(super) fn url_of_environment() -> Option<ClusterUrl> {
     let config = variable("SHOAL_CONFIG").map(PathBuf::from);
-    let configured = Source { config, flags: Settings::default() }.resolve();
+    let configured = ConfigSource { config, flags: Settings::default() }.resolve();
     configured.and_then(|config| url_of(&config)).ok()
 }
 
@@ -59,9 +59,9 @@ pub(super) fn operator_of(settings: &Settings) -> Result<Option<Operator>, Failu
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
     /// Succeed if a server could start with this configuration.
-    Check(Source),
+    Check(ConfigSource),
     /// Print the configuration as the server reads it, without secrets.
-    Show(Source),
+    Show(ConfigSource),
 }
 
 pub(super) fn run(command: Command, out: &mut Output) -> Result<(), Failure> {
@@ -98,8 +98,8 @@ pub(super) fn url_of(config: &ServerConfig) -> Result<ClusterUrl, Failure> {
 mod tests {
     use super::*;
 
-    fn source(flags: Settings) -> Source {
-        Source { config: None, flags }
+    fn source(flags: Settings) -> ConfigSource {
+        ConfigSource { config: None, flags }
     }
 
     #[test]

@@ -13,7 +13,7 @@ use shoal_protocol::object::{Conflict, Operation, TypeTag, Value, View};
 use super::connect::{Connect, address};
 use super::failure::{Failure, INCOMPLETE};
 use super::output::{Output, excerpt, note};
-use super::target::{Acks, Target, print_written};
+use super::target::{AckArgs, Target, print_written};
 use super::value::{ValueArgs, plain_view};
 use crate::documents::is_weak;
 use crate::host::record;
@@ -39,7 +39,7 @@ pub(super) struct PutArgs {
     #[arg(long)]
     pub(super) blind: bool,
     #[command(flatten)]
-    pub(super) acks: Acks,
+    pub(super) acks: AckArgs,
 }
 
 /// Delete the content of a key, of any type.
@@ -52,7 +52,7 @@ pub(super) struct DelArgs {
     #[arg(long)]
     blind: bool,
     #[command(flatten)]
-    acks: Acks,
+    acks: AckArgs,
 }
 
 /// Print the rows of a collection in key order, or those of a whole keyspace in no particular order.
@@ -85,7 +85,7 @@ pub(super) struct CountArgs {
 struct RowsArgs {
     /// KEYSPACE/COLLECTION or KEYSPACE
     #[arg(value_name = "KEYSPACE[/COLLECTION]", value_parser = scope)]
-    scope: Scope,
+    scope: ScanAddress,
     /// Only keys with this prefix (percent-encoded).
     #[arg(long)]
     prefix: Option<String>,
@@ -95,7 +95,7 @@ struct RowsArgs {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Scope {
+struct ScanAddress {
     keyspace: String,
     collection: Option<Vec<u8>>,
 }
@@ -132,7 +132,7 @@ async fn put_value(client: &Client, args: &PutArgs, value: Value) -> Result<Writ
         (Conflict::Siblings, false) => {
             let snapshot = key.read().await?;
             let there = nested::only(target.views(&snapshot)?, TypeTag::Register)?;
-            there.iter().for_each(|view| say_what_goes("replaces", view));
+            there.iter().for_each(|view| note_removed_content("replaces", view));
             return Ok(snapshot.operate(target.wrap(Operation::Replace { value })).await?);
         }
     };
@@ -158,7 +158,7 @@ async fn delete(client: &Client, args: &DelArgs) -> Result<Option<Written>, Fail
             note(format_args!("note: {} is absent", args.address));
             return Ok(None);
         }
-        say_what_goes("deletes", snapshot.view());
+        note_removed_content("deletes", snapshot.view());
     }
     Ok(Some(snapshot.delete().await?))
 }
@@ -225,7 +225,7 @@ impl RowsArgs {
     }
 }
 
-fn say_what_goes(verb: &str, view: &View) {
+fn note_removed_content(verb: &str, view: &View) {
     let shown = excerpt(&plain_view(view), EXCERPT_CHARS);
     match view {
         View::Absent => {}
@@ -249,7 +249,7 @@ fn complete(is_complete: bool, is_weak: bool, out: &mut Output) -> Result<(), Fa
     if is_complete { Ok(()) } else { Err(Failure::new(INCOMPLETE, "too few replicas answered; rows may be missing")) }
 }
 
-fn scope(text: &str) -> Result<Scope, String> {
+fn scope(text: &str) -> Result<ScanAddress, String> {
     let (keyspace, collection) = match text.split_once('/') {
         Some((keyspace, collection)) => (keyspace, Some(collection)),
         None => (text, None),
@@ -259,7 +259,7 @@ fn scope(text: &str) -> Result<Scope, String> {
     }
     let keyspace = super::keyspace::name(keyspace)?.to_string();
     let collection = collection.map(decode_part);
-    Ok(Scope { keyspace, collection })
+    Ok(ScanAddress { keyspace, collection })
 }
 
 /// Longest excerpt of a replaced value in a note.
@@ -271,9 +271,9 @@ mod tests {
 
     #[test]
     fn a_scope_names_a_keyspace_or_a_collection() {
-        assert_eq!(scope("app"), Ok(Scope { keyspace: "app".into(), collection: None }));
+        assert_eq!(scope("app"), Ok(ScanAddress { keyspace: "app".into(), collection: None }));
         let collection = Some(b"chat/42".to_vec());
-        assert_eq!(scope("app/chat%2F42"), Ok(Scope { keyspace: "app".into(), collection }));
+        assert_eq!(scope("app/chat%2F42"), Ok(ScanAddress { keyspace: "app".into(), collection }));
         for wrong in ["", "App", "app/", "app/a/b"] {
             assert!(scope(wrong).is_err(), "{wrong}");
         }

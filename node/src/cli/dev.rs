@@ -27,7 +27,7 @@ use crate::host::access::Auth;
 use crate::host::config::CELLS_COUNT_MAX;
 use crate::host::{Sockets, StartError};
 use child::Child;
-use directory::Directory;
+use directory::DevDirectory;
 
 /// Run a cluster on this machine, for development.
 #[derive(Debug, clap::Args)]
@@ -64,14 +64,14 @@ struct Restart(Option<Duration>);
 
 /// A running development cluster.
 struct Dev {
-    directory: Directory,
+    directory: DevDirectory,
     children: Vec<Child>,
     restart_after: Option<Duration>,
 }
 
 pub(super) async fn run(args: Args, out: &mut Output) -> Result<(), Failure> {
     let addresses = addresses(&args)?;
-    let directory = Directory::open(&args.data_dir, args.nodes)?;
+    let directory = DevDirectory::open(&args.data_dir, args.nodes)?;
     free(&addresses, directory.was_abandoned()).await?;
     let common = args.common();
     let has_demo = args.web_dir().is_some_and(|dir| dir.join("demo").is_dir());

@@ -22,7 +22,7 @@ use super::connect::{Connect, address};
 use super::failure::Failure;
 use super::output::{Output, excerpt};
 use super::progress::span;
-use crate::documents::{Gone, Known, Range, content, role};
+use crate::documents::{ExplainedKey, Gone, Range, content, role};
 use crate::host::clock::wall_time;
 
 #[derive(Debug, clap::Args)]
@@ -37,11 +37,11 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     let explanation = client.explain(&args.address).await?;
     let repair = client.repair().await?;
     let damaged = |error: DecodeError| Error::Protocol { reason: format!("a replica's object: {error}") };
-    let known = Known::of(&explanation, &repair).map_err(damaged)?;
+    let known = ExplainedKey::of(&explanation, &repair).map_err(damaged)?;
     if out.is_json() { out.document(&known.document(&args.address)) } else { known.print(&args.address, out) }
 }
 
-impl Known<'_> {
+impl ExplainedKey<'_> {
     fn print(&self, address: &Address, out: &mut Output) -> Result<(), Failure> {
         let index = self.explanation.partition.index;
         out.line(format_args!("{address} is in partition {index}"))?;
@@ -223,7 +223,7 @@ mod tests {
             hints: vec![hint],
             stores: vec![(NODE, "n1".into())],
         };
-        let known = Known::of(&explanation, &[]).unwrap();
+        let known = ExplainedKey::of(&explanation, &[]).unwrap();
 
         let column = |table: &[Vec<String>], at: usize| -> Vec<String> {
             table[1..].iter().map(|row| row.get(at).cloned().unwrap_or_default()).collect()
@@ -253,7 +253,7 @@ mod tests {
             stores: vec![(NODE, "n1".into())],
         };
         let said = |explanation: &Explanation| {
-            let known = Known::of(explanation, &[]).unwrap();
+            let known = ExplainedKey::of(explanation, &[]).unwrap();
             let outdated = known.outdated();
             outdated.iter().map(|(old, content, by)| known.replaced(*old, content, by)).collect::<Vec<_>>()
         };
@@ -270,7 +270,7 @@ mod tests {
             hints: Vec::new(),
             stores: vec![(NODE, "n1".into())],
         };
-        let known = Known::of(&explanation, &[]).unwrap();
+        let known = ExplainedKey::of(&explanation, &[]).unwrap();
         let gone = known.ranges(known.gone.ranges());
         assert!(gone.starts_with("n1:1 n1:3 ") && gone.ends_with(" n1:31 ..."), "{gone}");
     }

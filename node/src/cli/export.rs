@@ -37,7 +37,7 @@ pub(super) struct Args {
 
 /// The place where an interrupted export continues.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct State {
+struct ExportState {
     /// The keyspace's id. A keyspace that is dropped and created again gets another id.
     keyspace: String,
     cursor: String,
@@ -53,12 +53,12 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     let keyspace = client.keyspace(args.keyspace.as_str()).await?;
     let state = match &args.output {
         Some(path) => {
-            let mut target = FileTarget::open(path, &keyspace)?;
+            let mut target = FileSink::open(path, &keyspace)?;
             let state = copy(&args, &keyspace, target.state.clone(), &mut target).await?;
             target.finish()?;
             state
         }
-        None => copy(&args, &keyspace, State::of(&keyspace), out).await?,
+        None => copy(&args, &keyspace, ExportState::of(&keyspace), out).await?,
     };
 
     let is_weak = is_weak(args.r, keyspace.info().spec.class);
@@ -84,13 +84,18 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
 }
 
 /// The destination of the lines.
-trait Target {
+trait ExportSink {
     fn line(&mut self, line: &str) -> Result<(), Failure>;
     /// Called after each page, when everything up to `state` was written.
-    fn page(&mut self, state: &State) -> Result<(), Failure>;
+    fn page(&mut self, state: &ExportState) -> Result<(), Failure>;
 }
 
-async fn copy(args: &Args, keyspace: &Keyspace, mut state: State, target: &mut impl Target) -> Result<State, Failure> {
+async fn copy(
+    args: &Args,
+    keyspace: &Keyspace,
+    mut state: ExportState,
+    target: &mut impl ExportSink,
+) -> Result<ExportState, Failure> {
     let mut scan = keyspace.scan();
     if let Some(r) = args.r {
         scan = scan.r(r);
@@ -125,41 +130,42 @@ async fn copy(args: &Args, keyspace: &Keyspace, mut state: State, target: &mut i
     Ok(state)
 }
 
-impl State {
+impl ExportState {
     fn of(keyspace: &Keyspace) -> Self {
         let keyspace = keyspace.info().id.to_string();
         Self { keyspace, cursor: String::new(), bytes: 0, records: 0, conflicts: 0, complete: true }
     }
 }
 
-impl Target for Output {
+impl ExportSink for Output {
     fn line(&mut self, line: &str) -> Result<(), Failure> {
         Self::line(self, line)
     }
 
-    fn page(&mut self, _state: &State) -> Result<(), Failure> {
+    fn page(&mut self, _state: &ExportState) -> Result<(), Failure> {
         self.flush()
     }
 }
 
 /// An export file and its state.
-struct FileTarget {
+struct FileSink {
     path: PathBuf,
     file: BufWriter<File>,
-    state: State,
+    state: ExportState,
     /// Length of the file in bytes when the state was last saved.
     saved: u64,
 }
 
-impl FileTarget {
+impl FileSink {
     /// Opens the file of an interrupted export of the same keyspace, or an empty one.
     fn open(path: &Path, keyspace: &Keyspace) -> Result<Self, Failure> {
         let fail = |error: io::Error| Failure::file(path, &error);
-        let state = std::fs::read(state_path(path)).ok().and_then(|bytes| serde_json::from_slice::<State>(&bytes).ok());
+        let state =
+            std::fs::read(state_path(path)).ok().and_then(|bytes| serde_json::from_slice::<ExportState>(&bytes).ok());
         let state = state.filter(|state| state.keyspace == keyspace.info().id.to_string());
         let mut file = private_files::options().truncate(false).write(true).open(path).map_err(fail)?;
         let length = file.metadata().map_err(fail)?.len();
-        let state = state.filter(|state| state.bytes <= length).unwrap_or_else(|| State::of(keyspace));
+        let state = state.filter(|state| state.bytes <= length).unwrap_or_else(|| ExportState::of(keyspace));
         if state.records > 0 {
             note(format_args!("note: continuing after {} records", state.records));
         }
@@ -178,13 +184,13 @@ impl FileTarget {
     }
 }
 
-impl Target for FileTarget {
+impl ExportSink for FileSink {
     fn line(&mut self, line: &str) -> Result<(), Failure> {
         let written = self.file.write_all(line.as_bytes()).and_then(|()| self.file.write_all(b"\n"));
         written.map_err(|error| Failure::file(&self.path, &error))
     }
 
-    fn page(&mut self, state: &State) -> Result<(), Failure> {
+    fn page(&mut self, state: &ExportState) -> Result<(), Failure> {
         if state.bytes < self.saved + SAVE_EVERY_BYTES {
             return Ok(());
         }

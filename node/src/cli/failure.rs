@@ -19,7 +19,7 @@ use crate::host::{ServerFailure, StartError};
 /// The reason why a command failed.
 #[derive(Debug)]
 pub(super) struct Failure {
-    kind: Kind,
+    kind: FailureKind,
     message: String,
     hint: Option<String>,
     /// A write that may have been applied, and can be sent again.
@@ -27,7 +27,7 @@ pub(super) struct Failure {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum FailureKind {
     Coded(FailureCode),
     /// The reader of standard output has gone, so there is nothing to report.
     ReaderGone,
@@ -42,7 +42,7 @@ pub(super) struct FailureCode {
 
 impl Failure {
     pub(super) fn new(code: FailureCode, message: impl fmt::Display) -> Self {
-        Self { kind: Kind::Coded(code), message: message.to_string(), hint: None, operation: None }
+        Self { kind: FailureKind::Coded(code), message: message.to_string(), hint: None, operation: None }
     }
 
     pub(super) fn usage(message: impl fmt::Display) -> Self {
@@ -70,8 +70,8 @@ impl Failure {
     /// Prints the failure on standard error and returns the exit code.
     pub(super) fn report(&self) -> ExitCode {
         match self.kind {
-            Kind::ReaderGone => ExitCode::SUCCESS,
-            Kind::Coded(code) => {
+            FailureKind::ReaderGone => ExitCode::SUCCESS,
+            FailureKind::Coded(code) => {
                 note(self);
                 ExitCode::from(code.exit)
             }
@@ -80,8 +80,8 @@ impl Failure {
 
     pub(super) const fn code(&self) -> &'static str {
         match self.kind {
-            Kind::Coded(code) => code.name,
-            Kind::ReaderGone => "reader_gone",
+            FailureKind::Coded(code) => code.name,
+            FailureKind::ReaderGone => "reader_gone",
         }
     }
 }
@@ -116,7 +116,7 @@ impl From<AddressError> for Failure {
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         if error.kind() == io::ErrorKind::BrokenPipe {
-            return Self { kind: Kind::ReaderGone, message: String::new(), hint: None, operation: None };
+            return Self { kind: FailureKind::ReaderGone, message: String::new(), hint: None, operation: None };
         }
         Self::new(IO, error)
     }
@@ -199,7 +199,7 @@ mod tests {
     #[test]
     fn a_closed_standard_output_is_not_an_error() {
         let gone = Failure::from(io::Error::from(io::ErrorKind::BrokenPipe));
-        assert_eq!(gone.kind, Kind::ReaderGone);
+        assert_eq!(gone.kind, FailureKind::ReaderGone);
         assert_eq!(Failure::from(io::Error::other("x")).code(), "io");
     }
 

@@ -33,9 +33,9 @@ use super::output::{Output, note};
 use super::progress;
 use super::session_file::state_dir;
 use crate::host::private_files;
-use crate::host::record::Record;
-use apply::{Applier, Line, Outcome};
-use ledger::{Ledger, Progress};
+use crate::host::record::JsonRecord;
+use apply::{Applier, LineOutcome, ValidLine};
+use ledger::{ImportProgress, Ledger};
 use lines::{Hashing, Lines};
 use plan::Counters;
 
@@ -69,7 +69,7 @@ pub(super) struct Args {
 
 /// The number of lines processed so far.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Tally {
+pub(super) struct LineCounts {
     pub(super) lines: u64,
     pub(super) imported: u64,
     pub(super) failed: u64,
@@ -83,7 +83,7 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     import.bar = progress::bytes(input.length);
     import.collection = args.collection.clone().map(Bytes::from);
     import.is_strict = args.strict;
-    if let Some(Tally { lines, failed, .. }) = import.resumed() {
+    if let Some(LineCounts { lines, failed, .. }) = import.resumed() {
         note(format_args!("note: continuing after line {lines}; {failed} lines failed so far"));
     }
     let tally = import.run(input.bytes).await?;
@@ -96,8 +96,8 @@ fn scope(connect: &Connect, keyspace: &Keyspace) -> Result<String, Failure> {
     Ok(format!("{} {}", connect.url()?.ca, keyspace.info().id))
 }
 
-fn report(args: &Args, tally: &Tally, out: &mut Output) -> Result<(), Failure> {
-    let Tally { lines, imported, failed } = *tally;
+fn report(args: &Args, tally: &LineCounts, out: &mut Output) -> Result<(), Failure> {
+    let LineCounts { lines, imported, failed } = *tally;
     if out.is_json() {
         out.document(&json!({ "lines": lines, "imported": imported, "failed": failed }))?;
     } else {
@@ -150,16 +150,16 @@ impl<'a> Import<'a> {
     }
 
     /// Returns the counts of the interrupted import, if this one continues it.
-    fn resumed(&self) -> Option<Tally> {
-        self.applier.ledger().progress().map(Tally::from)
+    fn resumed(&self) -> Option<LineCounts> {
+        self.applier.ledger().progress().map(LineCounts::from)
     }
 
     /// Imports the records that are not yet processed. Until `finish`, calling it again with the same bytes
     /// imports nothing twice.
-    pub(super) async fn run(&self, bytes: impl Read) -> Result<Tally, Failure> {
+    pub(super) async fn run(&self, bytes: impl Read) -> Result<LineCounts, Failure> {
         let mut lines = Lines::new(bytes);
         let resumed = self.applier.ledger().progress();
-        let mut tally = resumed.map(Tally::from).unwrap_or_default();
+        let mut tally = resumed.map(LineCounts::from).unwrap_or_default();
         if let Some(progress) = resumed {
             lines.skip(&progress)?;
         }
@@ -174,7 +174,7 @@ impl<'a> Import<'a> {
         self.applier.ledger().finish()
     }
 
-    async fn rest<R: Read>(&self, mut lines: Lines<R>, tally: &mut Tally) -> Result<(), Failure> {
+    async fn rest<R: Read>(&self, mut lines: Lines<R>, tally: &mut LineCounts) -> Result<(), Failure> {
         let mut flight = FuturesOrdered::new();
         let mut keys_in_flight = VecDeque::new();
         loop {
@@ -201,14 +201,14 @@ impl<'a> Import<'a> {
     }
 
     /// Reads the next chunk; no two of its lines have the same key.
-    fn chunk<R: Read>(&self, lines: &mut Lines<R>) -> Result<Chunk, Failure> {
-        let mut chunk = Chunk::default();
+    fn chunk<R: Read>(&self, lines: &mut Lines<R>) -> Result<LineChunk, Failure> {
+        let mut chunk = LineChunk::default();
         let mut bytes = 0;
 
         while chunk.lines.len() + chunk.bad.len() < CHUNK_LINES && bytes < CHUNK_BYTES {
             let Some(line) = lines.next()? else { break };
             bytes += line.text.as_ref().map_or(0, String::len);
-            let record = line.text.and_then(|text| Ok((Record::parse(&text)?, hash(&text))));
+            let record = line.text.and_then(|text| Ok((JsonRecord::parse(&text)?, hash(&text))));
             match record {
                 Ok((mut record, hash)) => {
                     if record.collection.is_none() {
@@ -219,7 +219,7 @@ impl<'a> Import<'a> {
                         lines.put_back();
                         break;
                     }
-                    chunk.lines.push(Line { number: line.number, hash, record });
+                    chunk.lines.push(ValidLine { number: line.number, hash, record });
                 }
                 Err(reason) => chunk.bad.push((line.number, reason)),
             }
@@ -229,7 +229,11 @@ impl<'a> Import<'a> {
     }
 
     /// Reports the outcomes of a chunk and stores the progress.
-    fn settle(&self, outcomes: Result<(Progress, Vec<Outcome>), Failure>, tally: &mut Tally) -> Result<(), Failure> {
+    fn settle(
+        &self,
+        outcomes: Result<(ImportProgress, Vec<LineOutcome>), Failure>,
+        tally: &mut LineCounts,
+    ) -> Result<(), Failure> {
         let (mut progress, outcomes) =
             outcomes.map_err(|failure| failure.hint("nothing is lost; run the same command again to continue"))?;
         for (line, outcome) in outcomes {
@@ -252,7 +256,7 @@ impl<'a> Import<'a> {
     }
 }
 
-impl Tally {
+impl LineCounts {
     /// Adds the counts of both.
     pub(super) const fn and(self, other: Self) -> Self {
         Self {
@@ -263,21 +267,21 @@ impl Tally {
     }
 }
 
-impl From<Progress> for Tally {
-    fn from(Progress { line, imported, failed, .. }: Progress) -> Self {
+impl From<ImportProgress> for LineCounts {
+    fn from(ImportProgress { line, imported, failed, .. }: ImportProgress) -> Self {
         Self { lines: line, imported, failed }
     }
 }
 
 /// Lines that are applied together.
 #[derive(Default)]
-struct Chunk {
-    lines: Vec<Line>,
+struct LineChunk {
+    lines: Vec<ValidLine>,
     keys: BTreeSet<(Bytes, Bytes)>,
     /// Invalid lines, each with the reason.
     bad: Vec<(u64, String)>,
     /// The position after the last line.
-    end: Progress,
+    end: ImportProgress,
 }
 
 /// The input of an import and the file for its progress.

@@ -3,7 +3,7 @@
 use serde_json::json;
 use shoal_client::url::ClusterUrl;
 
-use super::config::{Source, url_of};
+use super::config::{ConfigSource, url_of};
 use super::connect::{Connect, Operator};
 use super::failure::{CONFIG, Failure, NOT_SERVING};
 use super::members;
@@ -21,7 +21,7 @@ pub(super) struct ConnectInfoArgs {
     #[arg(long)]
     ca: bool,
     #[command(flatten)]
-    source: Source,
+    source: ConfigSource,
 }
 
 pub(super) async fn status(connect: &Connect, out: &mut Output) -> Result<(), Failure> {
@@ -50,7 +50,7 @@ pub(super) async fn status(connect: &Connect, out: &mut Output) -> Result<(), Fa
     out.table(&figures.collect::<Vec<_>>())
 }
 
-pub(super) async fn healthcheck(source: Source, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+pub(super) async fn healthcheck(source: ConfigSource, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let (url, connect) = way(source, connect)?;
     let status = connect.open_at(&url).await?.status().await?;
     match &status.serving {
@@ -87,7 +87,7 @@ pub(super) async fn connect_info(
 }
 
 /// Prints the CA certificate for HTTPS, or two while the cluster secret is being replaced.
-fn https_ca(source: Source, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+fn https_ca(source: ConfigSource, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let secrets = if !source.names_a_file() && connect.names_a_cluster() {
         let operator = connect.operator(&connect.url()?)?;
         let unknown =
@@ -115,7 +115,7 @@ fn https_ca(source: Source, connect: &Connect, out: &mut Output) -> Result<(), F
 
 /// Chooses the node to ask: the one configured by `--config`, else the cluster given on the command line,
 /// else the node configured by the environment. A container thus checks itself with its own settings.
-fn way(source: Source, connect: &Connect) -> Result<(ClusterUrl, Connect), Failure> {
+fn way(source: ConfigSource, connect: &Connect) -> Result<(ClusterUrl, Connect), Failure> {
     if !source.names_a_file() && connect.names_a_cluster() {
         return Ok((connect.url()?, connect.clone()));
     }
@@ -125,7 +125,7 @@ fn way(source: Source, connect: &Connect) -> Result<(ClusterUrl, Connect), Failu
     Ok((url, connect.as_operator(config.secrets.map(|secrets| Operator { secrets, ca }))))
 }
 
-fn configured(source: Source) -> Result<ServerConfig, Failure> {
+fn configured(source: ConfigSource) -> Result<ServerConfig, Failure> {
     let hint = "choose a cluster with --url or SHOAL_URL, or a server with --config";
     source.resolve().map_err(|failure| failure.hint(hint))
 }

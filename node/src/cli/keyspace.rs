@@ -17,7 +17,7 @@ use crate::documents::KeyspaceDocument;
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
     /// Create a keyspace. Only --quorum and --ttl can be changed later.
-    Create(Create),
+    Create(CreateArgs),
     /// List all keyspaces.
     List,
     /// Show one keyspace.
@@ -27,7 +27,7 @@ pub(super) enum Command {
         name: KeyspaceName,
     },
     /// Change the settings that can be changed.
-    Set(Change),
+    Set(SetArgs),
     /// Drop a keyspace with all of its data.
     Drop {
         /// Name of the keyspace.
@@ -38,7 +38,7 @@ pub(super) enum Command {
 
 /// Create a keyspace. Only --quorum and --ttl can be changed later.
 #[derive(Debug, clap::Args)]
-pub(super) struct Create {
+pub(super) struct CreateArgs {
     /// Name: 1 to 64 of a-z 0-9 _ -
     #[arg(value_parser = name)]
     name: KeyspaceName,
@@ -69,7 +69,7 @@ pub(super) struct Create {
 /// Change the settings that can be changed.
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = true)]
-pub(super) struct Change {
+pub(super) struct SetArgs {
     /// Name of the keyspace.
     #[arg(value_parser = name, group = "named")]
     name: KeyspaceName,
@@ -113,7 +113,7 @@ impl QuorumArg {
     }
 }
 
-impl Create {
+impl CreateArgs {
     fn spec(&self) -> KeyspaceSpec {
         KeyspaceSpec {
             class: Class { n: self.n, r: self.r.unwrap_or(MAJORITY), w: self.w.unwrap_or(MAJORITY) },
@@ -137,7 +137,7 @@ pub(super) async fn run(command: Command, connect: &Connect, out: &mut Output) -
         Command::Create(create) => vec![client.create_keyspace(create.name.as_str(), create.spec()).await?],
         Command::List => client.list_keyspaces().await?,
         Command::Show { name } => vec![client.show_keyspace(name.as_str()).await?],
-        Command::Set(Change { name, quorum, ttl }) => {
+        Command::Set(SetArgs { name, quorum, ttl }) => {
             let change = KeyspaceChange { quorum: quorum.map(QuorumArg::mode), ttl_s: ttl.map(|ttl| ttl.0) };
             vec![client.set_keyspace(name.as_str(), change).await?]
         }
@@ -156,8 +156,8 @@ fn print(keyspaces: &[KeyspaceInfo], out: &mut Output) -> Result<(), Failure> {
         vec![
             info.name.to_string(),
             class.n.to_string(),
-            Quorum(class.r).to_string(),
-            Quorum(class.w).to_string(),
+            QuorumText(class.r).to_string(),
+            QuorumText(class.w).to_string(),
             layout(info).to_owned(),
             conflict(info).to_owned(),
             quorum(info).to_owned(),
@@ -190,9 +190,9 @@ const fn quorum(info: &KeyspaceInfo) -> &'static str {
 }
 
 /// Formats the size of a quorum.
-struct Quorum(u8);
+struct QuorumText(u8);
 
-impl fmt::Display for Quorum {
+impl fmt::Display for QuorumText {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.0 == MAJORITY { f.write_str("majority") } else { self.0.fmt(f) }
     }

@@ -114,15 +114,15 @@ pub(super) async fn locate(args: LocateArgs, connect: &Connect, out: &mut Output
 
 /// Number of partitions of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Share {
+struct PartitionCounts {
     /// Partitions of which the node is a primary replica.
     held: usize,
     /// Partitions of which the node is the first replica.
     first: usize,
 }
 
-fn shares(routes: &Routes, replicas: usize) -> Vec<Share> {
-    let mut shares = vec![Share::default(); routes.nodes.len()];
+fn shares(routes: &Routes, replicas: usize) -> Vec<PartitionCounts> {
+    let mut shares = vec![PartitionCounts::default(); routes.nodes.len()];
     for preference in &routes.preference {
         for (at, index) in preference.iter().take(replicas).enumerate() {
             if let Some(share) = shares.get_mut(usize::from(*index)) {

@@ -19,12 +19,12 @@ pub(super) fn count() -> ProgressBar {
 }
 
 /// Creates a bar for items, with a message instead of an estimate.
-pub(super) fn told() -> ProgressBar {
+pub(super) fn count_with_message() -> ProgressBar {
     bar(Some(0), "{bar:30} {pos}/{len} {msg}")
 }
 
 /// Creates a line with a message, without a bar.
-pub(super) fn said() -> ProgressBar {
+pub(super) fn message() -> ProgressBar {
     bar(None, "{msg}")
 }
 
@@ -52,7 +52,7 @@ mod tests {
 
     #[test]
     fn a_duration_uses_the_largest_unit_that_fits_twice() {
-        let said = [0, 119, 120, 7_199, 7_200, 172_799, 172_800].map(span);
-        assert_eq!(said, ["0 s", "119 s", "2 min", "119 min", "2 h", "47 h", "2 d"]);
+        let message = [0, 119, 120, 7_199, 7_200, 172_799, 172_800].map(span);
+        assert_eq!(message, ["0 s", "119 s", "2 min", "119 min", "2 h", "47 h", "2 d"]);
     }
 }

@@ -5,19 +5,19 @@ use std::io::Read;
 use tokio::sync::oneshot;
 use tracing_subscriber::EnvFilter;
 
-use super::config::Source;
+use super::config::ConfigSource;
 use super::environment::unknown_variables;
 use super::failure::{ENDED, Failure};
 use super::log::{LogFormat, begin};
 use super::signals::{renewals, server_stops};
-use super::supervisor::{Stage, tell};
+use super::supervisor::{ServiceState, notify};
 use crate::host::{Server, allow_all_open_files};
 
 /// Run one node.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(flatten)]
-    source: Source,
+    source: ConfigSource,
     /// Stop when standard input closes, so that the server ends with its parent process.
     #[arg(long)]
     until_stdin_closes: bool,
@@ -48,7 +48,7 @@ pub(super) async fn run(args: Args) -> Result<(), Failure> {
     let stopper = server.stopper();
     let ready = async {
         if stopper.serves().await {
-            tell(Stage::Serves);
+            notify(ServiceState::Serves);
         }
         std::future::pending::<()>().await;
     };
@@ -73,7 +73,7 @@ pub(super) async fn run(args: Args) -> Result<(), Failure> {
         () = async { match &mut parent_gone { Some(gone) => { let _ = gone.await; } None => std::future::pending().await } } => {}
     }
     tracing::info!(name, "stopping");
-    tell(Stage::Stops);
+    notify(ServiceState::Stops);
     stopper.stop().await;
     tokio::select! {
         ended = ended => Ok(ended?),

@@ -3,7 +3,7 @@
 
 /// A state that is reported to the supervisor.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Stage {
+pub(super) enum ServiceState {
     /// The node takes requests.
     Serves,
     /// The node was told to stop and is finishing its requests.
@@ -12,10 +12,10 @@ pub(super) enum Stage {
 
 /// Reports the stage if `NOTIFY_SOCKET` names a supervisor's socket.
 #[cfg(unix)]
-pub(super) fn tell(stage: Stage) {
+pub(super) fn notify(stage: ServiceState) {
     let state = match stage {
-        Stage::Serves => sd_notify::NotifyState::Ready,
-        Stage::Stops => sd_notify::NotifyState::Stopping,
+        ServiceState::Serves => sd_notify::NotifyState::Ready,
+        ServiceState::Stops => sd_notify::NotifyState::Stopping,
     };
     if let Err(error) = sd_notify::notify(&[state]) {
         tracing::warn!(%error, "cannot notify the supervisor of the stage {stage:?}");
@@ -24,4 +24,4 @@ pub(super) fn tell(stage: Stage) {
 
 /// Does nothing, because other systems have no such protocol.
 #[cfg(not(unix))]
-pub(super) const fn tell(_: Stage) {}
+pub(super) const fn notify(_: ServiceState) {}

@@ -25,7 +25,7 @@ pub(super) struct Target {
 
 /// The acknowledgements that a write needs.
 #[derive(Clone, Copy, Debug, clap::Args)]
-pub(super) struct Acks {
+pub(super) struct AckArgs {
     /// Acks to wait for [default: the keyspace's].
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
     w: Option<u8>,
@@ -34,7 +34,7 @@ pub(super) struct Acks {
     sloppy: bool,
 }
 
-impl Acks {
+impl AckArgs {
     /// Applies these options to the key.
     pub(super) fn of(self, key: Key) -> Key {
         let key = self.w.map_or(key.clone(), |w| key.w(w));
@@ -44,14 +44,14 @@ impl Acks {
 
 /// The target of a write.
 #[derive(Clone, Debug, clap::Args)]
-pub(super) struct Change {
+pub(super) struct WriteArgs {
     #[command(flatten)]
     pub(super) target: Target,
     #[command(flatten)]
-    pub(super) acks: Acks,
+    pub(super) acks: AckArgs,
 }
 
-impl Change {
+impl WriteArgs {
     /// Applies `operations` in order and prints the acknowledgement of the last one.
     pub(super) async fn operate(
         &self,
@@ -120,7 +120,7 @@ impl Target {
                 let field = &self.path;
                 let address = self.address.to_string();
                 let context = snapshot.context().to_string();
-                out.document(&Shown { address, field, content, context })
+                out.document(&ReadDocument { address, field, content, context })
             });
         }
         if views.len() > 1 {
@@ -179,7 +179,7 @@ fn print_value(value: &Value, out: &mut Output) -> Result<(), Failure> {
 }
 
 #[derive(Serialize)]
-struct Shown<'a> {
+struct ReadDocument<'a> {
     address: String,
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     field: &'a [String],

@@ -11,7 +11,7 @@ use super::connect::Connect;
 use super::data::{self, DelArgs, GetArgs, PutArgs};
 use super::failure::Failure;
 use super::output::Output;
-use super::target::{Change, Target, print_view};
+use super::target::{Target, WriteArgs, print_view};
 use super::value::{ValueArgs, source};
 use crate::documents::element_json;
 
@@ -25,7 +25,7 @@ pub(super) enum RegisterCommand {
     /// Add a value beside the existing ones.
     AddSibling {
         #[command(flatten)]
-        change: Change,
+        change: WriteArgs,
         #[command(flatten)]
         value: ValueArgs,
     },
@@ -53,13 +53,13 @@ pub(super) enum CounterCommand {
     /// Add to the counter.
     Add {
         #[command(flatten)]
-        change: Change,
+        change: WriteArgs,
         /// Amount to add; negative to subtract.
         #[arg(default_value_t = 1, allow_negative_numbers = true)]
         by: i64,
     },
     /// Reset the counter to zero; concurrent additions stay.
-    Reset(Change),
+    Reset(WriteArgs),
 }
 
 pub(super) async fn counter(command: CounterCommand, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
@@ -86,14 +86,14 @@ pub(super) enum SetCommand {
     /// Remove elements.
     Remove(Elements),
     /// Remove all current elements.
-    Clear(Change),
+    Clear(WriteArgs),
 }
 
 /// Elements to add or remove.
 #[derive(Debug, clap::Args)]
 pub(super) struct Elements {
     #[command(flatten)]
-    change: Change,
+    change: WriteArgs,
     /// The elements, as strings by default; `@FILE` reads a file, `-` reads standard input.
     #[arg(required = true, value_name = "ELEMENT", allow_negative_numbers = true)]
     elements: Vec<String>,
@@ -163,7 +163,7 @@ pub(super) enum MapCommand {
     /// Write a register in a field.
     SetField {
         #[command(flatten)]
-        change: Change,
+        change: WriteArgs,
         /// Name of the field.
         #[arg(value_name = "FIELD")]
         name: String,
@@ -173,7 +173,7 @@ pub(super) enum MapCommand {
     /// Remove a field, of any type.
     RemoveField {
         #[command(flatten)]
-        change: Change,
+        change: WriteArgs,
         /// Name of the field.
         #[arg(value_name = "FIELD")]
         name: String,
@@ -191,7 +191,7 @@ pub(super) async fn map(command: MapCommand, connect: &Connect, out: &mut Output
             let names: Vec<&String> = fields.keys().collect();
             if out.is_json() { out.document(&names) } else { names.iter().try_for_each(|name| out.line(name)) }
         }
-        MapCommand::SetField { change: Change { target, acks }, name: field, value } => {
+        MapCommand::SetField { change: WriteArgs { target, acks }, name: field, value } => {
             let target = target.field(field);
             data::put(PutArgs { target, value, blind: false, acks }, connect, out).await
         }
@@ -207,9 +207,9 @@ pub(super) enum FlagCommand {
     /// Print whether the flag is on.
     Get(Target),
     /// Turn the flag on.
-    Enable(Change),
+    Enable(WriteArgs),
     /// Turn the flag off; a concurrent `enable` wins.
-    Disable(Change),
+    Disable(WriteArgs),
 }
 
 pub(super) async fn flag(command: FlagCommand, connect: &Connect, out: &mut Output) -> Result<(), Failure> {

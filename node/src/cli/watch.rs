@@ -22,7 +22,7 @@ use crate::host::record;
 pub(super) struct Args {
     /// KEYSPACE/COLLECTION, KEYSPACE/COLLECTION/KEY or KEYSPACE/KEY
     #[arg(value_name = "KEYSPACE/COLLECTION[/KEY]", value_parser = scope)]
-    scope: Scope,
+    scope: WatchAddress,
     /// Start with the next change, or with the current content.
     #[arg(long, value_enum, default_value = "now")]
     from: Begin,
@@ -35,7 +35,7 @@ enum Begin {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Scope {
+struct WatchAddress {
     keyspace: String,
     /// A collection, or a key in a keyspace without collections.
     first: Bytes,
@@ -64,7 +64,7 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
 
 impl Args {
     async fn watch(&self, client: &Client) -> Result<Watch, Failure> {
-        let Scope { keyspace, first, key } = &self.scope;
+        let WatchAddress { keyspace, first, key } = &self.scope;
         let from = match self.from {
             Begin::Now => WatchFrom::Now,
             Begin::Current => WatchFrom::Current,
@@ -96,13 +96,13 @@ fn print(row: &Row, out: &mut Output) -> Result<(), Failure> {
     out.line(format_args!("{name}\t{}", plain_view(view).replace('\n', "\t")))
 }
 
-fn scope(text: &str) -> Result<Scope, String> {
+fn scope(text: &str) -> Result<WatchAddress, String> {
     let mut parts = text.split('/');
     let (keyspace, first, key) = (parts.next().unwrap_or_default(), parts.next(), parts.next());
     let keyspace = keyspace::name(keyspace)?.to_string();
     match (first, key, parts.next()) {
         (Some(first), key, None) if !first.is_empty() && key != Some("") => {
-            Ok(Scope { keyspace, first: decode_part(first).into(), key: key.map(|key| decode_part(key).into()) })
+            Ok(WatchAddress { keyspace, first: decode_part(first).into(), key: key.map(|key| decode_part(key).into()) })
         }
         _ => Err("KEYSPACE/COLLECTION, KEYSPACE/COLLECTION/KEY or KEYSPACE/KEY".into()),
     }
@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn a_watch_scope_is_a_collection_or_a_key() {
         let part = |text: &'static str| Bytes::from_static(text.as_bytes());
-        let scoped = |first, key| Ok(Scope { keyspace: "app".into(), first, key });
+        let scoped = |first, key| Ok(WatchAddress { keyspace: "app".into(), first, key });
         assert_eq!(scope("app/chat%2F42"), scoped(part("chat/42"), None));
         assert_eq!(scope("app/users/ada"), scoped(part("users"), Some(part("ada"))));
         for wrong in ["", "app", "app/", "app/a/", "app//b", "app/a/b/c"] {

@@ -18,7 +18,7 @@ use super::gone::{Gone, Range};
 use super::value::{element_json, plain};
 
 /// The explanation of one key.
-pub(crate) struct Known<'a> {
+pub(crate) struct ExplainedKey<'a> {
     pub(crate) explanation: &'a Explanation,
     /// The object at each replica of the preference list, in order; `None` if it is unknown.
     pub(crate) objects: Vec<Option<Object>>,
@@ -33,7 +33,7 @@ pub(crate) struct Known<'a> {
     pub(crate) stores: BTreeMap<Actor, String>,
 }
 
-impl<'a> Known<'a> {
+impl<'a> ExplainedKey<'a> {
     pub(crate) fn of(explanation: &'a Explanation, repair: &[RepairView]) -> Result<Self, DecodeError> {
         let held = |replica: &ReplicaView| match &replica.held {
             Some(Ok(held)) => Object::decode(&held.object).map(Some),
@@ -272,7 +272,7 @@ mod tests {
             stores: Vec::new(),
         };
         let region = Region::new(ALLOCATOR);
-        let document = Known::of(&explanation, &[]).unwrap().document(&Address::parse("app/sets/a").unwrap());
+        let document = ExplainedKey::of(&explanation, &[]).unwrap().document(&Address::parse("app/sets/a").unwrap());
         assert_eq!(document["live"][999]["had_seen_at_most"].as_array().unwrap().len(), WRITES_COUNT_MAX);
         region.change().bytes_allocated
     }

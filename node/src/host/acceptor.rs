@@ -1,10 +1,10 @@
 //! Accepts QUIC connections: performs the handshake, then runs the protocol that the connection's ALPN names.
 //!
 //! Shape: connections from addresses that nodes of the cluster have used are counted separately, so that
-//! clients cannot occupy all places.
+//! clients cannot occupy all permits.
 //! Invariants: each connection has one task and one stream, except for browsers (`web_transport`). A
 //! connection ends if its handshake takes longer than `HANDSHAKE_WITHIN` or its hello longer than
-//! `HELLO_WITHIN`, or if another connection takes its place.
+//! `HELLO_WITHIN`, or if another connection takes its permit.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -23,42 +23,43 @@ use tokio::task::spawn_local;
 use tokio::time::timeout;
 use tracing::{debug, info};
 
+use super::connection_limit::{ConnectionLimit, ConnectionPermit};
 use super::endpoint::{self, CONNECTIONS_COUNT_MAX, MEMBERS_CONNECTIONS_COUNT};
-use super::event::Door;
+use super::event::EventSender;
 use super::gossip::{Opened, gossip};
 use super::http::Web;
 use super::links::{GOODBYE_WITHIN, HELLO_WITHIN, serve_client, serve_peer};
 use super::outbox::LinkEnd;
-use super::places::{Places, Seat};
 use super::tls::{ALPN_CLIENT, ALPN_GOSSIP, ALPN_PEER, ALPN_WEB, PeerIdentity};
 use super::web_transport;
 
 /// Accepts connections until the endpoint closes.
-pub(super) async fn accept(endpoint: Endpoint, web: Web, door: Door) {
-    let members = Members::default();
-    let (places, for_members) = (Places::new(CONNECTIONS_COUNT_MAX), Places::new(MEMBERS_CONNECTIONS_COUNT));
+pub(super) async fn accept(endpoint: Endpoint, web: Web, sender: EventSender) {
+    let members = MemberAddresses::default();
+    let (limit, for_members) =
+        (ConnectionLimit::new(CONNECTIONS_COUNT_MAX), ConnectionLimit::new(MEMBERS_CONNECTIONS_COUNT));
     while let Some(incoming) = endpoint.accept().await {
         let address = incoming.remote_address().ip();
-        let places = if members.borrow().contains(&address) { &for_members } else { &places };
+        let limit = if members.borrow().contains(&address) { &for_members } else { &limit };
         let Some(incoming) = endpoint::screen(&endpoint, incoming) else { continue };
-        let Some(seat) = places.enter(Some(address)) else {
+        let Some(permit) = limit.enter(Some(address)) else {
             incoming.refuse();
             continue;
         };
         let web = web.clone();
         let members = Rc::clone(&members);
-        let door = door.clone();
+        let sender = sender.clone();
         spawn_local(async move {
             // Dropping a connection ends it.
-            select(pin!(serve(incoming, web, members, &seat, door)), pin!(seat.lost())).await;
+            select(pin!(serve(incoming, web, members, &permit, sender)), pin!(permit.lost())).await;
         });
     }
 }
 
 /// Addresses from which nodes of the cluster have connected.
-type Members = Rc<RefCell<BTreeSet<IpAddr>>>;
+type MemberAddresses = Rc<RefCell<BTreeSet<IpAddr>>>;
 
-async fn serve(incoming: Incoming, web: Web, members: Members, seat: &Seat, door: Door) {
+async fn serve(incoming: Incoming, web: Web, members: MemberAddresses, permit: &ConnectionPermit, sender: EventSender) {
     let from = incoming.remote_address();
     let connection = match timeout(HANDSHAKE_WITHIN, incoming.into_future()).await {
         Ok(Ok(connection)) => connection,
@@ -69,12 +70,12 @@ async fn serve(incoming: Incoming, web: Web, members: Members, seat: &Seat, door
     let handshake = connection.handshake_data().and_then(|any| any.downcast::<HandshakeData>().ok());
     let alpn = handshake.and_then(|data| data.protocol).unwrap_or_default();
     if alpn == ALPN_WEB {
-        return web_transport::serve(&connection, &web.origins, seat, &door).await;
+        return web_transport::serve(&connection, &web.origins, permit, &sender).await;
     }
 
     if PeerIdentity::of(&connection).is_nodes() {
         let mut members = members.borrow_mut();
-        // When the list is full, nodes at further addresses compete with clients for places.
+        // When the list is full, nodes at further addresses compete with clients for permits.
         if members.len() < MEMBERS_COUNT_MAX {
             members.insert(from.ip());
         }
@@ -85,11 +86,11 @@ async fn serve(incoming: Incoming, web: Web, members: Members, seat: &Seat, door
     };
     let conversation = pin!(async {
         if alpn == ALPN_PEER {
-            serve_peer(receive, send, PeerIdentity::of(&connection), &door).await
+            serve_peer(receive, send, PeerIdentity::of(&connection), &sender).await
         } else if alpn == ALPN_CLIENT {
-            serve_client(receive, send, true, seat, &door).await
+            serve_client(receive, send, true, permit, &sender).await
         } else if alpn == ALPN_GOSSIP {
-            gossip(&connection, send, receive, Opened::There, &door).await.1
+            gossip(&connection, send, receive, Opened::There, &sender).await.1
         } else {
             LinkEnd::Dropped
         }

@@ -24,7 +24,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::CredentialId;
 use shoal_protocol::time::WallTime;
 
-use super::places::{Holder, Seat};
+use super::connection_limit::{ClientKey, ConnectionPermit};
 use super::secret::{ClusterSecret, ClusterSecrets};
 use crate::node::Principal;
 
@@ -92,43 +92,45 @@ impl ClusterSecret {
 
 /// The credentials that a request or connection presents. Clones share the result of their verification.
 #[derive(Clone)]
-pub(super) struct Badge {
-    shown: Arc<Shown>,
+pub(super) struct PresentedCredentials {
+    shown: Arc<PresentedToken>,
     /// The session in which the caller writes, if it has one.
     pub(super) session: Option<SessionGrant>,
 }
 
-struct Shown {
+struct PresentedToken {
     token: Option<String>,
     is_private: bool,
-    /// The place of the HTTP connection that presented the token.
-    seat: Option<Arc<Seat>>,
+    /// The permit of the HTTP connection that presented the token.
+    permit: Option<Arc<ConnectionPermit>>,
     verdict: OnceLock<Result<Arc<Principal>, RequestError>>,
 }
 
-impl Badge {
+impl PresentedCredentials {
     /// Creates credentials without an HTTP connection and without a session.
     pub(super) fn new(token: Option<String>, is_private: bool) -> Self {
         Self::on(None, token, is_private)
     }
 
-    /// Creates credentials that were presented on the HTTP connection with this place.
-    pub(super) fn on(seat: Option<Arc<Seat>>, token: Option<String>, is_private: bool) -> Self {
-        Self { shown: Arc::new(Shown { token, is_private, seat, verdict: OnceLock::new() }), session: None }
+    /// Creates credentials that were presented on the HTTP connection with this permit.
+    pub(super) fn on(permit: Option<Arc<ConnectionPermit>>, token: Option<String>, is_private: bool) -> Self {
+        Self { shown: Arc::new(PresentedToken { token, is_private, permit, verdict: OnceLock::new() }), session: None }
     }
 
-    /// Assigns the place of the connection to a principal.
+    /// Assigns the permit of the connection to a principal.
     pub(super) fn belongs_to(&self, principal: &Principal) {
-        if let Some(seat) = &self.shown.seat {
-            seat.belongs_to(&principal.name);
+        if let Some(permit) = &self.shown.permit {
+            permit.belongs_to(&principal.name);
         }
     }
 
     /// Returns the client for which the credentials stand. Until they are verified, this is the client's address.
-    pub(super) fn holder(&self) -> Holder {
+    pub(super) fn holder(&self) -> ClientKey {
         match self.shown.verdict.get() {
-            Some(Ok(principal)) => Holder::Principal(principal.name.as_str().into()),
-            Some(Err(_)) | None => self.shown.seat.as_ref().map_or(Holder::Stranger(None, 0), |seat| seat.stranger()),
+            Some(Ok(principal)) => ClientKey::Principal(principal.name.as_str().into()),
+            Some(Err(_)) | None => {
+                self.shown.permit.as_ref().map_or(ClientKey::Stranger(None, 0), |permit| permit.stranger())
+            }
         }
     }
 
@@ -140,7 +142,7 @@ impl Badge {
 
 /// Verifies credentials.
 #[derive(Debug)]
-pub(super) struct Doorkeeper {
+pub(super) struct Authenticator {
     /// Hashes of the operators' tokens, one for each cluster secret; `None` without access control.
     operators: Option<Vec<[u8; 32]>>,
     operator: Arc<Principal>,
@@ -148,7 +150,7 @@ pub(super) struct Doorkeeper {
     audience: Option<String>,
 }
 
-impl Doorkeeper {
+impl Authenticator {
     pub(super) fn new(access: &AccessConfig, secrets: &ClusterSecrets) -> Self {
         let hashes = || secrets.iter().map(|secret| token_hash(&secret.operator_token())).collect();
         let operators = (access.auth == Auth::On).then(hashes);
@@ -159,16 +161,16 @@ impl Doorkeeper {
     /// kept. The node checks later whether the token was revoked since (`Node::check_proof`).
     pub(super) fn recognize<'a>(
         &self,
-        badge: &Badge,
+        credentials: &PresentedCredentials,
         credential: impl FnOnce(CredentialId) -> Option<&'a Credential>,
         now: WallTime,
     ) -> Result<Arc<Principal>, RequestError> {
-        badge.shown.verdict.get_or_init(|| self.judge(&badge.shown, credential, now)).clone()
+        credentials.shown.verdict.get_or_init(|| self.verify(&credentials.shown, credential, now)).clone()
     }
 
-    fn judge<'a>(
+    fn verify<'a>(
         &self,
-        shown: &Shown,
+        shown: &PresentedToken,
         credential: impl FnOnce(CredentialId) -> Option<&'a Credential>,
         now: WallTime,
     ) -> Result<Arc<Principal>, RequestError> {
@@ -236,12 +238,13 @@ mod tests {
     #[test]
     fn only_known_tokens_open_and_operators_need_no_registration() {
         let secrets = ClusterSecrets::parse(&format!("{}\n{}", "ab".repeat(32), "cd".repeat(32))).unwrap();
-        let keeper = Doorkeeper::new(&closed(), &secrets);
+        let keeper = Authenticator::new(&closed(), &secrets);
         let text = token(&[1; 32]);
         let known = registered(&text, Some(WallTime(NOW.0 + 1)));
-        let badge = |token: Option<&str>| Badge::new(token.map(str::to_owned), true);
-        let recognize =
-            |token: Option<&str>, now| keeper.recognize(&badge(token), |id| Some(&known).filter(|k| k.id() == id), now);
+        let credentials = |token: Option<&str>| PresentedCredentials::new(token.map(str::to_owned), true);
+        let recognize = |token: Option<&str>, now| {
+            keeper.recognize(&credentials(token), |id| Some(&known).filter(|k| k.id() == id), now)
+        };
 
         assert_eq!(recognize(Some(&text), NOW).unwrap().name, "token reader");
         for secret in secrets.iter() {
@@ -253,28 +256,28 @@ mod tests {
             assert_eq!(recognize(wrong, NOW).unwrap_err().code(), "unauthenticated", "{wrong:?}");
         }
         assert!(recognize(Some(&text), WallTime(NOW.0 + 1)).unwrap_err().to_string().contains("expired"));
-        let overheard = Badge::new(Some(text.clone()), false);
+        let overheard = PresentedCredentials::new(Some(text.clone()), false);
         assert!(keeper.recognize(&overheard, |_| Some(&known), NOW).unwrap_err().to_string().contains("encryption"));
-        let open = Doorkeeper::new(&AccessConfig::open(), &secrets);
-        assert_eq!(*open.recognize(&badge(None), |_| None, NOW).unwrap(), Principal::operator());
+        let open = Authenticator::new(&AccessConfig::open(), &secrets);
+        assert_eq!(*open.recognize(&credentials(None), |_| None, NOW).unwrap(), Principal::operator());
     }
 
     #[test]
-    fn a_badge_is_verified_once_and_an_overlong_token_never() {
-        let keeper = Doorkeeper::new(&closed(), &ClusterSecrets::parse(&"ab".repeat(32)).unwrap());
+    fn credentials_are_verified_once_and_an_overlong_token_never() {
+        let keeper = Authenticator::new(&closed(), &ClusterSecrets::parse(&"ab".repeat(32)).unwrap());
         let text = token(&[1; 32]);
         let known = registered(&text, None);
-        let badge = Badge::new(Some(text), true);
-        let first = keeper.recognize(&badge, |_| Some(&known), NOW).unwrap();
-        let again = keeper.recognize(&badge.clone(), |_| panic!("looked up again"), NOW).unwrap();
+        let credentials = PresentedCredentials::new(Some(text), true);
+        let first = keeper.recognize(&credentials, |_| Some(&known), NOW).unwrap();
+        let again = keeper.recognize(&credentials.clone(), |_| panic!("looked up again"), NOW).unwrap();
         assert!(Arc::ptr_eq(&first, &again));
 
-        let unknown = Badge::new(Some(token(&[2; 32])), true);
+        let unknown = PresentedCredentials::new(Some(token(&[2; 32])), true);
         assert!(keeper.recognize(&unknown, |_| None, NOW).is_err());
         assert!(keeper.recognize(&unknown.clone(), |_| panic!("looked up again"), NOW).is_err());
 
         let header = URL_SAFE_NO_PAD.encode(format!(r#"{{"alg":"EdDSA","kid":"{}"}}"#, known.id()));
-        let endless = Badge::new(Some(format!("{header}.{}.AA", "A".repeat(TOKEN_BYTES_MAX))), true);
+        let endless = PresentedCredentials::new(Some(format!("{header}.{}.AA", "A".repeat(TOKEN_BYTES_MAX))), true);
         let refused = keeper.recognize(&endless, |_| panic!("read so far"), NOW).unwrap_err();
         assert!(refused.to_string().contains("8 KiB"), "{refused}");
     }

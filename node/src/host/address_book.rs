@@ -33,7 +33,7 @@ pub(super) struct AddressBook {
 /// The content of the file.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Stored {
+struct AddressFile {
     version: u16,
     /// Keys are node ids as hex digits.
     nodes: BTreeMap<String, Vec<String>>,
@@ -100,7 +100,7 @@ fn read(path: &Path) -> Result<Addresses, String> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Addresses::new()),
         Err(error) => return Err(error.to_string()),
     };
-    let stored: Stored = toml::from_str(&text).map_err(|error| error.to_string())?;
+    let stored: AddressFile = toml::from_str(&text).map_err(|error| error.to_string())?;
     if stored.version != VERSION {
         return Err(format!("version {}", stored.version));
     }
@@ -113,7 +113,7 @@ fn read(path: &Path) -> Result<Addresses, String> {
 
 fn write(path: &Path, addresses: &Addresses) -> io::Result<()> {
     let nodes = addresses.iter().map(|(node, addresses)| (format!("{:016x}", node.0), addresses.clone())).collect();
-    let text = toml::to_string(&Stored { version: VERSION, nodes }).map_err(io::Error::other)?;
+    let text = toml::to_string(&AddressFile { version: VERSION, nodes }).map_err(io::Error::other)?;
     private_files::replace(path, text.as_bytes())
 }
 

@@ -21,14 +21,14 @@ use shoal_protocol::time::Instant;
 use tracing::{info, warn};
 
 use super::access::Auth;
-use super::rates::{Limiter, ToldTime};
+use super::rates::{Limiter, ManualClock};
 use crate::node::{ConnectionId, Principal};
 
 /// The requests under way that may need a line once they are answered.
 #[derive(Debug)]
 pub(super) struct Audit {
     auth: Auth,
-    under_way: BTreeMap<(ConnectionId, RequestId), Heard>,
+    under_way: BTreeMap<(ConnectionId, RequestId), AuditedRequest>,
     refusals: Family<[(&'static str, &'static str); 1], Counter>,
     /// Limits the lines of each principal separately, so that the refusals of one cannot hide those of
     /// another.
@@ -38,7 +38,7 @@ pub(super) struct Audit {
 }
 
 #[derive(Debug)]
-struct Heard {
+struct AuditedRequest {
     by: Arc<Principal>,
     /// Description of the change, if the request changes the cluster.
     change: Option<String>,
@@ -55,14 +55,14 @@ impl Audit {
             refusals.get_or_create(&[("code", code)]).inc_by(0);
         }
         registry.register("refusals", "Refused connections and requests", refusals.clone());
-        let lines = RateLimiter::hashmap_with_clock(Quota::per_second(LINES_PER_S), ToldTime::default());
+        let lines = RateLimiter::hashmap_with_clock(Quota::per_second(LINES_PER_S), ManualClock::default());
         Self { auth, under_way: BTreeMap::new(), refusals, lines, untold_count: 0 }
     }
 
     pub(super) fn began(&mut self, of: (ConnectionId, RequestId), by: &Arc<Principal>, request: &ClientRequest) {
         let change = change(request);
         if change.is_some() || self.auth == Auth::On {
-            self.under_way.insert(of, Heard { by: Arc::clone(by), change, name: None });
+            self.under_way.insert(of, AuditedRequest { by: Arc::clone(by), change, name: None });
         }
     }
 
@@ -84,7 +84,7 @@ impl Audit {
         result: &Result<ClientResponse, RequestError>,
         now: Instant,
     ) {
-        let Some(Heard { by, change, name }) = self.under_way.remove(&of) else { return };
+        let Some(AuditedRequest { by, change, name }) = self.under_way.remove(&of) else { return };
         if change.is_none() && refusal(result).is_none() {
             return;
         }
@@ -103,7 +103,7 @@ impl Audit {
     /// Ends the requests of a client that has disconnected. Their changes are logged nevertheless.
     pub(super) fn gone(&mut self, connection: ConnectionId) {
         let all = (connection, RequestId(0))..=(connection, RequestId(u64::MAX));
-        for (_, Heard { by, change, .. }) in self.under_way.extract_if(all, |_, _| true) {
+        for (_, AuditedRequest { by, change, .. }) in self.under_way.extract_if(all, |_, _| true) {
             if let Some(change) = change {
                 info!(target: "audit", by = by.name, "{change}; the client disconnected before the answer");
             }
@@ -113,7 +113,7 @@ impl Audit {
     /// Logs and counts a refusal. `request` is the id of the request, if it has one.
     pub(super) fn refused(&mut self, now: Instant, by: &str, request: Option<&str>, error: &RequestError) {
         self.refusals.get_or_create(&[("code", error.code())]).inc();
-        self.lines.clock().tell(now);
+        self.lines.clock().set(now);
         if self.lines.len() >= BUCKETS_COUNT_MAX {
             self.lines.retain_recent();
         }

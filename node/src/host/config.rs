@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use shoal_protocol::id::ClusterId;
 
 pub use self::error::ConfigError;
-pub use self::shown::Shown;
+pub use self::shown::PrintedConfig;
 use super::access::{AccessConfig, Auth};
 use super::https_certificate::HttpsFiles;
 use super::limits::{LimitSettings, ServerLimits};
@@ -28,7 +28,7 @@ use super::memory;
 use super::origins::is_origin;
 use super::peers::ADDRESSES_COUNT_MAX;
 use super::secret::{ClusterSecrets, node_id};
-use super::tls::{CertificateFiles, Papers, TlsError};
+use super::tls::{CertificateFiles, NodeIdentity, TlsError};
 use super::tracer::{TraceConfig, TraceSettings};
 pub use crate::storage::CELLS_COUNT_MAX;
 use crate::system::JoinMode;
@@ -336,12 +336,12 @@ impl ServerConfig {
     /// # Errors
     /// `TlsError::File` if other nodes would not accept the configured certificate as this node's.
     pub fn ca_pin(&self) -> Result<String, TlsError> {
-        self.papers().pin()
+        self.identity().pin()
     }
 
-    pub(super) fn papers(&self) -> Papers {
+    pub(super) fn identity(&self) -> NodeIdentity {
         let node = node_id(self.cluster(), &self.name);
-        Papers { node, secrets: self.secrets_or_public(), files: self.certificate.clone() }
+        NodeIdentity { node, secrets: self.secrets_or_public(), files: self.certificate.clone() }
     }
 
     /// Returns the secrets. A node without any uses the public one, which is part of the source code.
@@ -351,8 +351,8 @@ impl ServerConfig {
 
     /// Returns the configuration as `shoal config show` prints it: as TOML, without secrets.
     #[must_use]
-    pub fn show(&self) -> Shown<'_> {
-        Shown(self)
+    pub fn show(&self) -> PrintedConfig<'_> {
+        PrintedConfig(self)
     }
 }
 

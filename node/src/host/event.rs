@@ -16,11 +16,11 @@ use shoal_protocol::peer::PeerHello;
 use shoal_protocol::trace::TraceParent;
 use tokio::sync::{mpsc, oneshot};
 
-use super::access::Badge;
+use super::access::PresentedCredentials;
 use super::gossip::GossipLink;
 use super::http::RequestName;
 use super::limits::{LinkLimits, LoadLimits};
-use super::load::{Load, Side};
+use super::load::{Load, RemoteKind};
 use super::meter::RequestTimes;
 use super::outbox::{LinkEnd, Outbox};
 use crate::budget::{Account, Hold};
@@ -46,14 +46,18 @@ pub(super) enum Event {
     /// A client has disconnected.
     ClientGone { connection: ConnectionId },
     /// A request over HTTP. `name` is its name in the log.
-    Ask { badge: Badge, call: ClientCall, name: RequestName, answer: oneshot::Sender<Answered> },
+    Ask { credentials: PresentedCredentials, call: ClientCall, name: RequestName, answer: oneshot::Sender<Answered> },
     /// The next request from this peer belongs to a trace.
     Trace { link: LinkId, request: RequestId, parent: TraceParent },
     /// An HTTP client requests a session.
-    Grant { badge: Badge, answer: oneshot::Sender<Result<SessionGrant, RequestError>> },
+    Grant { credentials: PresentedCredentials, answer: oneshot::Sender<Result<SessionGrant, RequestError>> },
     /// Check that an HTTP caller has `right` on every keyspace; `None` only checks that the caller is
     /// authenticated. The answer is the account of its principal.
-    Permit { badge: Badge, right: Option<Right>, answer: oneshot::Sender<Result<Account, RequestError>> },
+    Authorize {
+        credentials: PresentedCredentials,
+        right: Option<Right>,
+        answer: oneshot::Sender<Result<Account, RequestError>>,
+    },
     /// An HTTP client requests the node's status.
     Status { answer: oneshot::Sender<Status> },
     /// An HTTP client requests the node's metrics.
@@ -88,7 +92,7 @@ pub(super) enum Event {
 /// The sending end of the event loop's channel, with what connection tasks share. Clones use the same
 /// channel.
 #[derive(Clone)]
-pub(super) struct Door {
+pub(super) struct EventSender {
     events: mpsc::Sender<Event>,
     limits: LinkLimits,
     load: Rc<Load>,
@@ -96,7 +100,7 @@ pub(super) struct Door {
     ids: Rc<Cell<u64>>,
 }
 
-impl Door {
+impl EventSender {
     /// Creates the channel. Returns both of its ends.
     pub(super) fn new(limits: LinkLimits, load: LoadLimits) -> (Self, mpsc::Receiver<Event>) {
         let (events, receiver) = mpsc::channel(EVENTS_COUNT_MAX);
@@ -106,7 +110,7 @@ impl Door {
     }
 
     /// Creates the outbox of a new connection.
-    pub(super) fn outbox(&self, side: Side) -> Rc<Outbox> {
+    pub(super) fn outbox(&self, side: RemoteKind) -> Rc<Outbox> {
         Rc::new(Outbox::new(self.limits, Rc::clone(&self.load), side))
     }
 
@@ -125,7 +129,7 @@ impl Door {
     ///
     /// # Errors
     /// `Stopping` if the event loop has ended.
-    pub(super) async fn tell(&self, event: Event) -> Result<(), LinkEnd> {
+    pub(super) async fn send(&self, event: Event) -> Result<(), LinkEnd> {
         self.events.send(event).await.map_err(|_| LinkEnd::Stopping)
     }
 
@@ -135,7 +139,7 @@ impl Door {
     /// `Stopping` if the event loop has ended.
     pub(super) async fn ask<T>(&self, event: impl FnOnce(oneshot::Sender<T>) -> Event) -> Result<T, LinkEnd> {
         let (answer, answered) = oneshot::channel();
-        self.tell(event(answer)).await?;
+        self.send(event(answer)).await?;
         answered.await.map_err(|_| LinkEnd::Stopping)
     }
 }

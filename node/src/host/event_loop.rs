@@ -25,19 +25,19 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until};
 use tracing::info_span;
 
-pub(super) use self::shutdown::Stage;
-use super::access::Doorkeeper;
+pub(super) use self::shutdown::StopStage;
+use super::access::Authenticator;
 use super::audit::Audit;
 use super::clock::{Clock, CpuTime};
+use super::connections::Connections;
 use super::endpoint::{self, Sides};
 use super::event::Event;
 use super::gossip::{GossipLinks, Sent};
 use super::http::RequestName;
 use super::meter::{Meter, operation};
-use super::peers::Peers;
+use super::peers::PeerLinks;
 use super::rates::Rates;
 use super::storage_threads::StorageThreads;
-use super::switchboard::Switchboard;
 use super::tracer::Tracer;
 use crate::budget::Hold;
 use crate::node::{ConnectionId, Effect, Input, Node, Parcel};
@@ -75,19 +75,19 @@ pub(super) struct EventLoop {
     pub(super) storage: Vec<StorageThreads>,
     /// Results of the storage threads.
     pub(super) stored: mpsc::UnboundedReceiver<(CellId, Vec<StoreDone>)>,
-    pub(super) peers: Peers,
+    pub(super) peers: PeerLinks,
     pub(super) effects: Vec<Effect>,
     /// A buffer for the effects that are being performed.
     pub(super) performed: Vec<Effect>,
-    pub(super) switchboard: Switchboard,
+    pub(super) connections: Connections,
     pub(super) meter: Meter,
     pub(super) audit: Audit,
     pub(super) tracer: Tracer,
-    pub(super) doorkeeper: Doorkeeper,
+    pub(super) authenticator: Authenticator,
     pub(super) rates: Rates,
     pub(super) gossip_links: GossipLinks,
     pub(super) cut: BTreeSet<NodeId>,
-    pub(super) stage: Stage,
+    pub(super) stage: StopStage,
     /// Callers to be told when the node serves data.
     pub(super) awaiting: Vec<oneshot::Sender<()>>,
     /// When the loop last looked for HTTP requests without a client.
@@ -150,7 +150,7 @@ impl EventLoop {
                     self.storage.iter().for_each(StorageThreads::abandon);
                     return LoopEnd::Abandoned;
                 }
-                Woken::Control(Some(control)) => self.obey(control),
+                Woken::Control(Some(control)) => self.handle_control(control),
                 Woken::Stored(0) => return LoopEnd::StorageGone,
                 Woken::Stored(_) => {
                     for (cell, done) in done.drain(..) {
@@ -173,7 +173,7 @@ impl EventLoop {
             if self.node.next_deadline().is_some_and(|deadline| deadline <= now.instant) {
                 self.handle(now, Input::Tick);
             }
-            self.look_for_guests(now);
+            self.end_abandoned_requests(now);
             self.perform();
 
             if !self.awaiting.is_empty() && self.node.status(now.instant).serving.is_ok() {
@@ -194,22 +194,22 @@ impl EventLoop {
     fn next_timer(&self) -> Option<Instant> {
         let node = self.node.next_deadline().map(|deadline| self.clock.timer(deadline));
         let stage = match self.stage {
-            Stage::Serving => None,
-            Stage::Draining(until) | Stage::Leaving(until) | Stage::Parting(until) => Some(until),
+            StopStage::Serving => None,
+            StopStage::Draining(until) | StopStage::Leaving(until) | StopStage::Parting(until) => Some(until),
         };
-        let guests = self.switchboard.has_guests().then(|| self.looked_at + LOOK_FOR_GUESTS_EVERY);
-        node.into_iter().chain(stage).chain(guests).min()
+        let http_requests = self.connections.has_http_requests().then(|| self.looked_at + CHECK_ABANDONED_EVERY);
+        node.into_iter().chain(stage).chain(http_requests).min()
     }
 
-    fn obey(&mut self, control: Control) {
+    fn handle_control(&mut self, control: Control) {
         match control {
-            Control::Stop if self.stage == Stage::Serving => {
-                self.stage = Stage::Draining(Instant::now() + DRAIN_WITHIN);
+            Control::Stop if self.stage == StopStage::Serving => {
+                self.stage = StopStage::Draining(Instant::now() + DRAIN_WITHIN);
                 let now = self.now();
                 self.node.handle(now, Input::Drain, &mut self.effects);
             }
             // A stopping node accepts no new connections, so the certificate does not matter.
-            Control::Renew(sides) if self.stage == Stage::Serving => {
+            Control::Renew(sides) if self.stage == StopStage::Serving => {
                 endpoint::renew(&self.endpoint, &sides);
                 self.peers.renew(sides.dialer);
             }
@@ -219,7 +219,7 @@ impl EventLoop {
             }
             Control::AwaitServing { serves } => self.awaiting.push(serves),
             Control::Cut { nodes, done } => {
-                self.switchboard.cut(&nodes);
+                self.connections.cut(&nodes);
                 self.gossip_links.cut(&nodes);
                 self.cut = nodes;
                 self.peers.wake();
@@ -232,33 +232,33 @@ impl EventLoop {
     fn take(&mut self, now: Now, event: Event) {
         match event {
             Event::Input(input) => self.input(now, input, None),
-            Event::Trace { link, request, parent } => self.tracer.asked((link, request), parent, now.instant),
+            Event::Trace { link, request, parent } => self.tracer.peer_asked((link, request), parent, now.instant),
             Event::ClientHello { connection, hello, is_private, outbox, verdict } => {
                 let welcomed = self.welcome(now, &hello, is_private);
                 if let Ok((_, principal)) = &welcomed {
                     outbox.bill(&self.node.budget().account(&principal.name));
-                    self.switchboard.add_client(connection, outbox);
+                    self.connections.add_client(connection, outbox);
                 }
                 let _ = verdict.send(welcomed);
             }
             Event::ClientGone { connection } => {
-                self.switchboard.remove_client(connection);
+                self.connections.remove_client(connection);
                 self.client_gone(now, connection);
             }
-            Event::Ask { badge, call, name, answer } => match self.caller(now, &badge) {
+            Event::Ask { credentials, call, name, answer } => match self.caller(now, &credentials) {
                 Ok(caller) => {
-                    let (connection, request) = self.switchboard.expect(answer);
+                    let (connection, request) = self.connections.expect(answer);
                     // Log lines that the node writes while it handles the request contain the request's id.
                     let _named = info_span!("request", id = &*name.id).entered();
                     self.input(now, Input::ClientCall { connection, request, caller, call }, Some(&name));
                 }
                 Err(error) => _ = answer.send((Err(error), None)),
             },
-            Event::Grant { badge, answer } => {
-                let _ = answer.send(self.grant(now, &badge));
+            Event::Grant { credentials, answer } => {
+                let _ = answer.send(self.grant(now, &credentials));
             }
-            Event::Permit { badge, right, answer } => {
-                let _ = answer.send(self.permit(now, &badge, right));
+            Event::Authorize { credentials, right, answer } => {
+                let _ = answer.send(self.authorize(now, &credentials, right));
             }
             Event::Status { answer } => {
                 let _ = answer.send(self.status(now));
@@ -271,7 +271,7 @@ impl EventLoop {
             }
             Event::LinkGone { link } => {
                 self.tracer.link_gone(link);
-                self.switchboard.remove_link(link);
+                self.connections.remove_link(link);
             }
             Event::GossipUp { hello, link, verdict } => {
                 let _ = verdict.send(self.gossip_up(now, &hello, link));
@@ -288,7 +288,7 @@ impl EventLoop {
                 let _ = verdict.send(self.peer_up(now, hello, outbox));
             }
             Event::PeerDown { node } => {
-                if self.switchboard.remove_peer(node) {
+                if self.connections.remove_peer(node) {
                     self.gossip_links.cut(&BTreeSet::from([node]));
                     self.node.handle(now, Input::PeerDown { node }, &mut self.effects);
                 }
@@ -305,10 +305,10 @@ impl EventLoop {
     }
 
     /// Finds the HTTP requests of disconnected clients. Nothing else reports them.
-    fn look_for_guests(&mut self, now: Now) {
-        if self.switchboard.has_guests() && self.looked_at + LOOK_FOR_GUESTS_EVERY <= Instant::now() {
+    fn end_abandoned_requests(&mut self, now: Now) {
+        if self.connections.has_http_requests() && self.looked_at + CHECK_ABANDONED_EVERY <= Instant::now() {
             self.looked_at = Instant::now();
-            for connection in self.switchboard.gone_guests() {
+            for connection in self.connections.take_abandoned() {
                 self.client_gone(now, connection);
             }
         }
@@ -317,7 +317,7 @@ impl EventLoop {
     /// Returns the node's status. While the node stops, the status says that it does not serve.
     fn status(&self, now: Now) -> Status {
         let mut status = self.node.status(now.instant);
-        if self.stage != Stage::Serving {
+        if self.stage != StopStage::Serving {
             status.serving = Err(STOPPING.to_owned());
         }
         status
@@ -336,8 +336,8 @@ impl EventLoop {
                 self.audit.name(of, id);
             }
             let admitted = match self.stage {
-                Stage::Serving => self.rates.admit(now.instant, &caller.principal, &call.request),
-                Stage::Draining(_) | Stage::Leaving(_) | Stage::Parting(_) => Err(stopping()),
+                StopStage::Serving => self.rates.admit(now.instant, &caller.principal, &call.request),
+                StopStage::Draining(_) | StopStage::Leaving(_) | StopStage::Parting(_) => Err(stopping()),
             };
             if let Err(error) = admitted {
                 return self.answer(*connection, *request, &Err(error), None);
@@ -376,7 +376,7 @@ impl EventLoop {
         self.tracer.answered((connection, request), result.as_ref().err().map(RequestError::code), now);
         self.meter.answered((connection, request), result, now);
         self.audit.answered((connection, request), result, now);
-        self.switchboard.answer_client(connection, request, result, held);
+        self.connections.answer_client(connection, request, result, held);
     }
 
     /// Sends gossip to a node. If there is no connection yet, one is opened.
@@ -416,11 +416,11 @@ impl EventLoop {
                 self.answer(connection, request, &result, held);
             }
             Effect::Call { to, request, call } => {
-                self.switchboard.call(to, request, &call, self.tracer.parent_of(request));
+                self.connections.call(to, request, &call, self.tracer.parent_of(request));
             }
             Effect::AnswerPeer { link, request, response } => {
-                self.tracer.told((link, request), &response, &self.clock);
-                self.switchboard.answer_peer(link, request, &response);
+                self.tracer.peer_answered((link, request), &response, &self.clock);
+                self.connections.answer_peer(link, request, &response);
             }
             Effect::Traced(traced) => self.tracer.traced(traced, self.clock.now().instant),
             Effect::Gossip { to, parcel } => self.gossip(to, parcel),
@@ -441,7 +441,7 @@ const MEASURED_MIN: Duration = Duration::from_millis(1);
 const BATCH_COUNT_MAX: usize = 1_024;
 /// Interval of looking for HTTP requests without a client. Guess: long compared with a request, short
 /// compared with a watch.
-const LOOK_FOR_GUESTS_EVERY: Duration = Duration::from_millis(100);
+const CHECK_ABANDONED_EVERY: Duration = Duration::from_millis(100);
 const STOPPING: &str = "the node is stopping";
 /// How long a stop waits for open requests, and for other nodes to take hints. Few requests have a later
 /// deadline.

@@ -20,9 +20,9 @@ use shoal_protocol::frame::{FrameKind, PEER_FRAME_BYTES_MAX};
 use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::peer::PeerHello;
 
-use super::event::{Door, Event};
-use super::links::{Frames, PEER_HELLO_BYTES_MAX, decode, expect, run, say};
-use super::load::Side;
+use super::event::{Event, EventSender};
+use super::links::{Frames, PEER_HELLO_BYTES_MAX, decode, expect, run, send_frame};
+use super::load::RemoteKind;
 use super::outbox::{LinkEnd, Outbox};
 use super::tls::PeerIdentity;
 use crate::node::{Input, Parcel};
@@ -145,15 +145,15 @@ pub(super) async fn gossip(
     send: SendStream,
     receive: RecvStream,
     opened: Opened,
-    door: &Door,
+    sender: &EventSender,
 ) -> (bool, LinkEnd) {
-    let outbox = door.outbox(Side::Peer);
-    let id = door.next_id();
+    let outbox = sender.outbox(RemoteKind::Peer);
+    let id = sender.next_id();
     let met = Cell::new(None);
 
     let conversation = async {
         let mut frames = Frames::new(receive, PEER_HELLO_BYTES_MAX);
-        let hello = exchange_hellos(&mut frames, &outbox, &opened, door).await?;
+        let hello = exchange_hellos(&mut frames, &outbox, &opened, sender).await?;
         let node = hello.member.node;
         PeerIdentity::of(connection).check_node(node).map_err(LinkEnd::Refused)?;
 
@@ -164,17 +164,18 @@ pub(super) async fn gossip(
             outbox: Rc::clone(&outbox),
             told_bytes: Cell::default(),
         };
-        let verdict = door.ask(|verdict| Event::GossipUp { hello, link: Rc::new(link), verdict }).await?;
+        let verdict = sender.ask(|verdict| Event::GossipUp { hello, link: Rc::new(link), verdict }).await?;
         verdict.map_err(LinkEnd::Refused)?;
         met.set(Some(node));
-        let (never, _) = tokio::try_join!(hear_packets(connection, node, door), hear_messages(frames, node, door))?;
+        let (never, _) =
+            tokio::try_join!(receive_packets(connection, node, sender), receive_messages(frames, node, sender))?;
         Ok(never)
     };
 
     let end = run(&outbox, send, conversation).await;
     if let Some(node) = met.get() {
         // The send fails only if the node is stopping, which needs no handling.
-        let _ = door.tell(Event::GossipGone { node, id }).await;
+        let _ = sender.send(Event::GossipGone { node, id }).await;
     }
     (met.get().is_some(), end)
 }
@@ -185,11 +186,11 @@ async fn exchange_hellos(
     frames: &mut Frames<RecvStream>,
     outbox: &Outbox,
     opened: &Opened,
-    door: &Door,
+    sender: &EventSender,
 ) -> Result<PeerHello, LinkEnd> {
     let hello: PeerHello = match opened {
         Opened::Here(_) => {
-            say(outbox, FrameKind::Hello, &door.ask(|answer| Event::OwnHello { answer }).await?)?;
+            send_frame(outbox, FrameKind::Hello, &sender.ask(|answer| Event::OwnHello { answer }).await?)?;
             frames.first(FrameKind::Welcome).await?
         }
         Opened::There => frames.first(FrameKind::Hello).await?,
@@ -202,19 +203,23 @@ async fn exchange_hellos(
     }
 }
 
-async fn hear_packets(connection: &Connection, from: NodeId, door: &Door) -> Result<Infallible, LinkEnd> {
+async fn receive_packets(connection: &Connection, from: NodeId, sender: &EventSender) -> Result<Infallible, LinkEnd> {
     loop {
         let bytes = connection.read_datagram().await.map_err(|error| LinkEnd::Failed(error.into()))?;
-        door.tell(Event::Input(Input::Gossip { from, parcel: Parcel::Packet(bytes) })).await?;
+        sender.send(Event::Input(Input::Gossip { from, parcel: Parcel::Packet(bytes) })).await?;
     }
 }
 
-async fn hear_messages(mut frames: Frames<RecvStream>, from: NodeId, door: &Door) -> Result<Infallible, LinkEnd> {
+async fn receive_messages(
+    mut frames: Frames<RecvStream>,
+    from: NodeId,
+    sender: &EventSender,
+) -> Result<Infallible, LinkEnd> {
     loop {
         let frame = frames.next().await?;
         expect(&frame, FrameKind::Gossip)?;
         let bytes: Bytes = decode(&frame)?;
-        door.tell(Event::Input(Input::Gossip { from, parcel: Parcel::Message(bytes) })).await?;
+        sender.send(Event::Input(Input::Gossip { from, parcel: Parcel::Message(bytes) })).await?;
     }
 }
 

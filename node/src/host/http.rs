@@ -5,25 +5,25 @@
 //! docs/decisions/0023.
 //! Invariants: a connection without a WebSocket ends at most two minutes after its first byte or the end of
 //! its handshake (`secure`, `connection`), however slowly the other end sends or reads. It ends sooner if
-//! another connection takes its place. All code here runs on the node's own thread.
+//! another connection takes its permit. All code here runs on the node's own thread.
 
 mod api;
 mod beside;
+mod caller;
+mod commands;
 mod connection;
 mod console;
 mod discovery;
 mod figures;
 mod files;
 mod health;
-mod held;
+mod memory;
 mod messages;
 mod problem;
 mod request_id;
 mod routes;
 mod secure;
 mod upload;
-mod visitor;
-mod visits;
 
 use std::error::Error;
 use std::io;
@@ -42,21 +42,21 @@ use tokio::time::sleep;
 use tracing::debug;
 
 use super::access::AccessConfig;
-use super::event::{Door, Event};
+use super::connection_limit::ConnectionLimit;
+use super::event::{Event, EventSender};
 use super::links::serve_client;
 use super::origins::Origins;
-use super::places::Places;
-use super::slots::{Slot, Slots};
+use super::slots::{FairSlot, FairSlots};
 use super::sockets::open_files_max;
 use super::web_certificate::WebCertificates;
+use commands::{CommandSender, RouteCommand};
 pub(super) use files::Files;
 pub(super) use health::PREFIX;
 use messages::Messages;
 pub(super) use request_id::RequestName;
 pub(super) use routes::WEBTRANSPORT_PATH;
-use routes::{Line, Site, routes};
+use routes::{HttpConnection, Site, routes};
 pub(super) use secure::Secure;
-use visits::{Visit, Visits};
 
 /// The state that HTTP and WebTransport share.
 #[derive(Clone)]
@@ -79,20 +79,26 @@ pub(super) struct HttpSetup {
 ///
 /// # Errors
 /// The listener cannot be used.
-pub(super) fn serve(listener: TcpListener, setup: HttpSetup, web: Web, door: Door) -> io::Result<()> {
+pub(super) fn serve(listener: TcpListener, setup: HttpSetup, web: Web, sender: EventSender) -> io::Result<()> {
     let HttpSetup { secure, access, files: site_files, mut measured } = setup;
     let listener = tokio::net::TcpListener::from_std(listener)?;
-    let (visits, visitors) = Visits::new();
+    let (commands, receiver) = CommandSender::new();
     // WebSockets use at most half of the process's files, and HTTP connections a quarter. The rest is for
     // data and other nodes.
     let files = open_files_max();
-    let places = Places::new(WEBSOCKETS_COUNT_MAX.min(files / 2));
-    door.request_times().register(&mut measured);
-    spawn_local(receive(visitors, door));
-    let routes =
-        routes(Site { web, files: site_files, visits, long_work: Slots::new(LONG_WORK_COUNT_MAX), places, measured });
-    let places = Places::new(CONNECTIONS_COUNT_MAX.min(files / 4));
-    spawn_local(accept(listener, secure, access, routes, places));
+    let limit = ConnectionLimit::new(WEBSOCKETS_COUNT_MAX.min(files / 2));
+    sender.request_times().register(&mut measured);
+    spawn_local(receive(receiver, sender));
+    let routes = routes(Site {
+        web,
+        files: site_files,
+        commands,
+        long_work: FairSlots::new(LONG_WORK_COUNT_MAX),
+        limit,
+        measured,
+    });
+    let limit = ConnectionLimit::new(CONNECTIONS_COUNT_MAX.min(files / 4));
+    spawn_local(accept(listener, secure, access, routes, limit));
     Ok(())
 }
 
@@ -101,19 +107,19 @@ async fn accept(
     secure: Secure,
     access: AccessConfig,
     routes: Router,
-    places: Places,
+    limit: ConnectionLimit,
 ) {
     loop {
         match listener.accept().await {
             Ok((stream, from)) => {
                 let address = access.client_address(from.ip());
-                let Some(seat) = places.enter(address).map(Arc::new) else { continue };
+                let Some(permit) = limit.enter(address).map(Arc::new) else { continue };
                 let is_private = access.is_private(from.ip());
-                let line = Line { is_private, is_tls: false, address, seat: Arc::clone(&seat) };
+                let link = HttpConnection { is_private, is_tls: false, address, permit: Arc::clone(&permit) };
                 let (secure, routes) = (secure.clone(), routes.clone());
                 spawn_local(async move {
-                    let conversation = converse(stream, line, &secure, routes);
-                    if let Either::Left((Err(error), _)) = select(pin!(conversation), pin!(seat.lost())).await {
+                    let conversation = converse(stream, link, &secure, routes);
+                    if let Either::Left((Err(error), _)) = select(pin!(conversation), pin!(permit.lost())).await {
                         debug!(%from, %error, "HTTP connection failed");
                     }
                 });
@@ -127,48 +133,53 @@ async fn accept(
 }
 
 /// Serves a connection until it ends or becomes a WebSocket.
-async fn converse(stream: TcpStream, line: Line, secure: &Secure, routes: Router) -> Result<(), Box<dyn Error>> {
+async fn converse(
+    stream: TcpStream,
+    link: HttpConnection,
+    secure: &Secure,
+    routes: Router,
+) -> Result<(), Box<dyn Error>> {
     // Each answer is written as a whole, so waiting for more data would only delay it.
     let _ = stream.set_nodelay(true);
-    let (stream, line) = secure.open(stream, line).await?;
-    connection::serve(stream, line, routes).await
+    let (stream, link) = secure.open(stream, link).await?;
+    connection::serve(stream, link, routes).await
 }
 
 /// Passes requests from the routes to the event loop.
-async fn receive(mut visitors: mpsc::Receiver<(Slot, Visit)>, door: Door) {
-    while let Some((_slot, visit)) = visitors.recv().await {
-        match visit {
-            Visit::Status(answer) => {
-                if door.tell(Event::Status { answer }).await.is_err() {
+async fn receive(mut receiver: mpsc::Receiver<(FairSlot, RouteCommand)>, sender: EventSender) {
+    while let Some((_slot, command)) = receiver.recv().await {
+        match command {
+            RouteCommand::Status(answer) => {
+                if sender.send(Event::Status { answer }).await.is_err() {
                     return;
                 }
             }
-            Visit::Measures(answer) => {
-                if door.tell(Event::Measures { answer }).await.is_err() {
+            RouteCommand::Measures(answer) => {
+                if sender.send(Event::Measures { answer }).await.is_err() {
                     return;
                 }
             }
-            Visit::Ask { badge, call, name, answer } => {
-                if door.tell(Event::Ask { badge, call: *call, name, answer }).await.is_err() {
+            RouteCommand::Ask { credentials, call, name, answer } => {
+                if sender.send(Event::Ask { credentials, call: *call, name, answer }).await.is_err() {
                     return;
                 }
             }
-            Visit::Grant { badge, answer } => {
-                if door.tell(Event::Grant { badge, answer }).await.is_err() {
+            RouteCommand::Grant { credentials, answer } => {
+                if sender.send(Event::Grant { credentials, answer }).await.is_err() {
                     return;
                 }
             }
-            Visit::Permit { badge, right, answer } => {
-                if door.tell(Event::Permit { badge, right, answer }).await.is_err() {
+            RouteCommand::Authorize { credentials, right, answer } => {
+                if sender.send(Event::Authorize { credentials, right, answer }).await.is_err() {
                     return;
                 }
             }
-            Visit::Client(socket, is_private, seat) => {
-                let door = door.clone();
+            RouteCommand::Client(socket, is_private, permit) => {
+                let sender = sender.clone();
                 spawn_local(async move {
                     let (reader, writer) = tokio::io::split(Messages::new(*socket));
-                    let served = serve_client(reader, writer, is_private, &seat, &door);
-                    match select(pin!(served), pin!(seat.lost())).await {
+                    let served = serve_client(reader, writer, is_private, &permit, &sender);
+                    match select(pin!(served), pin!(permit.lost())).await {
                         Either::Left((end, _)) => debug!(%end, "WebSocket ended"),
                         Either::Right(_) => debug!("WebSocket ended: its place was needed"),
                     }

@@ -39,18 +39,18 @@ pub(super) fn shown_by(config: &ServerConfig, listen: SocketAddr) -> Result<Arc<
     let advertised = config.advertise_client.iter().chain(&config.advertise_peer).map(String::as_str);
     let listed = config.web.origins.iter().filter_map(|origin| Some(origin.split_once("://")?.1));
     let hosts = hosts(advertised.chain(listed), listen.ip());
-    Ok(Arc::new(Issued { authority, hosts, last: Mutex::new(None) }))
+    Ok(Arc::new(SelfIssued { authority, hosts, last: Mutex::new(None) }))
 }
 
 /// Certificates that the node issues for itself.
-struct Issued {
+struct SelfIssued {
     authority: HttpsAuthority,
     hosts: BTreeSet<String>,
     /// The last certificate, and when it was issued.
     last: Mutex<Option<(WallTime, Arc<CertifiedKey>)>>,
 }
 
-impl Issued {
+impl SelfIssued {
     fn at(&self, now: WallTime) -> Option<Arc<CertifiedKey>> {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         // If the clock was set back, the last certificate may not be valid yet.
@@ -67,13 +67,13 @@ impl Issued {
     }
 }
 
-impl ResolvesServerCert for Issued {
+impl ResolvesServerCert for SelfIssued {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         self.at(wall_time())
     }
 }
 
-impl fmt::Debug for Issued {
+impl fmt::Debug for SelfIssued {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Issued").field("hosts", &self.hosts).finish_non_exhaustive()
     }
@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn a_certificate_is_replaced_after_a_month_and_when_the_clock_is_set_back() {
         let authority = HttpsAuthority::derive(&ClusterSecret::new([1; 32])).unwrap();
-        let issued = Issued { authority, hosts: BTreeSet::from(["localhost".to_owned()]), last: Mutex::new(None) };
+        let issued = SelfIssued { authority, hosts: BTreeSet::from(["localhost".to_owned()]), last: Mutex::new(None) };
         let at = |day: u64| issued.at(WallTime(day * 24 * 60 * 60 * 1_000)).unwrap().cert[0].clone();
         let first = at(20_000);
         assert_eq!(first, at(20_029));

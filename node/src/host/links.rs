@@ -22,22 +22,28 @@ use shoal_protocol::peer::{PeerCall, PeerHello, PeerResponse, Refusal};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::timeout;
 
-use super::event::{Door, Event};
-use super::load::{Side, is_long, take_long};
+use super::connection_limit::ConnectionPermit;
+use super::event::{Event, EventSender};
+use super::load::{RemoteKind, is_long, take_long};
 use super::outbox::{Admission, FrameTooLong, LinkEnd, Outbox};
-use super::places::Seat;
 use super::tls::PeerIdentity;
 use crate::node::{Caller, ConnectionId, Input, LinkId};
 
 /// Serves a client until its stream ends. `is_private`: the connection is encrypted, or the data does not
 /// leave this machine.
-pub(super) async fn serve_client<R, W>(reader: R, writer: W, is_private: bool, seat: &Seat, door: &Door) -> LinkEnd
+pub(super) async fn serve_client<R, W>(
+    reader: R,
+    writer: W,
+    is_private: bool,
+    permit: &ConnectionPermit,
+    sender: &EventSender,
+) -> LinkEnd
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    let outbox = door.outbox(Side::Client);
-    let connection = ConnectionId(door.next_id());
+    let outbox = sender.outbox(RemoteKind::Client);
+    let connection = ConnectionId(sender.next_id());
 
     let conversation = async {
         let mut frames = Frames::new(reader, CLIENT_HELLO_BYTES_MAX);
@@ -46,33 +52,34 @@ where
 
         let features = hello.features;
         let arrival = Rc::clone(&outbox);
-        let verdict =
-            door.ask(|verdict| Event::ClientHello { connection, hello, is_private, outbox: arrival, verdict }).await?;
+        let verdict = sender
+            .ask(|verdict| Event::ClientHello { connection, hello, is_private, outbox: arrival, verdict })
+            .await?;
         let (welcome, principal) = verdict.map_err(LinkEnd::Refused)?;
-        outbox.account().iter().for_each(|account| seat.belongs_to(account.name()));
+        outbox.account().iter().for_each(|account| permit.belongs_to(account.name()));
         let caller = Caller { session: welcome.session.actor, principal, features };
-        say(&outbox, FrameKind::Welcome, &welcome)?;
+        send_frame(&outbox, FrameKind::Welcome, &welcome)?;
 
         loop {
             let frame = frames.next_within(&outbox).await?;
             expect(&frame, FrameKind::Request)?;
-            take_client_call(frame, connection, &caller, &outbox, door).await?;
+            take_client_call(frame, connection, &caller, &outbox, sender).await?;
         }
     };
 
     let end = run(&outbox, writer, conversation).await;
-    let _ = door.tell(Event::ClientGone { connection }).await;
+    let _ = sender.send(Event::ClientGone { connection }).await;
     end
 }
 
 /// Serves a node that has dialed this one, until its stream ends.
-pub(super) async fn serve_peer<R, W>(reader: R, writer: W, identity: PeerIdentity, door: &Door) -> LinkEnd
+pub(super) async fn serve_peer<R, W>(reader: R, writer: W, identity: PeerIdentity, sender: &EventSender) -> LinkEnd
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    let outbox = door.outbox(Side::Peer);
-    let link = LinkId(door.next_id());
+    let outbox = sender.outbox(RemoteKind::Peer);
+    let link = LinkId(sender.next_id());
 
     let conversation = async {
         let mut frames = Frames::new(reader, PEER_HELLO_BYTES_MAX);
@@ -82,29 +89,29 @@ where
         identity.check_node(from).map_err(LinkEnd::Refused)?;
 
         let arrival = Rc::clone(&outbox);
-        let verdict = door.ask(|verdict| Event::PeerHello { link, hello, outbox: arrival, verdict }).await?;
-        say(&outbox, FrameKind::Welcome, &verdict.map_err(LinkEnd::Refused)?)?;
+        let verdict = sender.ask(|verdict| Event::PeerHello { link, hello, outbox: arrival, verdict }).await?;
+        send_frame(&outbox, FrameKind::Welcome, &verdict.map_err(LinkEnd::Refused)?)?;
 
         loop {
             let frame = frames.next().await?;
             if frame.kind == FrameKind::Trace {
                 let text: String = decode(&frame)?;
                 let parent = text.parse().map_err(bad)?;
-                door.tell(Event::Trace { link, request: frame.request, parent }).await?;
+                sender.send(Event::Trace { link, request: frame.request, parent }).await?;
                 continue;
             }
             expect(&frame, FrameKind::Request)?;
-            take_peer_call(frame, link, from, &outbox, door).await?;
+            take_peer_call(frame, link, from, &outbox, sender).await?;
         }
     };
 
     let end = run(&outbox, writer, conversation).await;
-    let _ = door.tell(Event::LinkGone { link }).await;
+    let _ = sender.send(Event::LinkGone { link }).await;
     end
 }
 
 /// The purpose of dialing a node.
-pub(super) enum Errand {
+pub(super) enum DialPurpose {
     /// To learn which node answers at a seed's address.
     Find { seed: String },
     /// To send requests to this node.
@@ -116,33 +123,33 @@ pub(super) async fn call_peer<R, W>(
     reader: R,
     writer: W,
     identity: PeerIdentity,
-    errand: Errand,
-    door: &Door,
+    purpose: DialPurpose,
+    sender: &EventSender,
 ) -> LinkEnd
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
-    let outbox = door.outbox(Side::Peer);
+    let outbox = sender.outbox(RemoteKind::Peer);
     let announced = Cell::new(None);
 
     let conversation = async {
-        let own = door.ask(|answer| Event::OwnHello { answer }).await?;
-        say(&outbox, FrameKind::Hello, &own)?;
+        let own = sender.ask(|answer| Event::OwnHello { answer }).await?;
+        send_frame(&outbox, FrameKind::Hello, &own)?;
         let mut frames = Frames::new(reader, PEER_HELLO_BYTES_MAX);
         let hello: PeerHello = frames.first(FrameKind::Welcome).await?;
         frames.allow(PEER_FRAME_BYTES_MAX);
         identity.check_node(hello.member.node).map_err(LinkEnd::Refused)?;
 
-        match errand {
-            Errand::Find { seed } => {
-                door.ask(|verdict| Event::Found { hello, seed, verdict }).await?.map_err(LinkEnd::Refused)?;
+        match purpose {
+            DialPurpose::Find { seed } => {
+                sender.ask(|verdict| Event::Found { hello, seed, verdict }).await?.map_err(LinkEnd::Refused)?;
                 Err(LinkEnd::Closed)
             }
-            Errand::Link { node } if hello.member.node == node => {
+            DialPurpose::Link { node } if hello.member.node == node => {
                 announced.set(Some(node));
                 let arrival = Rc::clone(&outbox);
-                let verdict = door.ask(|verdict| Event::PeerUp { hello, outbox: arrival, verdict }).await?;
+                let verdict = sender.ask(|verdict| Event::PeerUp { hello, outbox: arrival, verdict }).await?;
                 verdict.map_err(LinkEnd::Refused)?;
                 loop {
                     let frame = frames.next().await?;
@@ -156,17 +163,19 @@ where
                         }
                         Err(error) => return Err(bad(error)),
                     };
-                    door.tell(Event::Input(Input::PeerAnswer { from: node, request: frame.request, response })).await?;
+                    sender
+                        .send(Event::Input(Input::PeerAnswer { from: node, request: frame.request, response }))
+                        .await?;
                 }
             }
             // The address belongs to another node now.
-            Errand::Link { .. } => Err(LinkEnd::Closed),
+            DialPurpose::Link { .. } => Err(LinkEnd::Closed),
         }
     };
 
     let end = run(&outbox, writer, conversation).await;
     if let Some(node) = announced.get() {
-        let _ = door.tell(Event::PeerDown { node }).await;
+        let _ = sender.send(Event::PeerDown { node }).await;
     }
     end
 }
@@ -200,18 +209,18 @@ async fn take_client_call(
     connection: ConnectionId,
     caller: &Caller,
     outbox: &Outbox,
-    door: &Door,
+    sender: &EventSender,
 ) -> Result<(), LinkEnd> {
     let request = frame.request;
     let refuse = |error: RequestError| {
-        door.request_times().refused(&error);
-        say_to(outbox, request, &Err::<ClientResponse, _>(error))
+        sender.request_times().refused(&error);
+        send_response(outbox, request, &Err::<ClientResponse, _>(error))
     };
 
     let is_in_doubt = match admit(&frame, outbox)? {
-        Room::Yes => false,
-        Room::No => return refuse(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS }),
-        Room::OnlyForStatus => true,
+        Capacity::Yes => false,
+        Capacity::No => return refuse(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS }),
+        Capacity::OnlyForStatus => true,
     };
 
     match codec::decode_from_stranger::<ClientCall>(&frame.body) {
@@ -228,7 +237,7 @@ async fn take_client_call(
                 return refuse(error);
             }
             let caller = caller.clone();
-            door.tell(Event::Input(Input::ClientCall { connection, request, caller, call })).await
+            sender.send(Event::Input(Input::ClientCall { connection, request, caller, call })).await
         }
         Err(error) => {
             outbox.settle(request);
@@ -241,35 +250,41 @@ async fn take_client_call(
     }
 }
 
-async fn take_peer_call(frame: Frame, link: LinkId, from: NodeId, outbox: &Outbox, door: &Door) -> Result<(), LinkEnd> {
+async fn take_peer_call(
+    frame: Frame,
+    link: LinkId,
+    from: NodeId,
+    outbox: &Outbox,
+    sender: &EventSender,
+) -> Result<(), LinkEnd> {
     let request = frame.request;
-    if admit(&frame, outbox)? != Room::Yes {
-        return say_to(outbox, request, &PeerResponse::Refused(Refusal::Overloaded));
+    if admit(&frame, outbox)? != Capacity::Yes {
+        return send_response(outbox, request, &PeerResponse::Refused(Refusal::Overloaded));
     }
     match codec::decode::<PeerCall>(&frame.body) {
-        Ok(call) => door.tell(Event::Input(Input::PeerCall { link, from, request, call })).await,
+        Ok(call) => sender.send(Event::Input(Input::PeerCall { link, from, request, call })).await,
         Err(error) => {
             outbox.settle(request);
             let refusal = if error.is_unknown_variant() { Refusal::Unsupported } else { Refusal::Malformed };
-            say_to(outbox, request, &PeerResponse::Refused(refusal))
+            send_response(outbox, request, &PeerResponse::Refused(refusal))
         }
     }
 }
 
 /// Whether a request can be accepted.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Room {
+enum Capacity {
     Yes,
     No,
     /// The node is at a limit. Only requests for its status are answered, which takes no work.
     OnlyForStatus,
 }
 
-fn admit(frame: &Frame, outbox: &Outbox) -> Result<Room, LinkEnd> {
+fn admit(frame: &Frame, outbox: &Outbox) -> Result<Capacity, LinkEnd> {
     match outbox.admit(frame.request, frame.body.len()) {
-        Admission::Admitted => Ok(Room::Yes),
-        Admission::NodeOverloaded if frame.body.len() <= STATUS_BYTES_MAX => Ok(Room::OnlyForStatus),
-        Admission::NodeOverloaded | Admission::Overloaded => Ok(Room::No),
+        Admission::Admitted => Ok(Capacity::Yes),
+        Admission::NodeOverloaded if frame.body.len() <= STATUS_BYTES_MAX => Ok(Capacity::OnlyForStatus),
+        Admission::NodeOverloaded | Admission::Overloaded => Ok(Capacity::No),
         Admission::Duplicate => Err(bad(format!("request id {} is under way already", frame.request.0))),
     }
 }
@@ -350,11 +365,11 @@ pub(super) fn decode<T: DeserializeOwned>(frame: &Frame) -> Result<T, LinkEnd> {
     codec::decode(&frame.body).map_err(bad)
 }
 
-pub(super) fn say<T: Serialize>(outbox: &Outbox, kind: FrameKind, body: &T) -> Result<(), LinkEnd> {
+pub(super) fn send_frame<T: Serialize>(outbox: &Outbox, kind: FrameKind, body: &T) -> Result<(), LinkEnd> {
     outbox.queue(kind, RequestId(0), body).map_err(too_long)
 }
 
-fn say_to<T: Serialize>(outbox: &Outbox, request: RequestId, body: &T) -> Result<(), LinkEnd> {
+fn send_response<T: Serialize>(outbox: &Outbox, request: RequestId, body: &T) -> Result<(), LinkEnd> {
     outbox.queue(FrameKind::Response, request, body).map_err(too_long)
 }
 

@@ -26,7 +26,7 @@ pub(super) struct Load {
 
 /// The other end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Side {
+pub(super) enum RemoteKind {
     /// A client, which sends requests.
     Client,
     /// Another node, which sends or answers requests.

@@ -38,7 +38,7 @@ fn machine(root: &Path) -> Option<u64> {
 /// of the container is visible.
 fn groups(root: &Path) -> Vec<u64> {
     let own = fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
-    let places = own.lines().filter_map(|line| {
+    let limit = own.lines().filter_map(|line| {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
         let (tree, file) = match controllers {
             "" => ("sys/fs/cgroup", "memory.max"),
@@ -49,7 +49,7 @@ fn groups(root: &Path) -> Vec<u64> {
         };
         Some((root.join(tree), group.trim_start_matches('/'), file))
     });
-    let limits = places.flat_map(|(tree, group, file)| {
+    let limits = limit.flat_map(|(tree, group, file)| {
         let above: Vec<_> = Path::new(group).ancestors().map(|group| tree.join(group).join(file)).collect();
         above
     });

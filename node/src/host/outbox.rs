@@ -26,14 +26,14 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::limits::LinkLimits;
-use super::load::{Load, Side};
+use super::load::{Load, RemoteKind};
 use crate::budget::{Account, Hold};
 
 /// The writing side of one connection.
 pub(super) struct Outbox {
     limits: LinkLimits,
     load: Rc<Load>,
-    side: Side,
+    side: RemoteKind,
     inner: RefCell<Inner>,
     /// Notified when there is something to write.
     queued: Notify,
@@ -51,16 +51,16 @@ struct Inner {
     /// Bytes in all buffers, including the one that is being written.
     waiting_bytes: usize,
     /// What this connection takes of its principal's share; `None` before the hello, and for nodes.
-    share: Option<Share>,
+    share: Option<BilledMemory>,
     in_flight: BTreeMap<RequestId, usize>,
     in_flight_bytes: usize,
-    state: State,
+    state: OutboxState,
     /// Why the connection must end, until `until_dead` has returned it.
     end: Option<LinkEnd>,
 }
 
 /// The memory of one connection that counts in its principal's share.
-struct Share {
+struct BilledMemory {
     requests: Hold,
     waiting: Hold,
 }
@@ -75,7 +75,7 @@ impl Inner {
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum State {
+enum OutboxState {
     #[default]
     Open,
     /// A goodbye is queued, and no frame can follow it.
@@ -147,13 +147,13 @@ pub(super) struct FrameTooLong {
 }
 
 impl Outbox {
-    pub(super) fn new(limits: LinkLimits, load: Rc<Load>, side: Side) -> Self {
+    pub(super) fn new(limits: LinkLimits, load: Rc<Load>, side: RemoteKind) -> Self {
         Self { limits, load, side, inner: RefCell::default(), queued: Notify::new(), dead: Notify::new() }
     }
 
     /// Counts the memory of this connection in a principal's share from now on.
     pub(super) fn bill(&self, account: &Account) {
-        let share = Share { requests: account.hold(), waiting: account.hold() };
+        let share = BilledMemory { requests: account.hold(), waiting: account.hold() };
         self.inner.borrow_mut().share = Some(share);
     }
 
@@ -220,7 +220,7 @@ impl Outbox {
     /// while the buffer grows.
     pub(super) fn make_room(&self, bytes: usize) {
         let mut inner = self.inner.borrow_mut();
-        if inner.state == State::Open && inner.waiting_bytes <= self.limits.outbox_bytes_max {
+        if inner.state == OutboxState::Open && inner.waiting_bytes <= self.limits.outbox_bytes_max {
             inner.buffer.reserve(bytes);
         }
     }
@@ -236,13 +236,13 @@ impl Outbox {
         body: &T,
     ) -> Result<(), FrameTooLong> {
         let mut inner = self.inner.borrow_mut();
-        if inner.state != State::Open {
+        if inner.state != OutboxState::Open {
             return Ok(());
         }
 
         let bytes_max = match self.side {
-            Side::Client => self.limits.outbox_bytes_max,
-            Side::Peer => self.limits.outbox_bytes_max.saturating_mul(PEER_OUTBOXES),
+            RemoteKind::Client => self.limits.outbox_bytes_max,
+            RemoteKind::Peer => self.limits.outbox_bytes_max.saturating_mul(PEER_OUTBOXES),
         };
         let start = inner.buffer.len();
         let waiting_bytes = inner.waiting_bytes;
@@ -274,8 +274,8 @@ impl Outbox {
         // An error is far below the limit of a frame.
         let _ = self.queue(FrameKind::Goodbye, RequestId(0), error);
         let mut inner = self.inner.borrow_mut();
-        if inner.state == State::Open {
-            inner.state = State::Ending;
+        if inner.state == OutboxState::Open {
+            inner.state = OutboxState::Ending;
             self.queued.notify_one();
         }
     }
@@ -287,7 +287,7 @@ impl Outbox {
 
     fn end_at_once(&self, end: LinkEnd) {
         let mut inner = self.inner.borrow_mut();
-        inner.state = State::Dead;
+        inner.state = OutboxState::Dead;
         inner.end.get_or_insert(end);
         (inner.full, inner.buffer) = (VecDeque::new(), BytesMut::new());
         inner.waits(0);
@@ -333,7 +333,7 @@ impl Outbox {
             return false;
         }
         std::mem::swap(&mut inner.buffer, chunk);
-        inner.state == State::Ending
+        inner.state == OutboxState::Ending
     }
 
     /// Writes all of `chunk`. Fails if the other end accepts nothing for too long.
@@ -378,7 +378,7 @@ mod tests {
         LinkLimits { in_flight_count_max: 2, in_flight_bytes_max: 100, outbox_bytes_max: 1_000, stalled_ms_max: 10 };
 
     fn outbox() -> Outbox {
-        Outbox::new(LIMITS, Rc::new(Load::new(LoadLimits::default())), Side::Client)
+        Outbox::new(LIMITS, Rc::new(Load::new(LoadLimits::default())), RemoteKind::Client)
     }
 
     #[test]
@@ -438,14 +438,14 @@ mod tests {
         let load = Rc::new(Load::new(LoadLimits::default()));
         let budget = Budget::new(100);
         let client = || {
-            let outbox = Outbox::new(LIMITS, Rc::clone(&load), Side::Client);
+            let outbox = Outbox::new(LIMITS, Rc::clone(&load), RemoteKind::Client);
             outbox.bill(&budget.account("ada"));
             outbox
         };
         let (one, other, third) = (client(), client(), client());
         assert_eq!(one.admit(RequestId(1), 60), Admission::Admitted);
         assert_eq!(other.admit(RequestId(1), 41), Admission::NodeOverloaded);
-        let node = Outbox::new(LIMITS, Rc::clone(&load), Side::Peer);
+        let node = Outbox::new(LIMITS, Rc::clone(&load), RemoteKind::Peer);
         assert_eq!(node.admit(RequestId(1), 41), Admission::Admitted);
         drop(one);
         assert_eq!(other.admit(RequestId(1), 41), Admission::Admitted);
@@ -461,13 +461,13 @@ mod tests {
     #[test]
     fn a_node_keeps_its_connection_with_more_unread_data_than_a_client() {
         let load = Rc::new(Load::new(LoadLimits::default()));
-        let node = Outbox::new(LIMITS, load, Side::Peer);
+        let node = Outbox::new(LIMITS, load, RemoteKind::Peer);
         for request in 0..2 {
             assert!(!node.is_behind());
             node.queue(FrameKind::Response, RequestId(request), &"x".repeat(600)).unwrap();
         }
         node.queue(FrameKind::Response, RequestId(2), &"x").unwrap();
-        assert!(node.is_behind() && node.inner.borrow().state == State::Open);
+        assert!(node.is_behind() && node.inner.borrow().state == OutboxState::Open);
     }
 
     /// Records each write.

@@ -33,25 +33,25 @@ use tracing::{debug, info, warn};
 use super::acceptor::close;
 use super::address_book::AddressBook;
 use super::endpoint::DialerSides;
-use super::event::{Door, Event};
+use super::event::{Event, EventSender};
 use super::gossip::{Opened, gossip};
-use super::links::{Errand, call_peer};
+use super::links::{DialPurpose, call_peer};
 use super::outbox::LinkEnd;
 use super::tls::{NODE_SERVER_NAME, PeerIdentity, untrusted};
 use crate::node::Input;
 
 /// The known nodes, and what is needed to dial them.
-pub(super) struct Peers {
+pub(super) struct PeerLinks {
     dialer: Dialer,
     own: NodeId,
-    known: BTreeMap<NodeId, Rc<Known>>,
+    known: BTreeMap<NodeId, Rc<KnownPeer>>,
     book: AddressBook,
     rng: ChaCha8Rng,
 }
 
 /// A node that this process or an earlier one has connected to, or has heard of by gossip.
 #[derive(Default)]
-struct Known {
+struct KnownPeer {
     /// The latest description of the node, from itself or from others.
     member: RefCell<Option<Member>>,
     /// Its addresses in the address book, until this process learns newer ones.
@@ -62,7 +62,7 @@ struct Known {
     wake: Notify,
 }
 
-impl Peers {
+impl PeerLinks {
     /// Begins to keep links to the nodes in the address book.
     pub(super) fn new(dialer: Dialer, own: NodeId, seed: [u8; 32], book: AddressBook) -> Self {
         let remembered = book.known().clone();
@@ -101,11 +101,11 @@ impl Peers {
     }
 
     /// Returns the entry of a node. If it is new, begins to keep a link to the node.
-    fn know(&mut self, node: NodeId) -> Rc<Known> {
+    fn know(&mut self, node: NodeId) -> Rc<KnownPeer> {
         if let Some(known) = self.known.get(&node) {
             return Rc::clone(known);
         }
-        let known = Rc::<Known>::default();
+        let known = Rc::<KnownPeer>::default();
         self.known.insert(node, Rc::clone(&known));
         let dialer = self.dialer.clone();
         let waits = self.waits();
@@ -142,7 +142,7 @@ impl Peers {
     }
 }
 
-impl Known {
+impl KnownPeer {
     /// Returns the addresses to try: those that the node advertises, then the seed where it was found, then
     /// those in the address book.
     fn addresses(&self) -> Vec<String> {
@@ -166,7 +166,7 @@ async fn find(dialer: Dialer, seed: String, mut waits: Waits) {
         let addresses = resolve(&seed).await;
         let mut failure = addresses.is_empty().then(|| "its name has no address".to_owned());
         for address in addresses {
-            let end = dialer.dial(address, Errand::Find { seed: seed.clone() }).await;
+            let end = dialer.dial(address, DialPurpose::Find { seed: seed.clone() }).await;
             debug!(seed, %address, %end, "looked for a node");
             if matches!(end, LinkEnd::Closed) {
                 told = None;
@@ -185,13 +185,13 @@ async fn find(dialer: Dialer, seed: String, mut waits: Waits) {
         if told.as_ref() != Some(&reason) {
             told = Some(reason.clone());
             // The send fails only if the node is stopping, which needs no handling.
-            let _ = dialer.door.tell(Event::Input(Input::SeedFailed { seed: seed.clone(), reason })).await;
+            let _ = dialer.sender.send(Event::Input(Input::SeedFailed { seed: seed.clone(), reason })).await;
         }
         tokio::time::sleep(waits.next()).await;
     }
 }
 
-async fn dial_for_gossip(dialer: Dialer, node: NodeId, known: Rc<Known>) {
+async fn dial_for_gossip(dialer: Dialer, node: NodeId, known: Rc<KnownPeer>) {
     for name in known.addresses() {
         for address in resolve(&name).await {
             let (was_up, end) = dialer.gossip(address, node).await;
@@ -202,16 +202,16 @@ async fn dial_for_gossip(dialer: Dialer, node: NodeId, known: Rc<Known>) {
         }
     }
     // The send fails only if the node is stopping, which needs no handling.
-    let _ = dialer.door.tell(Event::GossipUnreachable { node }).await;
+    let _ = dialer.sender.send(Event::GossipUnreachable { node }).await;
 }
 
-async fn keep(dialer: Dialer, node: NodeId, known: Rc<Known>, mut waits: Waits) {
+async fn keep(dialer: Dialer, node: NodeId, known: Rc<KnownPeer>, mut waits: Waits) {
     let mut complaint = Complaint::default();
     loop {
         for name in known.addresses() {
             for address in resolve(&name).await {
                 let began = tokio::time::Instant::now();
-                let end = dialer.dial(address, Errand::Link { node }).await;
+                let end = dialer.dial(address, DialPurpose::Link { node }).await;
                 debug!(%node, %address, %end, "link ended");
                 complaint.note(&name, &end);
                 if began.elapsed() > WAIT_MAX {
@@ -239,13 +239,13 @@ async fn resolve(name: &str) -> Vec<SocketAddr> {
 pub(super) struct Dialer {
     endpoint: Endpoint,
     sides: Rc<RefCell<DialerSides>>,
-    door: Door,
+    sender: EventSender,
     is_stopped: Rc<Cell<bool>>,
 }
 
 impl Dialer {
-    pub(super) fn new(endpoint: Endpoint, sides: DialerSides, door: Door) -> Self {
-        Self { endpoint, sides: Rc::new(RefCell::new(sides)), door, is_stopped: Rc::default() }
+    pub(super) fn new(endpoint: Endpoint, sides: DialerSides, sender: EventSender) -> Self {
+        Self { endpoint, sides: Rc::new(RefCell::new(sides)), sender, is_stopped: Rc::default() }
     }
 
     /// Exchanges gossip on a new connection until it ends. Returns whether the hellos succeeded.
@@ -257,7 +257,7 @@ impl Dialer {
             Err(end) => return (false, end),
         };
         let (was_up, end) = match connection.open_bi().await {
-            Ok((send, receive)) => gossip(&connection, send, receive, Opened::Here(node), &self.door).await,
+            Ok((send, receive)) => gossip(&connection, send, receive, Opened::Here(node), &self.sender).await,
             Err(error) => (false, failed(error)),
         };
         close(&connection, &end).await;
@@ -275,7 +275,7 @@ impl Dialer {
         }
     }
 
-    async fn dial(&self, address: SocketAddr, errand: Errand) -> LinkEnd {
+    async fn dial(&self, address: SocketAddr, purpose: DialPurpose) -> LinkEnd {
         let side = self.sides.borrow().peer.clone();
         let connecting = self.endpoint.connect_with(side, address, NODE_SERVER_NAME);
         let connection = match self.connect(connecting).await {
@@ -283,7 +283,7 @@ impl Dialer {
             Err(end) => return end,
         };
         let end = match connection.open_bi().await {
-            Ok((send, receive)) => call_peer(receive, send, PeerIdentity::of(&connection), errand, &self.door).await,
+            Ok((send, receive)) => call_peer(receive, send, PeerIdentity::of(&connection), purpose, &self.sender).await,
             Err(error) => failed(error),
         };
         // The other end checks this node's certificate after this end has accepted the other's. Its verdict
@@ -291,7 +291,7 @@ impl Dialer {
         let end = connection.close_reason().as_ref().and_then(refused).unwrap_or(end);
         if matches!(end, LinkEnd::Dismissed(RequestError::Doubled { .. })) {
             // The send fails only if the node is stopping, which needs no handling.
-            let _ = self.door.tell(Event::Input(Input::Doubled)).await;
+            let _ = self.sender.send(Event::Input(Input::Doubled)).await;
         }
         close(&connection, &end).await;
         end

@@ -37,7 +37,7 @@ impl Rates {
         let per_s = count(limits.operations_per_s);
         let burst = per_s.max(count(limits.burst));
         let quota = Quota::per_second(per_s).allow_burst(burst);
-        let buckets = RateLimiter::hashmap_with_clock(quota, ToldTime::default());
+        let buckets = RateLimiter::hashmap_with_clock(quota, ManualClock::default());
         Self { buckets, burst: burst.get(), sweep_at: BUCKETS_COUNT_MIN }
     }
 
@@ -67,7 +67,7 @@ impl Rates {
         if principal.credential.is_none() {
             return Ok(());
         }
-        self.buckets.clock().tell(now);
+        self.buckets.clock().set(now);
         if self.buckets.len() >= self.sweep_at {
             self.buckets.retain_recent();
             self.sweep_at = (2 * self.buckets.len()).max(BUCKETS_COUNT_MIN);
@@ -100,19 +100,19 @@ fn count(count: usize) -> NonZeroU32 {
 }
 
 /// A rate limiter that uses the event loop's time.
-pub(super) type Limiter<K, S> = RateLimiter<K, S, ToldTime, NoOpMiddleware<Duration>>;
+pub(super) type Limiter<K, S> = RateLimiter<K, S, ManualClock, NoOpMiddleware<Duration>>;
 
 /// A clock that shows the time which the event loop has read last.
 #[derive(Debug, Default)]
-pub(super) struct ToldTime(Cell<Duration>);
+pub(super) struct ManualClock(Cell<Duration>);
 
-impl ToldTime {
-    pub(super) fn tell(&self, now: Instant) {
+impl ManualClock {
+    pub(super) fn set(&self, now: Instant) {
         self.0.set(now.since(Instant(0)));
     }
 }
 
-impl Clock for ToldTime {
+impl Clock for ManualClock {
     type Instant = Duration;
 
     fn now(&self) -> Duration {

@@ -24,7 +24,7 @@ use shoal_protocol::time::WallTime;
 
 /// One key with its content.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Record {
+pub(crate) struct JsonRecord {
     /// `None` if the line has no collection.
     pub(crate) collection: Option<Bytes>,
     pub(crate) key: Bytes,
@@ -32,7 +32,7 @@ pub(crate) struct Record {
     pub(crate) view: View,
 }
 
-impl Record {
+impl JsonRecord {
     /// Reads a line.
     pub(crate) fn parse(line: &str) -> Result<Self, String> {
         let line: Line<'_> = serde_json::from_str(line).map_err(|error| said(&error))?;
@@ -68,14 +68,17 @@ pub(crate) fn typed(view: &View) -> Vec<Typed<'_>> {
         View::Conflict(views) => views.iter().flat_map(typed).collect(),
         View::Register { values } => {
             let values = Some(values.iter().map(PrintedValue::of).collect());
-            vec![Typed { kind: Kind::Register, values, value: None }]
+            vec![Typed { kind: RecordType::Register, values, value: None }]
         }
-        View::Flag(on) => one(Kind::Flag, Natural::Flag(*on)),
-        View::Counter(value) => one(Kind::Counter, Natural::Counter(*value)),
-        View::Set(elements) => one(Kind::Set, Natural::Set { json: elements.iter().map(PrintedElement::of).collect() }),
-        View::Map(fields) => {
-            one(Kind::Map, Natural::Map(fields.iter().map(|(name, views)| (name.as_str(), field(views))).collect()))
+        View::Flag(on) => one(RecordType::Flag, Natural::Flag(*on)),
+        View::Counter(value) => one(RecordType::Counter, Natural::Counter(*value)),
+        View::Set(elements) => {
+            one(RecordType::Set, Natural::Set { json: elements.iter().map(PrintedElement::of).collect() })
         }
+        View::Map(fields) => one(
+            RecordType::Map,
+            Natural::Map(fields.iter().map(|(name, views)| (name.as_str(), field(views))).collect()),
+        ),
     }
 }
 
@@ -88,7 +91,7 @@ fn field(views: &[View]) -> Field<'_> {
 #[derive(Serialize)]
 pub(crate) struct Typed<'a> {
     #[serde(rename = "type")]
-    kind: Kind,
+    kind: RecordType,
     #[serde(skip_serializing_if = "Option::is_none")]
     values: Option<Vec<PrintedValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -244,7 +247,7 @@ impl Name {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Kind {
+enum RecordType {
     #[default]
     Register,
     Flag,
@@ -260,7 +263,7 @@ struct Line<'a> {
     collection: Option<Name>,
     key: Name,
     #[serde(rename = "type", default)]
-    kind: Kind,
+    kind: RecordType,
     #[serde(default, borrow)]
     values: Option<Vec<GivenValue<'a>>>,
     #[serde(default, borrow, deserialize_with = "present")]
@@ -272,7 +275,7 @@ struct Line<'a> {
 #[serde(deny_unknown_fields)]
 struct Nested<'a> {
     #[serde(rename = "type", default)]
-    kind: Kind,
+    kind: RecordType,
     #[serde(default, borrow)]
     values: Option<Vec<GivenValue<'a>>>,
     #[serde(default, borrow, deserialize_with = "present")]
@@ -299,12 +302,12 @@ fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<&'de RawValue>, 
 
 /// Reads the content of one type, inside of `depth` maps.
 fn content(
-    kind: Kind,
+    kind: RecordType,
     values: Option<Vec<GivenValue<'_>>>,
     value: Option<&RawValue>,
     depth: usize,
 ) -> Result<View, String> {
-    if kind == Kind::Register {
+    if kind == RecordType::Register {
         return register(values, value);
     }
     if values.is_some() {
@@ -312,12 +315,12 @@ fn content(
     }
     let value = value.ok_or("`value` is missing")?;
     Ok(match kind {
-        Kind::Register => return Err("a register was read above".into()),
-        Kind::Flag => View::Flag(natural(value)?),
-        Kind::Counter => View::Counter(natural(value)?),
-        Kind::Set => View::Set(elements(value)?),
-        Kind::Map if depth == DEPTH_MAX => return Err(format!("maps are nested deeper than {DEPTH_MAX} levels")),
-        Kind::Map => View::Map(fields(value, depth + 1)?),
+        RecordType::Register => return Err("a register was read above".into()),
+        RecordType::Flag => View::Flag(natural(value)?),
+        RecordType::Counter => View::Counter(natural(value)?),
+        RecordType::Set => View::Set(elements(value)?),
+        RecordType::Map if depth == DEPTH_MAX => return Err(format!("maps are nested deeper than {DEPTH_MAX} levels")),
+        RecordType::Map => View::Map(fields(value, depth + 1)?),
     })
 }
 
@@ -371,19 +374,20 @@ fn natural<T: for<'de> Deserialize<'de>>(value: &RawValue) -> Result<T, String> 
 fn elements(value: &RawValue) -> Result<Vec<Element>, String> {
     #[derive(Deserialize)]
     #[serde(untagged)]
-    enum Given {
+    enum GivenElement {
         Int(i64),
         Text(String),
         Raw(RawName),
     }
-    let given: Vec<Given> = natural(value).map_err(|_| "a set is a list of strings, whole numbers and {\"base64\"}")?;
+    let given: Vec<GivenElement> =
+        natural(value).map_err(|_| "a set is a list of strings, whole numbers and {\"base64\"}")?;
     given
         .into_iter()
         .map(|element| {
             Ok(match element {
-                Given::Int(int) => Element::Int(int),
-                Given::Text(text) => Element::Text(text),
-                Given::Raw(RawName { base64 }) => Element::Bytes(from_base64(&base64)?),
+                GivenElement::Int(int) => Element::Int(int),
+                GivenElement::Text(text) => Element::Text(text),
+                GivenElement::Raw(RawName { base64 }) => Element::Bytes(from_base64(&base64)?),
             })
         })
         .collect()

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 use super::endpoint::{self, Sides};
 use super::event_loop::Control;
-use super::tls::{NodeTls, Papers, TlsError};
+use super::tls::{NodeIdentity, NodeTls, TlsError};
 use super::web_certificate::WebCertificates;
 
 /// Reloads the certificate of a running node.
@@ -38,7 +38,7 @@ impl Renewer {
 /// The data for creating the settings again.
 #[derive(Clone, Debug)]
 pub(super) struct Renewal {
-    pub(super) papers: Papers,
+    pub(super) identity: NodeIdentity,
     /// The certificates for browsers, which are derived from the secret.
     pub(super) web: Arc<WebCertificates>,
     /// The receive window of the node's socket.
@@ -52,7 +52,7 @@ impl Renewal {
 
     /// Creates the QUIC settings, and the hash of the certificate authority for clients.
     pub(super) fn sides(&self) -> Result<(Sides, String), TlsError> {
-        let tls = NodeTls::new(&self.papers, Arc::clone(&self.web))?;
+        let tls = NodeTls::new(&self.identity, Arc::clone(&self.web))?;
         Ok((endpoint::sides(&tls, self.window_bytes), tls.ca_pin))
     }
 }

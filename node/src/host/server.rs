@@ -23,25 +23,25 @@ use tokio::task::{LocalSet, spawn_local};
 use tracing::info;
 
 use super::acceptor::accept;
-use super::access::Doorkeeper;
+use super::access::Authenticator;
 use super::address_book::AddressBook;
 use super::audit::Audit;
 use super::clock::{Clock, CpuTime};
 use super::config::{ConfigError, ServerConfig};
+use super::connections::Connections;
 use super::disk::DirectoryDisk;
 use super::endpoint;
-use super::event::Door;
-use super::event_loop::{Control, EventLoop, LoopEnd, Stage};
+use super::event::EventSender;
+use super::event_loop::{Control, EventLoop, LoopEnd, StopStage};
 use super::gossip::GossipLinks;
 use super::http::{self, Secure, Web};
 use super::meter::Meter;
 use super::origins::Origins;
-use super::peers::{Dialer, Peers};
+use super::peers::{Dialer, PeerLinks};
 use super::rates::Rates;
 use super::renewal::{Renewal, Renewer};
 use super::sockets::Sockets;
 use super::storage_threads::{CommitTimes, Completions, StorageThreads};
-use super::switchboard::Switchboard;
 use super::tls::{TlsError, provider};
 use super::tracer::Tracer;
 use super::web_certificate::WebCertificates;
@@ -295,9 +295,9 @@ fn assemble(
     controls: mpsc::Receiver<Control>,
 ) -> Result<((Facts, Renewal), EventLoop), StartError> {
     let cluster = config.cluster();
-    let papers = config.papers();
-    let node = papers.node;
-    let secrets = papers.secrets.clone();
+    let identity = config.identity();
+    let node = identity.node;
+    let secrets = identity.secrets.clone();
     let mut entropy = entropy()?;
     let (done, stored) = mpsc::unbounded_channel();
     let commits = CommitTimes::default();
@@ -307,27 +307,27 @@ fn assemble(
 
     let certificates = Arc::new(WebCertificates::new(secrets.clone(), provider()));
     let window_bytes = endpoint::receive_window_bytes(&sockets.udp);
-    let renewal = Renewal { papers, web: Arc::clone(&certificates), window_bytes };
+    let renewal = Renewal { identity, web: Arc::clone(&certificates), window_bytes };
     let (sides, ca_pin) = renewal.sides()?;
     let endpoint = endpoint::open(sockets.udp, &sides, secrets.first(), node).map_err(system)?;
     let local_address = endpoint.local_addr().map_err(system)?;
 
-    let (door, events) = Door::new(config.limits.link, config.limits.load);
+    let (sender, events) = EventSender::new(config.limits.link, config.limits.load);
     let origins =
         Origins::new(config.web.origins.clone(), config.advertise_client.iter().chain(&config.advertise_peer));
     let web = Web { origins: Arc::new(origins), certificates };
-    let meter = Meter::new(door.request_times().clone());
+    let meter = Meter::new(sender.request_times().clone());
     let audit = Audit::new(config.access.auth, &mut measured);
-    let doorkeeper = Doorkeeper::new(&config.access, &secrets);
+    let authenticator = Authenticator::new(&config.access, &secrets);
     let rates = Rates::new(config.limits.rate);
 
     let files = web_files(&config)?;
     let secure = Secure::new(&config, local_address)?;
     let setup = http::HttpSetup { secure, access: config.access.clone(), files, measured };
-    http::serve(sockets.tcp, setup, web.clone(), door.clone()).map_err(system)?;
-    spawn_local(accept(endpoint.clone(), web, door.clone()));
+    http::serve(sockets.tcp, setup, web.clone(), sender.clone()).map_err(system)?;
+    spawn_local(accept(endpoint.clone(), web, sender.clone()));
     let book = AddressBook::open(&config.data_dir).map_err(system)?;
-    let mut peers = Peers::new(Dialer::new(endpoint.clone(), sides.dialer, door), node, seed(&mut entropy), book);
+    let mut peers = PeerLinks::new(Dialer::new(endpoint.clone(), sides.dialer, sender), node, seed(&mut entropy), book);
     config.seeds.iter().for_each(|seed| peers.find(seed.clone()));
 
     let clock = Clock::start();
@@ -355,15 +355,15 @@ fn assemble(
         peers,
         effects,
         performed: Vec::new(),
-        switchboard: Switchboard::default(),
+        connections: Connections::default(),
         meter,
         audit,
         tracer,
-        doorkeeper,
+        authenticator,
         rates,
         gossip_links: GossipLinks::default(),
         cut: BTreeSet::new(),
-        stage: Stage::Serving,
+        stage: StopStage::Serving,
         awaiting: Vec::new(),
         looked_at: tokio::time::Instant::now(),
         cpu: CpuTime::default(),

@@ -12,38 +12,38 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
 
-use super::places::Holder;
+use super::connection_limit::ClientKey;
 
 /// A number of slots. Clones share them.
 #[derive(Clone, Debug)]
-pub(super) struct Slots(Arc<Mutex<Queues>>);
+pub(super) struct FairSlots(Arc<Mutex<SlotQueues>>);
 
 #[derive(Debug)]
-struct Queues {
+struct SlotQueues {
     free_count: usize,
     /// The waiting requests of each client. A request gets its slot through the channel.
-    waiting: BTreeMap<Holder, VecDeque<oneshot::Sender<Slot>>>,
+    waiting: BTreeMap<ClientKey, VecDeque<oneshot::Sender<FairSlot>>>,
     /// The client that got the last slot.
-    last: Option<Holder>,
+    last: Option<ClientKey>,
 }
 
 /// One slot. Dropping it frees the slot.
 #[derive(Debug)]
-pub(super) struct Slot(Slots);
+pub(super) struct FairSlot(FairSlots);
 
-impl Slots {
+impl FairSlots {
     pub(super) fn new(count: usize) -> Self {
-        Self(Arc::new(Mutex::new(Queues { free_count: count, waiting: BTreeMap::new(), last: None })))
+        Self(Arc::new(Mutex::new(SlotQueues { free_count: count, waiting: BTreeMap::new(), last: None })))
     }
 
     /// Takes a slot when it is the client's turn.
-    pub(super) async fn take(&self, client: Holder) -> Slot {
+    pub(super) async fn take(&self, client: ClientKey) -> FairSlot {
         let slot = {
             let mut queues = self.queues();
             if queues.free_count > 0 {
                 queues.free_count -= 1;
                 queues.last = Some(client);
-                return Slot(self.clone());
+                return FairSlot(self.clone());
             }
             let (request, slot) = oneshot::channel();
             queues.waiting.entry(client).or_default().push_back(request);
@@ -52,14 +52,14 @@ impl Slots {
         slot.await.expect("a request that still waits leaves its queue only with a slot")
     }
 
-    fn queues(&self) -> MutexGuard<'_, Queues> {
+    fn queues(&self) -> MutexGuard<'_, SlotQueues> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Queues {
+impl SlotQueues {
     /// Removes and returns the request that gets a free slot. If there is none, the slot stays free.
-    fn next(&mut self) -> Option<oneshot::Sender<Slot>> {
+    fn next(&mut self) -> Option<oneshot::Sender<FairSlot>> {
         while !self.waiting.is_empty() {
             let behind = self.last.take().map_or(Bound::Unbounded, Bound::Excluded);
             let next = self.waiting.range((behind, Bound::Unbounded)).next().or_else(|| self.waiting.first_key_value());
@@ -80,7 +80,7 @@ impl Queues {
     }
 }
 
-impl Drop for Slot {
+impl Drop for FairSlot {
     fn drop(&mut self) {
         let request = self.0.queues().next();
         // The queues are not locked here, because the slot comes back at once if the request has just ended.
@@ -96,14 +96,14 @@ mod tests {
 
     use super::*;
 
-    fn client(name: &str) -> Holder {
-        Holder::Principal(name.into())
+    fn client(name: &str) -> ClientKey {
+        ClientKey::Principal(name.into())
     }
 
     #[test]
     fn a_client_that_asks_for_little_waits_for_one_job_of_another_client() {
         for name in ["a", "z"] {
-            let slots = Slots::new(2);
+            let slots = FairSlots::new(2);
             let take = |name| Box::pin(slots.take(client(name)));
             let [first, second] = [take("hog"), take("hog")].map(|slot| slot.now_or_never().unwrap());
             let [mut third, mut fourth, mut little] = ["hog", "hog", name].map(take);
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn a_request_that_ends_early_passes_its_slot_on() {
-        let slots = Slots::new(1);
+        let slots = FairSlots::new(1);
         let take = |name| Box::pin(slots.take(client(name)));
         let only = take("a").now_or_never().unwrap();
         let [mut gone, mut late, mut last] = ["b", "c", "d"].map(take);

@@ -72,7 +72,7 @@ struct Inboxes {
 }
 
 /// State that the threads share.
-struct Shared<D: Disk> {
+struct ThreadState<D: Disk> {
     disk: D,
     options: OpenOptions,
     inboxes: Arc<Inboxes>,
@@ -102,7 +102,7 @@ impl StorageThreads {
         let (engine, recovered) = Engine::open(&disk, &options)?;
         let inboxes = Arc::new(Inboxes::default());
         let (log, rows, reads) = lanes(engine, &inboxes);
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(ThreadState {
             disk,
             options,
             inboxes: Arc::clone(&inboxes),
@@ -176,7 +176,7 @@ impl Drop for StorageThreads {
     }
 }
 
-impl<D: Disk> Shared<D> {
+impl<D: Disk> ThreadState<D> {
     fn run_log(&self) {
         loop {
             let idle_after = Some(IDLE_AFTER);
@@ -224,7 +224,7 @@ impl<D: Disk> Shared<D> {
             tracing::error!(store = %self.options.place, %failure, "storage stopped");
             self.doubt(failure);
         }
-        done.is_empty() || self.tell(done)
+        done.is_empty() || self.send_results(done)
     }
 
     /// Opens the files again. Returns `false` if the threads are stopped before that succeeds.
@@ -243,7 +243,7 @@ impl<D: Disk> Shared<D> {
                     *locked(&self.doubt) = self.options.doubt;
                     let (log_lane, rows_lane, read_lane) = lanes(engine, &self.inboxes);
                     (*log, *rows, *reads) = (Some(log_lane), Some(rows_lane), Some(read_lane));
-                    return self.tell(vec![StoreDone::Reopened(Box::new(recovered))]);
+                    return self.send_results(vec![StoreDone::Reopened(Box::new(recovered))]);
                 }
                 Err(error) => {
                     tracing::error!(store = %self.options.place, %error, "storage does not reopen");
@@ -261,7 +261,7 @@ impl<D: Disk> Shared<D> {
     }
 
     /// Sends results. Returns whether they have a receiver.
-    fn tell(&self, done: Vec<StoreDone>) -> bool {
+    fn send_results(&self, done: Vec<StoreDone>) -> bool {
         self.done.send((self.options.place.cell, done)).is_ok()
     }
 

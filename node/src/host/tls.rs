@@ -144,7 +144,7 @@ fn pin_of(ca: &CertificateDer<'_>) -> String {
 }
 
 /// The certificate that a node shows to nodes and native clients, and the authorities that it trusts.
-struct Identity {
+struct CertificateBundle {
     own: Issued,
     roots: Arc<RootCertStore>,
     /// The hash of the CA, for clients.
@@ -153,20 +153,20 @@ struct Identity {
 
 /// The source of a node's certificate: files if there are any, otherwise the cluster secret.
 #[derive(Clone, Debug)]
-pub(super) struct Papers {
+pub(super) struct NodeIdentity {
     pub(super) node: NodeId,
     pub(super) secrets: ClusterSecrets,
     pub(super) files: Option<CertificateFiles>,
 }
 
-impl Papers {
-    fn identity(&self) -> Result<Identity, TlsError> {
+impl NodeIdentity {
+    fn bundle(&self) -> Result<CertificateBundle, TlsError> {
         if let Some(files) = &self.files {
             return files.read(self.node);
         }
         let ca = ClusterCa::derive(self.secrets.first())?;
         let trusted = self.secrets.iter().map(ClusterCa::derive).collect::<Result<Vec<_>, _>>()?;
-        Ok(Identity { own: ca.issue(Role::Node(self.node))?, roots: roots(&trusted)?, pin: ca.pin() })
+        Ok(CertificateBundle { own: ca.issue(Role::Node(self.node))?, roots: roots(&trusted)?, pin: ca.pin() })
     }
 
     /// Returns the names that the node's certificate must contain.
@@ -176,7 +176,7 @@ impl Papers {
 
     /// Returns the hash of the CA, for clients.
     pub(super) fn pin(&self) -> Result<String, TlsError> {
-        Ok(self.identity()?.pin)
+        Ok(self.bundle()?.pin)
     }
 }
 
@@ -195,10 +195,10 @@ pub(super) struct NodeTls {
 impl NodeTls {
     /// Creates the configurations with this node's current certificate. Browsers get the certificates of
     /// `web`.
-    pub(super) fn new(papers: &Papers, web: Arc<WebCertificates>) -> Result<Self, TlsError> {
-        let Identity { own, roots, pin: ca_pin } = papers.identity()?;
+    pub(super) fn new(identity: &NodeIdentity, web: Arc<WebCertificates>) -> Result<Self, TlsError> {
+        let CertificateBundle { own, roots, pin: ca_pin } = identity.bundle()?;
         let key = provider().key_provider.load_private_key(own.key.clone_key()).map_err(TlsError::new)?;
-        let shown = Shown { own: Arc::new(CertifiedKey::new(own.chain.clone(), key)), web };
+        let shown = CertificateResolver { own: Arc::new(CertifiedKey::new(own.chain.clone(), key)), web };
         let dials = |alpn| {
             let own = Issued { chain: own.chain.clone(), key: own.key.clone_key() };
             dialer_config(Arc::clone(&roots), Some(own), alpn)
@@ -210,12 +210,12 @@ impl NodeTls {
 
 /// Chooses the certificate for an incoming connection.
 #[derive(Debug)]
-struct Shown {
+struct CertificateResolver {
     own: Arc<CertifiedKey>,
     web: Arc<WebCertificates>,
 }
 
-impl ResolvesServerCert for Shown {
+impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let is_browser = hello.alpn().is_some_and(|mut names| names.any(|name| name == ALPN_WEB));
         if is_browser { self.web.shown() } else { Some(Arc::clone(&self.own)) }
@@ -313,7 +313,7 @@ fn roots(trusted: &[ClusterCa]) -> Result<Arc<RootCertStore>, TlsError> {
     Ok(Arc::new(roots))
 }
 
-fn server_config(roots: Arc<RootCertStore>, shown: Shown) -> Result<Arc<QuicServerConfig>, TlsError> {
+fn server_config(roots: Arc<RootCertStore>, shown: CertificateResolver) -> Result<Arc<QuicServerConfig>, TlsError> {
     let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider())
         .allow_unauthenticated()
         .build()
@@ -388,7 +388,7 @@ mod tests {
         ClusterCa::derive(&ClusterSecret::new([byte; 32])).unwrap()
     }
 
-    fn identity(issued: &Issued) -> PeerIdentity {
+    fn bundle(issued: &Issued) -> PeerIdentity {
         PeerIdentity(issued.chain.first().cloned())
     }
 
@@ -403,14 +403,14 @@ mod tests {
     #[test]
     fn a_certificate_identifies_one_node_only() {
         let issued = ca(1).issue(Role::Node(NodeId(7))).unwrap();
-        assert_eq!(identity(&issued).check_node(NodeId(7)), Ok(()));
-        assert!(identity(&issued).is_nodes() && identity(&issued).check_node(NodeId(8)).is_err());
+        assert_eq!(bundle(&issued).check_node(NodeId(7)), Ok(()));
+        assert!(bundle(&issued).is_nodes() && bundle(&issued).check_node(NodeId(8)).is_err());
     }
 
     #[test]
     fn a_client_certificate_or_none_does_not_identify_a_node() {
         let issued = ca(1).issue(Role::Client).unwrap();
-        for other in [identity(&issued), PeerIdentity(None)] {
+        for other in [bundle(&issued), PeerIdentity(None)] {
             assert!(!other.is_nodes() && other.check_node(NodeId(7)).is_err());
         }
     }
@@ -424,7 +424,7 @@ mod tests {
     #[test]
     fn all_secrets_are_trusted_and_the_first_one_issues() {
         let secrets = ClusterSecrets::parse(&format!("{}\n{}", "01".repeat(32), "02".repeat(32))).unwrap();
-        let identity = Papers { node: NodeId(7), secrets, files: None }.identity().unwrap();
-        assert_eq!((identity.pin, identity.roots.len()), (ca(1).pin(), 2));
+        let bundle = NodeIdentity { node: NodeId(7), secrets, files: None }.bundle().unwrap();
+        assert_eq!((bundle.pin, bundle.roots.len()), (ca(1).pin(), 2));
     }
 }

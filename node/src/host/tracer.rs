@@ -55,7 +55,7 @@ struct Recorder {
 struct Span {
     own: TraceParent,
     parent: Option<u64>,
-    kind: Kind,
+    kind: SpanKind,
     name: String,
     attributes: Vec<(&'static str, String)>,
     began: Instant,
@@ -66,7 +66,7 @@ struct Span {
 
 /// Kinds of spans, with the numbers of OpenTelemetry.
 #[derive(Clone, Copy, Debug)]
-enum Kind {
+enum SpanKind {
     Internal = 1,
     Server = 2,
     Client = 3,
@@ -110,7 +110,7 @@ impl Tracer {
         if !recorder.records(given) {
             return;
         }
-        let mut span = recorder.span(given, Kind::Server, operation.to_owned(), now);
+        let mut span = recorder.span(given, SpanKind::Server, operation.to_owned(), now);
         span.attributes.extend(name.map(|name| ("shoal.request_id", name.id.to_string())));
         recorder.requests.insert(of, span);
     }
@@ -138,7 +138,7 @@ impl Tracer {
             Traced::Asked { ask, to, what, caller } => {
                 let Some(request) = recorder.requests.get(&caller) else { return };
                 let parent = request.own;
-                let kind = if to == recorder.node { Kind::Internal } else { Kind::Client };
+                let kind = if to == recorder.node { SpanKind::Internal } else { SpanKind::Client };
                 let mut span = recorder.span(Some(parent), kind, format!("replica {what}"), now);
                 span.attributes.push(("shoal.node", to.to_string()));
                 recorder.asks.insert(ask, span);
@@ -158,21 +158,21 @@ impl Tracer {
     }
 
     /// Begins the span of another node's request, which it has announced as part of a trace.
-    pub(super) fn asked(&mut self, of: (LinkId, RequestId), parent: TraceParent, now: Instant) {
+    pub(super) fn peer_asked(&mut self, of: (LinkId, RequestId), parent: TraceParent, now: Instant) {
         let Some(recorder) = &mut self.0 else { return };
         if recorder.answers.len() >= ANSWERS_COUNT_MAX {
             // Requests that were refused before they were decoded remain in the list until now.
             recorder.answers.retain(|_, span| now.since(span.began) <= ANSWER_WITHIN);
         }
         if parent.is_sampled && recorder.answers.len() < ANSWERS_COUNT_MAX {
-            let span = recorder.span(Some(parent), Kind::Server, "answer".to_owned(), now);
+            let span = recorder.span(Some(parent), SpanKind::Server, "answer".to_owned(), now);
             recorder.answers.insert(of, span);
         }
     }
 
     /// Ends the span of another node's request when its last answer is sent. `Admitted` is followed by
     /// another one.
-    pub(super) fn told(&mut self, of: (LinkId, RequestId), response: &PeerResponse, clock: &Clock) {
+    pub(super) fn peer_answered(&mut self, of: (LinkId, RequestId), response: &PeerResponse, clock: &Clock) {
         let Some(recorder) = &mut self.0 else { return };
         if !matches!(response, PeerResponse::Admitted)
             && let Some(span) = recorder.answers.remove(&of)
@@ -212,7 +212,7 @@ impl Recorder {
         is_due
     }
 
-    fn span(&mut self, parent: Option<TraceParent>, kind: Kind, name: String, now: Instant) -> Span {
+    fn span(&mut self, parent: Option<TraceParent>, kind: SpanKind, name: String, now: Instant) -> Span {
         let mut id = || self.ids.next_u64().max(1);
         let trace = parent.map_or_else(|| u128::from(id()) << 64 | u128::from(id()), |parent| parent.trace);
         let own = TraceParent { trace, span: id(), is_sampled: true };

@@ -21,20 +21,20 @@ use tokio::time::{sleep, timeout};
 use tracing::debug;
 use web_transport_proto::{Capsule, ConnectRequest, ConnectResponse, Frame, Settings, SettingsError};
 
-use super::event::Door;
+use super::connection_limit::ConnectionPermit;
+use super::event::EventSender;
 use super::http::WEBTRANSPORT_PATH;
 use super::links::{GOODBYE_WITHIN, HELLO_WITHIN, serve_client};
 use super::origins::Origins;
 use super::outbox::LinkEnd;
-use super::places::Seat;
 
 /// Serves a browser until its session ends, then closes the connection.
-pub(super) async fn serve(connection: &Connection, origins: &Origins, seat: &Seat, door: &Door) {
+pub(super) async fn serve(connection: &Connection, origins: &Origins, permit: &ConnectionPermit, sender: &EventSender) {
     let from = connection.remote_address();
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(STREAMS_COUNT_MAX));
     match timeout(HELLO_WITHIN, Session::accept(connection, origins)).await {
         Ok(Ok(session)) => {
-            let end = session.serve(connection, seat, door).await;
+            let end = session.serve(connection, permit, sender).await;
             debug!(%from, %end, "WebTransport ended");
         }
         Ok(Err(error)) => debug!(%from, %error, "no WebTransport"),
@@ -56,7 +56,7 @@ impl Session {
         let settings = exchange_settings(connection).await?;
         let (mut answer, mut request) = connection.accept_bi().await?;
         let asked = ConnectRequest::read(&mut request).await.map_err(io::Error::other)?;
-        let status = judge(&asked, origins);
+        let status = status_for(&asked, origins);
         ConnectResponse::new(status).write(&mut answer).await.map_err(io::Error::other)?;
         if !status.is_success() {
             part(connection, &mut answer).await;
@@ -71,9 +71,9 @@ impl Session {
         Ok(Self { _settings: settings, request, answer, stream: (send, receive) })
     }
 
-    async fn serve(mut self, connection: &Connection, seat: &Seat, door: &Door) -> LinkEnd {
+    async fn serve(mut self, connection: &Connection, permit: &ConnectionPermit, sender: &EventSender) -> LinkEnd {
         let (send, receive) = self.stream;
-        let client = async { Err::<Infallible, _>(serve_client(receive, send, true, seat, door).await) };
+        let client = async { Err::<Infallible, _>(serve_client(receive, send, true, permit, sender).await) };
         let page = async {
             let Err(_) = tokio::try_join!(keep_alive(&mut self.answer), until_ended(&mut self.request));
             // This also ends the client's conversation, in the normal way.
@@ -86,7 +86,7 @@ impl Session {
             LinkEnd::SlowReader { .. } | LinkEnd::StalledReader { .. } => {
                 let capsule = Capsule::CloseWebTransportSession { code: CLOSE_SLOW_READER, reason: end.to_string() };
                 // If the browser does not read, there may be no room for this message.
-                let _ = timeout(GOODBYE_WITHIN, say(&mut self.answer, &capsule)).await;
+                let _ = timeout(GOODBYE_WITHIN, send_capsule(&mut self.answer, &capsule)).await;
             }
             LinkEnd::GoodbyeSaid => {
                 // The other end closes the connection after it has read the goodbye. Ending the session now
@@ -127,7 +127,7 @@ async fn exchange_settings(connection: &Connection) -> io::Result<(SendStream, V
 }
 
 /// Returns the status for a session request: success if its path and origin are allowed.
-fn judge(asked: &ConnectRequest, origins: &Origins) -> StatusCode {
+fn status_for(asked: &ConnectRequest, origins: &Origins) -> StatusCode {
     let origin = asked.headers.get(ORIGIN).map(|origin| origin.to_str().unwrap_or_default());
     let port = asked.url.port().map_or_else(String::new, |port| format!(":{port}"));
     let authority = format!("{}{port}", asked.url.host_str().unwrap_or_default());
@@ -146,11 +146,11 @@ async fn keep_alive(answer: &mut SendStream) -> Result<Infallible, LinkEnd> {
     loop {
         sleep(BEAT).await;
         // Receivers must ignore messages of this kind.
-        say(answer, &Capsule::Grease { num: 0 }).await?;
+        send_capsule(answer, &Capsule::Grease { num: 0 }).await?;
     }
 }
 
-async fn say(answer: &mut SendStream, capsule: &Capsule) -> io::Result<()> {
+async fn send_capsule(answer: &mut SendStream, capsule: &Capsule) -> io::Result<()> {
     let mut body = BytesMut::new();
     let mut out = BytesMut::new();
     capsule.encode(&mut body);

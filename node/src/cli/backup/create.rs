@@ -10,7 +10,7 @@ use shoal_client::{Client, Cursor, Keyspace, Scan, View};
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::KeyspaceSpec;
 
-use super::directory::{Directory, PartWriter};
+use super::directory::{BackupDirectory, PartWriter};
 use super::manifest::{Manifest, Part, Saved};
 use super::print;
 use crate::cli::connect::Connect;
@@ -40,7 +40,7 @@ pub(in crate::cli) struct Args {
 
 pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let client = connect.open().await?;
-    let directory = Directory::new(args.dir.clone());
+    let directory = BackupDirectory::new(args.dir.clone());
     let _lock = directory.lock()?;
     let mut manifest = match directory.manifest()? {
         Some(manifest) => args.go_on(manifest)?,

@@ -18,11 +18,11 @@ use crate::cli::failure::{BACKUP, DAMAGED, Failure};
 use crate::host::private_files;
 
 /// A directory that contains a backup or will contain one.
-pub(super) struct Directory {
+pub(super) struct BackupDirectory {
     path: PathBuf,
 }
 
-impl Directory {
+impl BackupDirectory {
     pub(super) fn new(path: PathBuf) -> Self {
         Self { path }
     }
@@ -76,7 +76,11 @@ impl Directory {
         let path = self.path.join(saved.file(saved.parts.len()));
         let file = private_files::options().truncate(true).write(true).open(&path);
         let file = file.map_err(|error| Failure::file(&path, &error))?;
-        Ok(PartWriter { path, lines: GzEncoder::new(Noted::new(file), Compression::fast()), part: Part::default() })
+        Ok(PartWriter {
+            path,
+            lines: GzEncoder::new(HashingWriter::new(file), Compression::fast()),
+            part: Part::default(),
+        })
     }
 
     /// Opens the decompressed lines of one file.
@@ -89,7 +93,7 @@ impl Directory {
     pub(super) fn verify(&self, saved: &Saved, bar: &ProgressBar) -> Result<(), Failure> {
         for (number, part) in saved.parts.iter().enumerate() {
             let path = self.path.join(saved.file(number));
-            let mut found = Noted::new(io::sink());
+            let mut found = HashingWriter::new(io::sink());
             let read = File::open(&path).and_then(|mut file| io::copy(&mut file, &mut found));
             read.map_err(|error| Failure::file(&path, &error))?;
             if found.bytes != part.stored_bytes || found.digest() != part.blake3 {
@@ -104,7 +108,7 @@ impl Directory {
 /// A file of records that is being written.
 pub(super) struct PartWriter {
     path: PathBuf,
-    lines: GzEncoder<Noted<File>>,
+    lines: GzEncoder<HashingWriter<File>>,
     part: Part,
 }
 
@@ -136,13 +140,13 @@ impl PartWriter {
 }
 
 /// Counts and hashes the bytes that pass through to another writer.
-struct Noted<W> {
+struct HashingWriter<W> {
     to: W,
     hasher: blake3::Hasher,
     bytes: u64,
 }
 
-impl<W> Noted<W> {
+impl<W> HashingWriter<W> {
     fn new(to: W) -> Self {
         Self { to, hasher: blake3::Hasher::new(), bytes: 0 }
     }
@@ -152,7 +156,7 @@ impl<W> Noted<W> {
     }
 }
 
-impl<W: Write> Write for Noted<W> {
+impl<W: Write> Write for HashingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let count = self.to.write(bytes)?;
         self.hasher.update(&bytes[..count]);
@@ -180,7 +184,7 @@ mod tests {
     use super::*;
 
     /// Writes a complete backup of one keyspace with these records.
-    fn backup(path: &Path, records: &[&str]) -> Directory {
+    fn backup(path: &Path, records: &[&str]) -> BackupDirectory {
         let spec = KeyspaceSpec {
             class: Class { n: 3, r: 0, w: 0 },
             layout: KeyspaceLayout::Key,
@@ -189,7 +193,7 @@ mod tests {
             ttl_s: None,
         };
         let info = KeyspaceInfo { id: KeyspaceId(7), name: KeyspaceName::new("app").unwrap(), spec };
-        let directory = Directory::new(path.to_owned());
+        let directory = BackupDirectory::new(path.to_owned());
         let mut manifest = Manifest::new(&[info], WallTime(1));
         let mut writer = directory.begin(manifest.next().unwrap().0).unwrap();
         records.iter().for_each(|record| writer.add(&[(*record).to_owned()]).unwrap());
@@ -198,7 +202,7 @@ mod tests {
         directory
     }
 
-    fn verify(directory: &Directory) -> Result<(), &'static str> {
+    fn verify(directory: &BackupDirectory) -> Result<(), &'static str> {
         let verified = directory.whole().and_then(|manifest| {
             manifest.keyspaces().iter().try_for_each(|saved| directory.verify(saved, &ProgressBar::hidden()))
         });
@@ -235,7 +239,7 @@ mod tests {
     #[test]
     fn a_locked_directory_admits_one_writer() {
         let dir = tempfile::tempdir().unwrap();
-        let directory = Directory::new(dir.path().join("new"));
+        let directory = BackupDirectory::new(dir.path().join("new"));
         assert_eq!(directory.whole().map(drop).unwrap_err().code(), "backup");
         let lock = directory.lock().unwrap();
         assert_eq!(directory.lock().map(drop).unwrap_err().code(), "io");

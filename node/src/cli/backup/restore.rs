@@ -14,12 +14,12 @@ use serde_json::json;
 use shoal_client::{Client, Keyspace, KeyspaceChange, KeyspaceInfo, KeyspaceSpec};
 use shoal_protocol::address::KeyspaceName;
 
-use super::directory::Directory;
+use super::directory::BackupDirectory;
 use super::manifest::{Manifest, Saved};
 use super::verify;
 use crate::cli::connect::Connect;
 use crate::cli::failure::{BACKUP, CONFIG, Failure, IMPORT, INCOMPLETE, NOT_EMPTY};
-use crate::cli::import::{Import, Tally};
+use crate::cli::import::{Import, LineCounts};
 use crate::cli::keyspace::name;
 use crate::cli::output::{Output, note};
 use crate::cli::progress;
@@ -52,7 +52,7 @@ pub(in crate::cli) struct Args {
 
 /// The state of the keyspace to restore into.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum There {
+enum TargetState {
     Nothing,
     Empty,
     /// It contains an interrupted restore of the same backup.
@@ -62,10 +62,10 @@ enum There {
 }
 
 /// A saved keyspace and the keyspace to write it into.
-struct Target<'a> {
+struct RestoreTarget<'a> {
     saved: &'a Saved,
     into: &'a KeyspaceName,
-    there: There,
+    there: TargetState,
     /// Number of records that differ from the current data; counted only in a dry run.
     differing: Option<u64>,
 }
@@ -74,7 +74,7 @@ struct Target<'a> {
 struct Restore<'a> {
     connect: &'a Connect,
     client: Client,
-    directory: Directory,
+    directory: BackupDirectory,
     /// Directory with the progress of the restore.
     memory: PathBuf,
     /// Whether the restore writes into a keyspace in use.
@@ -82,7 +82,7 @@ struct Restore<'a> {
 }
 
 pub(in crate::cli) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
-    let directory = Directory::new(args.dir.clone());
+    let directory = BackupDirectory::new(args.dir.clone());
     let manifest = directory.whole()?;
     let chosen = args.chosen(&manifest)?;
     verify(&directory, &chosen)?;
@@ -95,16 +95,16 @@ pub(in crate::cli) async fn run(args: Args, connect: &Connect, out: &mut Output)
         let into = args.into.as_ref().unwrap_or(&saved.name);
         let there = restore.look(saved, into).await?;
         let differing = if args.dry_run && args.as_new { Some(restore.differing(saved, into).await?) } else { None };
-        targets.push(Target { saved, into, there, differing });
+        targets.push(RestoreTarget { saved, into, there, differing });
     }
     if args.dry_run {
         return print(&targets, out);
     }
 
-    let mut all = Tally::default();
-    for Target { saved, into, there, differing: _ } in targets {
+    let mut all = LineCounts::default();
+    for RestoreTarget { saved, into, there, differing: _ } in targets {
         let tally = restore.restore(saved, into, there).await?;
-        let Tally { imported, failed, .. } = tally;
+        let LineCounts { imported, failed, .. } = tally;
         if out.is_json() {
             out.document(&json!({ "keyspace": saved.name, "into": into, "records": imported, "failed": failed }))?;
         } else {
@@ -119,7 +119,7 @@ pub(in crate::cli) async fn run(args: Args, connect: &Connect, out: &mut Output)
         forget(&restore.memory).map_err(|error| Failure::file(&restore.memory, &error))?;
     }
 
-    let Tally { lines, failed, .. } = all;
+    let LineCounts { lines, failed, .. } = all;
     if failed == 0 {
         Ok(())
     } else {
@@ -155,20 +155,20 @@ impl Args {
 
 impl Restore<'_> {
     /// Determines the state of the keyspace to restore into, and fails if the restore must not write to it.
-    async fn look(&self, saved: &Saved, into: &KeyspaceName) -> Result<There, Failure> {
+    async fn look(&self, saved: &Saved, into: &KeyspaceName) -> Result<TargetState, Failure> {
         let info = match self.client.show_keyspace(into.as_str()).await {
-            Err(error) if error.code() == "unknown_keyspace" && !self.as_new => return Ok(There::Nothing),
+            Err(error) if error.code() == "unknown_keyspace" && !self.as_new => return Ok(TargetState::Nothing),
             found => found?,
         };
         if self.memory_of(&info).exists() {
-            return Ok(There::Begun);
+            return Ok(TargetState::Begun);
         }
 
         if self.as_new {
             let is_same = info.spec.layout == KeyspaceSpec::from(saved.settings).layout;
             let failure =
                 || Failure::new(CONFIG, format!("`{into}` and the saved `{}` have different layouts", saved.name));
-            return if is_same { Ok(There::Living) } else { Err(failure()) };
+            return if is_same { Ok(TargetState::Living) } else { Err(failure()) };
         }
 
         // An existing keyspace must be empty, and have matching settings.
@@ -193,25 +193,25 @@ impl Restore<'_> {
                 Failure::new(CONFIG, failure).hint("drop it; the restore then creates it with the saved settings")
             );
         }
-        Ok(There::Empty)
+        Ok(TargetState::Empty)
     }
 
     /// Writes all records of a keyspace.
-    async fn restore(&self, saved: &Saved, into: &KeyspaceName, there: There) -> Result<Tally, Failure> {
+    async fn restore(&self, saved: &Saved, into: &KeyspaceName, there: TargetState) -> Result<LineCounts, Failure> {
         let settings = KeyspaceSpec::from(saved.settings);
         match there {
-            There::Nothing => {
+            TargetState::Nothing => {
                 self.client.create_keyspace(into.as_str(), KeyspaceSpec { ttl_s: None, ..settings }).await?;
             }
-            There::Empty | There::Living => {}
-            There::Begun => note(format_args!("note: continuing the interrupted restore into {into}")),
+            TargetState::Empty | TargetState::Living => {}
+            TargetState::Begun => note(format_args!("note: continuing the interrupted restore into {into}")),
         }
 
         let keyspace = self.client.keyspace(into.as_str()).await?;
         let memory = self.memory_of(keyspace.info());
         private_files::make_directory(&memory).map_err(|error| Failure::file(&memory, &error))?;
 
-        let mut all = Tally::default();
+        let mut all = LineCounts::default();
         for (number, part) in saved.parts.iter().enumerate() {
             let file = saved.file(number);
             let mut import = self.import(&keyspace, &memory.join(&file))?;
@@ -260,16 +260,16 @@ fn forget(memory: &Path) -> io::Result<()> {
     std::fs::remove_dir_all(forgotten)
 }
 
-fn print(targets: &[Target<'_>], out: &mut Output) -> Result<(), Failure> {
+fn print(targets: &[RestoreTarget<'_>], out: &mut Output) -> Result<(), Failure> {
     let word = |there| match there {
-        There::Nothing => "new",
-        There::Empty => "empty",
-        There::Begun => "begun",
-        There::Living => "in use",
+        TargetState::Nothing => "new",
+        TargetState::Empty => "empty",
+        TargetState::Begun => "begun",
+        TargetState::Living => "in use",
     };
 
     if out.is_json() {
-        return targets.iter().try_for_each(|Target { saved, into, there, differing }| {
+        return targets.iter().try_for_each(|RestoreTarget { saved, into, there, differing }| {
             let records = saved.total().records;
             let state = word(*there);
             let name = &saved.name;
@@ -280,7 +280,7 @@ fn print(targets: &[Target<'_>], out: &mut Output) -> Result<(), Failure> {
     }
 
     let head = ["KEYSPACE", "RECORDS", "INTO", "STATE"].map(str::to_owned).to_vec();
-    let rows = targets.iter().map(|Target { saved, into, there, differing }| {
+    let rows = targets.iter().map(|RestoreTarget { saved, into, there, differing }| {
         let differing = differing.map_or_else(String::new, |count| format!(", {count} records differ"));
         let state = format!("{}{differing}", word(*there));
         vec![saved.name.to_string(), saved.total().records.to_string(), into.to_string(), state]

@@ -9,7 +9,7 @@ use shoal_protocol::client::KeyspaceLayout;
 use shoal_protocol::object::{Conflict, Operation};
 
 use super::Args;
-use super::mix::{Action, Content, Mix};
+use super::mix::{BenchAction, Content, Mix};
 use crate::cli::failure::Failure;
 
 /// The keys of one mix, used over one connection to each node.
@@ -42,7 +42,9 @@ impl Keys {
                 let names = (0..args.collections).map(|n| keyspace.collection(format!("bench-{n}")));
                 names.collect::<Result<_, _>>()?
             }
-            KeyspaceLayout::Key if args.collections > 1 || mix.shares().iter().any(|(of, _)| *of == Action::Scan) => {
+            KeyspaceLayout::Key
+                if args.collections > 1 || mix.shares().iter().any(|(of, _)| *of == BenchAction::Scan) =>
+            {
                 return Err(other("has no collections"));
             }
             KeyspaceLayout::Key => Vec::new(),

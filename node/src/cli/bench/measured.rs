@@ -7,13 +7,13 @@ use std::time::{Duration, Instant, SystemTime};
 
 use hdrhistogram::Histogram;
 
-use super::mix::Action;
+use super::mix::BenchAction;
 use super::usage::Usage;
 
 /// The sum over all phases of a mix.
 #[derive(Debug)]
 pub(super) struct Measured {
-    pub(super) actions: BTreeMap<Action, Histogram<u64>>,
+    pub(super) actions: BTreeMap<BenchAction, Histogram<u64>>,
     /// Measurements per second, by the start time of the operations.
     pub(super) timeline: Vec<Second>,
     pub(super) time: Duration,
@@ -58,7 +58,7 @@ impl Measured {
     }
 
     /// Records an operation that began at `since_start` within its phase.
-    pub(super) fn record(&mut self, action: Action, since_start: Duration, done: Result<Duration, String>) {
+    pub(super) fn record(&mut self, action: BenchAction, since_start: Duration, done: Result<Duration, String>) {
         let round = self.rounds.len();
         let first = self.timeline.iter().rposition(|second| second.round != round).map_or(0, |last| last + 1);
         let at = first + since_start.as_secs() as usize;
@@ -119,16 +119,16 @@ mod tests {
     fn an_operation_counts_in_the_second_and_round_of_its_start() {
         let mut measured = Measured::new();
         let took = |ms| Ok(Duration::from_millis(ms));
-        measured.record(Action::Get, Duration::from_millis(1_500), took(3));
-        measured.record(Action::Put, Duration::from_millis(900), took(2_000));
+        measured.record(BenchAction::Get, Duration::from_millis(1_500), took(3));
+        measured.record(BenchAction::Put, Duration::from_millis(900), took(2_000));
         measured.end_round(Duration::from_secs(1), &Usage::default());
         measured.begin_round();
-        measured.record(Action::Put, Duration::ZERO, Err("no".into()));
+        measured.record(BenchAction::Put, Duration::ZERO, Err("no".into()));
         let seen: Vec<_> =
             measured.timeline.iter().map(|second| (second.round, second.latency.len(), second.errors)).collect();
         assert_eq!(seen, [(0, 1, 0), (0, 1, 0), (1, 0, 1)]);
         assert_eq!(measured.timeline[1].began, measured.timeline[0].began + Duration::from_secs(1));
         assert_eq!((measured.count(), measured.errors, &measured.rounds[..]), (2, 1, &[2.0][..]));
-        assert_eq!(measured.latency().value_at_quantile(0.5), measured.actions[&Action::Get].max());
+        assert_eq!(measured.latency().value_at_quantile(0.5), measured.actions[&BenchAction::Get].max());
     }
 }

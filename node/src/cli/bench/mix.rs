@@ -43,7 +43,7 @@ pub(super) enum Content {
 
 /// One operation on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Action {
+pub(super) enum BenchAction {
     Get,
     Put,
     /// A put of a new key.
@@ -73,21 +73,21 @@ impl Mix {
     }
 
     /// Returns the actions with their shares, which add up to 100.
-    pub(super) const fn shares(self) -> &'static [(Action, u64)] {
+    pub(super) const fn shares(self) -> &'static [(BenchAction, u64)] {
         match self {
-            Self::Put => &[(Action::Put, 100)],
-            Self::Get | Self::C => &[(Action::Get, 100)],
-            Self::A => &[(Action::Get, 50), (Action::Put, 50)],
-            Self::B => &[(Action::Get, 95), (Action::Put, 5)],
-            Self::D => &[(Action::Get, 95), (Action::Insert, 5)],
-            Self::E => &[(Action::Scan, 95), (Action::Insert, 5)],
-            Self::F => &[(Action::Get, 50), (Action::Modify, 50)],
-            Self::Counter => &[(Action::CounterAdd, 100)],
-            Self::Set => &[(Action::SetAdd, 100)],
+            Self::Put => &[(BenchAction::Put, 100)],
+            Self::Get | Self::C => &[(BenchAction::Get, 100)],
+            Self::A => &[(BenchAction::Get, 50), (BenchAction::Put, 50)],
+            Self::B => &[(BenchAction::Get, 95), (BenchAction::Put, 5)],
+            Self::D => &[(BenchAction::Get, 95), (BenchAction::Insert, 5)],
+            Self::E => &[(BenchAction::Scan, 95), (BenchAction::Insert, 5)],
+            Self::F => &[(BenchAction::Get, 50), (BenchAction::Modify, 50)],
+            Self::Counter => &[(BenchAction::CounterAdd, 100)],
+            Self::Set => &[(BenchAction::SetAdd, 100)],
         }
     }
 
-    pub(super) fn choose(self, rng: &mut impl Rng) -> Action {
+    pub(super) fn choose(self, rng: &mut impl Rng) -> BenchAction {
         let mut left = rng.next_u64() % 100;
         for (action, share) in self.shares() {
             if left < *share {
@@ -116,7 +116,7 @@ impl Mix {
     }
 }
 
-impl Action {
+impl BenchAction {
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::Get => "get",
@@ -156,7 +156,7 @@ mod tests {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
         for mix in Mix::value_variants() {
             assert_eq!(mix.shares().iter().map(|(_, share)| share).sum::<u64>(), 100, "{mix:?}");
-            let chosen: Vec<Action> = (0..10_000).map(|_| mix.choose(&mut rng)).collect();
+            let chosen: Vec<BenchAction> = (0..10_000).map(|_| mix.choose(&mut rng)).collect();
             for (action, share) in mix.shares() {
                 let found = chosen.iter().filter(|chosen| *chosen == action).count() as u64;
                 assert!(found.abs_diff(share * 100) < 200, "{mix:?}: {found} {action:?}");

@@ -20,7 +20,7 @@ use tokio::time::{interval, sleep_until};
 use super::Args;
 use super::keys::Keys;
 use super::measured::Measured;
-use super::mix::{Action, Mix};
+use super::mix::{BenchAction, Mix};
 
 pub(super) struct Phase<'a> {
     mix: Mix,
@@ -96,36 +96,42 @@ impl<'a> Phase<'a> {
         Some(if now - due < TIMER_STEP { now } else { due })
     }
 
-    async fn perform(&self, action: Action, keys: &Keys, bytes: &mut [u8], rng: &mut ChaCha8Rng) -> Result<(), Error> {
+    async fn perform(
+        &self,
+        action: BenchAction,
+        keys: &Keys,
+        bytes: &mut [u8],
+        rng: &mut ChaCha8Rng,
+    ) -> Result<(), Error> {
         let distribution = self.args.distribution.unwrap_or(self.mix.distribution());
         let number = match action {
-            Action::Insert => self.registers_count.replace(self.registers_count.get() + 1),
-            Action::Get | Action::Put | Action::Scan | Action::Modify => {
+            BenchAction::Insert => self.registers_count.replace(self.registers_count.get() + 1),
+            BenchAction::Get | BenchAction::Put | BenchAction::Scan | BenchAction::Modify => {
                 distribution.choose(self.registers_count.get(), rng)
             }
-            Action::CounterAdd | Action::SetAdd => distribution.choose(self.args.keys.into(), rng),
+            BenchAction::CounterAdd | BenchAction::SetAdd => distribution.choose(self.args.keys.into(), rng),
         };
 
-        if let (Action::Scan, Some(collection)) = (action, keys.collection(number)) {
+        if let (BenchAction::Scan, Some(collection)) = (action, keys.collection(number)) {
             let limit = 1 + rng.next_u64() % SCAN_ROWS_MAX;
             return collection.scan().limit(limit).page().await.map(drop);
         }
 
         let key = keys.key(number)?;
-        if matches!(action, Action::Get | Action::Modify) {
+        if matches!(action, BenchAction::Get | BenchAction::Modify) {
             key.read().await?;
         }
 
         let operation = match action {
-            Action::Get | Action::Scan => return Ok(()),
-            Action::Put | Action::Insert | Action::Modify => {
+            BenchAction::Get | BenchAction::Scan => return Ok(()),
+            BenchAction::Put | BenchAction::Insert | BenchAction::Modify => {
                 if let Some(front) = bytes.first_chunk_mut() {
                     *front = rng.next_u64().to_be_bytes();
                 }
                 Operation::Put { value: value::bytes(bytes.to_vec()) }
             }
-            Action::CounterAdd => Operation::CounterAdd { by: 1 },
-            Action::SetAdd => {
+            BenchAction::CounterAdd => Operation::CounterAdd { by: 1 },
+            BenchAction::SetAdd => {
                 let element = rng.next_u64() % u64::from(self.args.elements);
                 Operation::SetAdd { element: Element::Int(element.cast_signed()) }
             }

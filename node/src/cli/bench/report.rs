@@ -6,12 +6,12 @@ use hdrhistogram::{Counter, Histogram};
 use serde_json::{Map, Value as Json, json};
 
 use super::measured::{Measured, Second};
-use super::{Args, Subject};
+use super::{Args, Workload};
 use crate::cli::failure::Failure;
 use crate::cli::output::{Output, note};
 
-pub(super) fn print(args: &Args, pids: &[u32], subjects: &[Subject], out: &mut Output) -> Result<(), Failure> {
-    for Subject { mix, measured, .. } in subjects {
+pub(super) fn print(args: &Args, pids: &[u32], subjects: &[Workload], out: &mut Output) -> Result<(), Failure> {
+    for Workload { mix, measured, .. } in subjects {
         let name = mix.name();
         let reached = per_second(measured);
         if let Some(error) = &measured.last_error {
@@ -50,7 +50,7 @@ pub(super) fn print(args: &Args, pids: &[u32], subjects: &[Subject], out: &mut O
 }
 
 /// Returns one row for the mix, and one per action if there are several.
-fn rows(Subject { mix, measured, .. }: &Subject, are_nodes_here: bool) -> Vec<Vec<String>> {
+fn rows(Workload { mix, measured, .. }: &Workload, are_nodes_here: bool) -> Vec<Vec<String>> {
     let nodes = |amount: f64| if are_nodes_here { format!("{amount:.1}") } else { "-".to_owned() };
     let usage = &measured.usage;
     let used = [
@@ -76,7 +76,7 @@ fn rows(Subject { mix, measured, .. }: &Subject, are_nodes_here: bool) -> Vec<Ve
     rows
 }
 
-fn document(args: &Args, pids: &[u32], Subject { mix, measured, .. }: &Subject) -> Json {
+fn document(args: &Args, pids: &[u32], Workload { mix, measured, .. }: &Workload) -> Json {
     let usage = &measured.usage;
     let nodes = |value: f64| (!pids.is_empty()).then_some(value);
     let actions: Map<_, _> = measured.actions.iter().map(|(a, latency)| (a.name().into(), summary(latency))).collect();

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::super::connect::DevNode;
 use super::super::failure::{ENDED, Failure};
-use super::Directory;
+use super::DevDirectory;
 use crate::host::private_files;
 
 /// A node, running or stopped.
@@ -36,7 +36,7 @@ impl Child {
     /// are the first two of `addresses`: if one loses its data, it learns from the other that there is a
     /// cluster (docs/design/layouts.md#formation).
     pub(super) fn new(
-        directory: &Directory,
+        directory: &DevDirectory,
         index: usize,
         address: SocketAddr,
         addresses: &[SocketAddr],

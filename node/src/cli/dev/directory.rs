@@ -15,13 +15,13 @@ use crate::host::secret::{ClusterSecrets, SECRET_BYTES};
 use crate::host::tls::ClusterCa;
 
 /// An open and locked directory.
-pub(super) struct Directory {
+pub(super) struct DevDirectory {
     path: PathBuf,
     secrets: ClusterSecrets,
     _lock: File,
 }
 
-impl Directory {
+impl DevDirectory {
     /// Opens the directory, or creates it for this number of nodes.
     pub(super) fn open(path: &Path, nodes: u16) -> Result<Self, Failure> {
         private_files::make_directory(path).map_err(|error| Failure::file(path, &error))?;
@@ -142,12 +142,12 @@ mod tests {
     #[test]
     fn a_directory_keeps_its_secret_and_size_and_admits_one_cluster() {
         let dir = tempfile::tempdir().unwrap();
-        let first = Directory::open(dir.path(), 3).unwrap();
+        let first = DevDirectory::open(dir.path(), 3).unwrap();
         let url = first.url(std::iter::empty()).unwrap();
-        assert_eq!(Directory::open(dir.path(), 3).err().map(|failure| failure.code()), Some("data_dir"));
+        assert_eq!(DevDirectory::open(dir.path(), 3).err().map(|failure| failure.code()), Some("data_dir"));
         drop(first);
-        assert_eq!(Directory::open(dir.path(), 5).err().map(|failure| failure.code()), Some("config"));
-        let again = Directory::open(dir.path(), 3).unwrap();
+        assert_eq!(DevDirectory::open(dir.path(), 5).err().map(|failure| failure.code()), Some("config"));
+        let again = DevDirectory::open(dir.path(), 3).unwrap();
         assert_eq!(again.url(std::iter::empty()).unwrap(), url);
     }
 
@@ -156,7 +156,7 @@ mod tests {
     fn only_the_owner_can_read_the_secret() {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().unwrap();
-        let directory = Directory::open(dir.path(), 3).unwrap();
+        let directory = DevDirectory::open(dir.path(), 3).unwrap();
         assert_eq!(directory.secret_file().metadata().unwrap().permissions().mode() & 0o077, 0);
     }
 }

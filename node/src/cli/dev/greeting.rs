@@ -5,10 +5,10 @@ use serde_json::json;
 use super::super::connect::{DEV_DIR_DEFAULT, DevInfo};
 use super::super::failure::Failure;
 use super::super::output::Output;
-use super::Directory;
+use super::DevDirectory;
 
 /// Prints the addresses, and commands to try.
-pub(super) fn print(directory: &Directory, info: &DevInfo, has_demo: bool, out: &mut Output) -> Result<(), Failure> {
+pub(super) fn print(directory: &DevDirectory, info: &DevInfo, has_demo: bool, out: &mut Output) -> Result<(), Failure> {
     if out.is_json() {
         let nodes = info.nodes.iter().map(|node| {
             json!({
@@ -24,7 +24,7 @@ pub(super) fn print(directory: &Directory, info: &DevInfo, has_demo: bool, out: 
     out.flush()
 }
 
-fn text(directory: &Directory, info: &DevInfo, has_demo: bool, out: &mut Output) -> Result<(), Failure> {
+fn text(directory: &DevDirectory, info: &DevInfo, has_demo: bool, out: &mut Output) -> Result<(), Failure> {
     let shoal = std::env::args().next().unwrap_or_else(|| "shoal".to_owned());
     let nodes_count = info.nodes.len();
     out.line(format_args!("{nodes_count} nodes serve; data and logs are in {}", directory.path().display()))?;

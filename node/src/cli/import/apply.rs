@@ -18,24 +18,24 @@ use shoal_protocol::time::{Instant, Now};
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
-use super::ledger::{CountId, Counted, Ledger, Progress};
-use super::plan::{Counters, Step, is_blind, steps};
-use super::{Chunk, RETRY_FOR};
+use super::ledger::{CountId, Counted, ImportProgress, Ledger};
+use super::plan::{Counters, ImportStep, is_blind, steps};
+use super::{LineChunk, RETRY_FOR};
 use crate::cli::connect::Connect;
 use crate::cli::failure::Failure;
 use crate::host::clock::wall_time;
-use crate::host::record::Record;
+use crate::host::record::JsonRecord;
 
 /// A line with a valid record.
 #[derive(Clone, Debug)]
-pub(super) struct Line {
+pub(super) struct ValidLine {
     pub(super) number: u64,
     pub(super) hash: [u8; 16],
-    pub(super) record: Record,
+    pub(super) record: JsonRecord,
 }
 
 /// The number of a line, and the reason if it was not imported.
-pub(super) type Outcome = (u64, Result<(), String>);
+pub(super) type LineOutcome = (u64, Result<(), String>);
 
 /// Applies chunks, several concurrently.
 pub(super) struct Applier<'a> {
@@ -51,8 +51,8 @@ pub(super) struct Applier<'a> {
 }
 
 /// A line that is not yet applied, and its key.
-struct Open {
-    line: Line,
+struct PendingLine {
+    line: ValidLine,
     key: Key,
     place: Place,
 }
@@ -88,8 +88,8 @@ impl<'a> Applier<'a> {
     ///
     /// # Errors
     /// The cluster did not answer for `RETRY_FOR`, or an error would affect other lines as well.
-    pub(super) async fn apply(&self, chunk: Chunk) -> Result<(Progress, Vec<Outcome>), Failure> {
-        let mut outcomes: Vec<Outcome> = chunk.bad.into_iter().map(|(number, why)| (number, Err(why))).collect();
+    pub(super) async fn apply(&self, chunk: LineChunk) -> Result<(ImportProgress, Vec<LineOutcome>), Failure> {
+        let mut outcomes: Vec<LineOutcome> = chunk.bad.into_iter().map(|(number, why)| (number, Err(why))).collect();
         let mut open = self.open(chunk.lines, &mut outcomes);
         let mut waited = Duration::ZERO;
         let mut pause = PAUSE_FIRST;
@@ -125,7 +125,7 @@ impl<'a> Applier<'a> {
     }
 
     /// Counts the lines of a chunk that differ from the current data or cannot be applied, without writing.
-    pub(super) async fn differing(&self, chunk: Chunk) -> Result<u64, Failure> {
+    pub(super) async fn differing(&self, chunk: LineChunk) -> Result<u64, Failure> {
         let mut refused = Vec::new();
         let open = self.open(chunk.lines, &mut refused);
         let mut count = (chunk.bad.len() + refused.len()) as u64;
@@ -140,18 +140,18 @@ impl<'a> Applier<'a> {
     }
 
     /// Finds the key of each line. A line without a valid key is added to `refused`.
-    fn open(&self, lines: Vec<Line>, refused: &mut Vec<Outcome>) -> Vec<Open> {
+    fn open(&self, lines: Vec<ValidLine>, refused: &mut Vec<LineOutcome>) -> Vec<PendingLine> {
         let mut open = Vec::new();
         for line in lines {
             match self.key(&line.record) {
-                Ok((key, place)) => open.push(Open { line, key, place }),
+                Ok((key, place)) => open.push(PendingLine { line, key, place }),
                 Err(error) => refused.push((line.number, Err(coded(&error)))),
             }
         }
         open
     }
 
-    fn key(&self, record: &Record) -> Result<(Key, Place), Error> {
+    fn key(&self, record: &JsonRecord) -> Result<(Key, Place), Error> {
         let key = match &record.collection {
             Some(collection) => self.keyspace.collection(collection.clone())?.key(record.key.clone())?,
             None => self.keyspace.key(record.key.clone())?,
@@ -161,7 +161,7 @@ impl<'a> Applier<'a> {
     }
 
     /// Tries to apply every line, in order.
-    async fn attempt(&self, lines: &[Open]) -> Result<Vec<Tried>, Failure> {
+    async fn attempt(&self, lines: &[PendingLine]) -> Result<Vec<Tried>, Failure> {
         let conflict = self.keyspace.info().spec.conflict;
         let mut tried: Vec<Option<Tried>> = lines.iter().map(|_| None).collect();
         let snapshots = self.read(lines, &mut tried).await?;
@@ -177,11 +177,11 @@ impl<'a> Applier<'a> {
                 Ok(steps) => {
                     for step in steps {
                         match step {
-                            Step::Operate(operation) => {
+                            ImportStep::Operate(operation) => {
                                 add(&mut batch, &open.key, snapshot, operation);
                                 batched.push(at);
                             }
-                            Step::Count(number, operation) => counts.push((at, open.count_id(number), operation)),
+                            ImportStep::Count(number, operation) => counts.push((at, open.count_id(number), operation)),
                         }
                     }
                 }
@@ -196,7 +196,7 @@ impl<'a> Applier<'a> {
     }
 
     /// Reads the keys of lines that depend on the current data.
-    async fn read(&self, lines: &[Open], tried: &mut [Option<Tried>]) -> Result<Vec<Option<Snapshot>>, Failure> {
+    async fn read(&self, lines: &[PendingLine], tried: &mut [Option<Tried>]) -> Result<Vec<Option<Snapshot>>, Failure> {
         let conflict = self.keyspace.info().spec.conflict;
         let mut snapshots: Vec<Option<Snapshot>> = lines.iter().map(|_| None).collect();
         let to_read = lines.iter().enumerate().filter(|(_, open)| !is_blind(&open.line.record.view, conflict));
@@ -222,7 +222,7 @@ impl<'a> Applier<'a> {
     /// outcome of the previous one.
     async fn count(
         &self,
-        lines: &[Open],
+        lines: &[PendingLine],
         counts: Vec<(usize, CountId, Operation)>,
         tried: &mut [Option<Tried>],
     ) -> Result<(), Failure> {
@@ -300,7 +300,7 @@ impl<'a> Applier<'a> {
     }
 }
 
-impl Open {
+impl PendingLine {
     fn count_id(&self, index: u32) -> CountId {
         CountId { line: self.line.number, hash: self.line.hash, index }
     }

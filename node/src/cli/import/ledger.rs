@@ -22,7 +22,7 @@ use crate::host::private_files;
 
 /// A position in the input; everything before it is processed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Progress {
+pub(super) struct ImportProgress {
     /// Offset in bytes.
     pub(super) offset: u64,
     /// Number of lines.
@@ -53,11 +53,11 @@ pub(super) enum Counted {
 }
 
 #[derive(Serialize, Deserialize)]
-enum Entry {
+enum LedgerEntry {
     Head { version: u16, scope: String },
     Bound(CountId, Box<BoundOperation>),
     Done(CountId),
-    Settled(Progress),
+    Settled(ImportProgress),
     Finished,
 }
 
@@ -67,7 +67,7 @@ pub(super) struct Ledger {
     path: PathBuf,
     file: File,
     counted: BTreeMap<CountId, Counted>,
-    progress: Option<Progress>,
+    progress: Option<ImportProgress>,
 }
 
 impl Ledger {
@@ -103,13 +103,13 @@ impl Ledger {
         let cut = ledger.file.set_len(valid as u64).and_then(|()| ledger.file.seek(SeekFrom::End(0)));
         cut.map_err(|error| Failure::file(path, &error))?;
         if valid == 0 {
-            ledger.write(&[Entry::Head { version: VERSION, scope: scope.to_owned() }])?;
+            ledger.write(&[LedgerEntry::Head { version: VERSION, scope: scope.to_owned() }])?;
         }
         Ok(ledger)
     }
 
     /// Returns the position where an interrupted import continues; `None` at the start.
-    pub(super) const fn progress(&self) -> Option<Progress> {
+    pub(super) const fn progress(&self) -> Option<ImportProgress> {
         self.progress
     }
 
@@ -120,7 +120,8 @@ impl Ledger {
 
     /// Stores operations before they are sent.
     pub(super) fn bind(&mut self, operations: Vec<(CountId, BoundOperation)>) -> Result<(), Failure> {
-        let entries: Vec<_> = operations.into_iter().map(|(id, bound)| Entry::Bound(id, Box::new(bound))).collect();
+        let entries: Vec<_> =
+            operations.into_iter().map(|(id, bound)| LedgerEntry::Bound(id, Box::new(bound))).collect();
         self.write(&entries)?;
         for entry in entries {
             self.learn(entry, None);
@@ -130,41 +131,41 @@ impl Ledger {
 
     /// Marks operations as acknowledged. If this is lost, they are sent once more, without effect.
     pub(super) fn done(&mut self, operations: &[CountId]) -> Result<(), Failure> {
-        self.write(&operations.iter().copied().map(Entry::Done).collect::<Vec<_>>())?;
+        self.write(&operations.iter().copied().map(LedgerEntry::Done).collect::<Vec<_>>())?;
         self.counted.extend(operations.iter().map(|id| (*id, Counted::Done)));
         Ok(())
     }
 
     /// Stores the position up to which everything is processed.
-    pub(super) fn advance(&mut self, progress: &Progress) -> Result<(), Failure> {
-        self.write(&[Entry::Settled(*progress)])
+    pub(super) fn advance(&mut self, progress: &ImportProgress) -> Result<(), Failure> {
+        self.write(&[LedgerEntry::Settled(*progress)])
     }
 
     /// Marks the import as complete, so that the next one starts at the beginning.
     pub(super) fn finish(&mut self) -> Result<(), Failure> {
-        self.write(&[Entry::Finished])
+        self.write(&[LedgerEntry::Finished])
     }
 
     /// Applies an entry to the state in memory; `None` if the file belongs to another import.
-    fn learn(&mut self, entry: Entry, as_first_of: Option<&str>) -> Option<()> {
+    fn learn(&mut self, entry: LedgerEntry, as_first_of: Option<&str>) -> Option<()> {
         match (entry, as_first_of) {
-            (Entry::Head { version, scope }, Some(expected)) => {
+            (LedgerEntry::Head { version, scope }, Some(expected)) => {
                 return (version == VERSION && scope == expected).then_some(());
             }
-            (Entry::Head { .. }, None) | (_, Some(_)) => return None,
-            (Entry::Bound(id, bound), None) => {
+            (LedgerEntry::Head { .. }, None) | (_, Some(_)) => return None,
+            (LedgerEntry::Bound(id, bound), None) => {
                 self.counted.insert(id, Counted::Bound(bound));
             }
-            (Entry::Done(id), None) => {
+            (LedgerEntry::Done(id), None) => {
                 self.counted.insert(id, Counted::Done);
             }
-            (Entry::Settled(progress), None) => self.progress = Some(progress),
-            (Entry::Finished, None) => self.progress = None,
+            (LedgerEntry::Settled(progress), None) => self.progress = Some(progress),
+            (LedgerEntry::Finished, None) => self.progress = None,
         }
         Some(())
     }
 
-    fn write(&mut self, entries: &[Entry]) -> Result<(), Failure> {
+    fn write(&mut self, entries: &[LedgerEntry]) -> Result<(), Failure> {
         let Self { path, file, .. } = self;
         let mut bytes = Vec::new();
         for entry in entries {
@@ -172,14 +173,14 @@ impl Ledger {
             bytes.extend_from_slice(&u32::try_from(entry_bytes.len()).unwrap_or(u32::MAX).to_be_bytes());
             bytes.extend_from_slice(&entry_bytes);
         }
-        let must_last = entries.iter().any(|entry| matches!(entry, Entry::Head { .. } | Entry::Bound(..)));
+        let must_last = entries.iter().any(|entry| matches!(entry, LedgerEntry::Head { .. } | LedgerEntry::Bound(..)));
         let written = file.write_all(&bytes).and_then(|()| if must_last { file.sync_data() } else { Ok(()) });
         written.map_err(|error| Failure::file(path, &error))
     }
 }
 
 /// Decodes the first entry and returns its length; `None` if it is incomplete.
-fn entry_at(bytes: &[u8]) -> Option<(Entry, usize)> {
+fn entry_at(bytes: &[u8]) -> Option<(LedgerEntry, usize)> {
     let (length, rest) = bytes.split_first_chunk::<4>()?;
     let length = u32::from_be_bytes(*length) as usize;
     let entry = codec::decode(rest.get(..length)?).ok()?;
@@ -201,7 +202,7 @@ mod tests {
     fn a_reopened_ledger_has_the_bound_operations_and_the_progress() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state/ledger");
-        let progress = Progress { offset: 10, line: 2, ..Progress::default() };
+        let progress = ImportProgress { offset: 10, line: 2, ..ImportProgress::default() };
         let mut ledger = Ledger::open(&path, "here").unwrap();
         ledger.bind(vec![(id(1), bound(1)), (id(2), bound(2))]).unwrap();
         ledger.done(&[id(1)]).unwrap();

@@ -5,17 +5,17 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 
-use super::ledger::Progress;
+use super::ledger::ImportProgress;
 use crate::cli::failure::{CONFIG, Failure};
 
 /// A stream that is read line by line.
 pub(super) struct Lines<R> {
     input: BufReader<R>,
     hasher: blake3::Hasher,
-    at: Progress,
+    at: ImportProgress,
     /// The last line and the state before it, for `put_back`.
     last: Vec<u8>,
-    before_last: (blake3::Hasher, Progress),
+    before_last: (blake3::Hasher, ImportProgress),
     is_put_back: bool,
 }
 
@@ -31,19 +31,19 @@ pub(super) struct NumberedLine {
 impl<R: Read> Lines<R> {
     pub(super) fn new(input: R) -> Self {
         let hasher = blake3::Hasher::new();
-        let at = Progress::default();
+        let at = ImportProgress::default();
         let before_last = (hasher.clone(), at);
         Self { input: BufReader::new(input), hasher, at, last: Vec::new(), before_last, is_put_back: false }
     }
 
     /// Skips the lines that an earlier import has processed.
-    pub(super) fn skip(&mut self, progress: &Progress) -> Result<(), Failure> {
+    pub(super) fn skip(&mut self, progress: &ImportProgress) -> Result<(), Failure> {
         let mut settled = (&mut self.input).take(progress.offset);
         let skipped = std::io::copy(&mut settled, &mut Hashing(&mut self.hasher))?;
         if skipped < progress.offset || *self.hasher.finalize().as_bytes() != progress.prefix {
             return Err(Failure::new(CONFIG, "the input has changed since the import was interrupted"));
         }
-        self.at = Progress { offset: progress.offset, line: progress.line, ..Progress::default() };
+        self.at = ImportProgress { offset: progress.offset, line: progress.line, ..ImportProgress::default() };
         Ok(())
     }
 
@@ -86,8 +86,8 @@ impl<R: Read> Lines<R> {
     }
 
     /// Returns the position after the last line.
-    pub(super) fn progress(&self) -> Progress {
-        Progress { prefix: *self.hasher.finalize().as_bytes(), ..self.at }
+    pub(super) fn progress(&self) -> ImportProgress {
+        ImportProgress { prefix: *self.hasher.finalize().as_bytes(), ..self.at }
     }
 
     fn skip_rest(&mut self) -> Result<(), Failure> {

@@ -11,7 +11,7 @@ use shoal_protocol::object::{Conflict, Operation, Path, Value, View};
 
 /// One operation on a record's key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum ImportStep {
     /// Can be repeated without harm.
     Operate(Operation),
     /// Counts again if it is bound again. The number identifies it within the record, independently of the
@@ -34,7 +34,12 @@ pub(super) fn is_blind(record: &View, conflict: Conflict) -> bool {
 }
 
 /// Returns the steps from the current content `there` to the record's content.
-pub(super) fn steps(record: &View, there: &View, conflict: Conflict, counters: Counters) -> Result<Vec<Step>, String> {
+pub(super) fn steps(
+    record: &View,
+    there: &View,
+    conflict: Conflict,
+    counters: Counters,
+) -> Result<Vec<ImportStep>, String> {
     let mut planner = Planner { conflict, counters, counts: 0, steps: Vec::new() };
     let there = nested::views_at(there.clone(), &Path::new()).map_err(|error| error.to_string())?;
     planner.plan(record, &Path::new(), &there)?;
@@ -46,7 +51,7 @@ struct Planner {
     counters: Counters,
     /// Number of counter operations so far.
     counts: u32,
-    steps: Vec<Step>,
+    steps: Vec<ImportStep>,
 }
 
 impl Planner {
@@ -111,14 +116,14 @@ impl Planner {
         };
         for by in by {
             if by != 0 {
-                self.steps.push(Step::Count(self.counts, nested::wrap(path, Operation::CounterAdd { by })));
+                self.steps.push(ImportStep::Count(self.counts, nested::wrap(path, Operation::CounterAdd { by })));
             }
             self.counts += 1;
         }
     }
 
     fn operate(&mut self, path: &Path, operation: Operation) {
-        self.steps.push(Step::Operate(nested::wrap(path, operation)));
+        self.steps.push(ImportStep::Operate(nested::wrap(path, operation)));
     }
 }
 
@@ -151,7 +156,7 @@ mod tests {
         View::Register { values: values.iter().map(|text| Value::json(*text)).collect() }
     }
 
-    fn siblings(record: &View, there: &View) -> Vec<Step> {
+    fn siblings(record: &View, there: &View) -> Vec<ImportStep> {
         steps(record, there, Conflict::Siblings, Counters::Add).unwrap()
     }
 
@@ -167,7 +172,7 @@ mod tests {
 
     #[test]
     fn the_first_value_replaces_the_current_ones_and_the_others_become_siblings() {
-        let operate = |operation| Step::Operate(operation);
+        let operate = |operation| ImportStep::Operate(operation);
         let value = Value::json;
         let expected =
             [operate(Operation::Replace { value: value("1") }), operate(Operation::AddSibling { value: value("2") })];
@@ -181,8 +186,8 @@ mod tests {
         let map = View::Map(SortedMap::from([("n".to_owned(), vec![View::Counter(3)])]));
         let path: Path = vec!["n".into()];
         let expected = nested::wrap(&path, Operation::CounterAdd { by: 3 });
-        assert_eq!(siblings(&map, &map), [Step::Count(0, expected)]);
-        let count = |number, by| Step::Count(number, Operation::CounterAdd { by });
+        assert_eq!(siblings(&map, &map), [ImportStep::Count(0, expected)]);
+        let count = |number, by| ImportStep::Count(number, Operation::CounterAdd { by });
         assert_eq!(siblings(&View::Counter(0), &View::Absent), [count(0, 1), count(1, -1)], "zero is not absent");
         assert_eq!(siblings(&View::Counter(0), &View::Counter(7)), []);
     }
@@ -190,7 +195,7 @@ mod tests {
     #[test]
     fn setting_a_counter_adds_the_difference() {
         let set = |value, there| steps(&View::Counter(value), &there, Conflict::Siblings, Counters::Set).unwrap();
-        let count = |number, by| Step::Count(number, Operation::CounterAdd { by });
+        let count = |number, by| ImportStep::Count(number, Operation::CounterAdd { by });
         assert_eq!(set(5, View::Counter(7)), [count(0, -2)]);
         assert_eq!(set(7, View::Counter(7)), []);
         assert_eq!(set(5, View::Absent), [count(0, 5)]);
@@ -204,8 +209,9 @@ mod tests {
             let fields = [("a", first), ("b", second)].map(|(name, n)| (name.to_owned(), vec![View::Counter(n)]));
             View::Map(SortedMap::from(fields))
         };
-        let numbers =
-            |steps: &[Step]| steps.iter().map(|step| if let Step::Count(n, _) = step { *n } else { 9 }).collect();
+        let numbers = |steps: &[ImportStep]| {
+            steps.iter().map(|step| if let ImportStep::Count(n, _) = step { *n } else { 9 }).collect()
+        };
         let [before, after]: [Vec<u32>; 2] =
             [View::Absent, counters(0, 0)].map(|there| numbers(&siblings(&counters(0, 5), &there)));
         assert_eq!((&before[..], &after[..]), (&[0, 1, 2][..], &[2][..]));

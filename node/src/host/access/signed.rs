@@ -18,7 +18,7 @@ use shoal_protocol::time::WallTime;
 use crate::node::Principal;
 
 #[derive(Deserialize)]
-struct Header {
+struct TokenHeader {
     alg: String,
     kid: String,
     /// Whether the token names extensions that the verifier must understand (RFC 7515 §4.1.11).
@@ -65,7 +65,7 @@ pub(super) fn recognize<'a>(
 ) -> Result<Principal, String> {
     let (message, signature) = token.rsplit_once('.').ok_or("it is not a JSON Web Token")?;
     let (header, claims) = message.split_once('.').ok_or("it is not a JSON Web Token")?;
-    let header: Header = part("header", header)?;
+    let header: TokenHeader = part("header", header)?;
     if header.alg != "EdDSA" {
         return Err("it is not signed with EdDSA".into());
     }

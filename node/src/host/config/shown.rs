@@ -7,9 +7,9 @@ use super::super::tracer::TraceSettings;
 use super::{ServerConfig, Settings};
 
 /// A configuration that can be printed.
-pub struct Shown<'a>(pub(super) &'a ServerConfig);
+pub struct PrintedConfig<'a>(pub(super) &'a ServerConfig);
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for PrintedConfig<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let config = self.0;
         let settings = Settings {
@@ -44,6 +44,6 @@ impl fmt::Display for Shown<'_> {
         let secrets_count = config.secrets.as_ref().map_or(0, |secrets| secrets.iter().count());
         f.write_str(&toml::to_string(&settings).map_err(|_| fmt::Error)?)?;
         writeln!(f, "# secrets: {secrets_count}, not shown")?;
-        writeln!(f, "# names in its certificate: {}", config.papers().names().join(", "))
+        writeln!(f, "# names in its certificate: {}", config.identity().names().join(", "))
     }
 }

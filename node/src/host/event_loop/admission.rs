@@ -1,6 +1,6 @@
 //! Admission of clients, HTTP callers and other nodes.
 //!
-//! Invariants: every client is authenticated by the `Doorkeeper`. Refused clients are in the audit log, and
+//! Invariants: every client is authenticated by the `Authenticator`. Refused clients are in the audit log, and
 //! refused nodes in the log. A stopping node accepts no new connections, except for gossip.
 
 use std::rc::Rc;
@@ -15,9 +15,9 @@ use shoal_protocol::peer::PeerHello;
 use shoal_protocol::time::Now;
 use tracing::{debug, info, warn};
 
-use super::{EventLoop, Stage, stopping};
+use super::{EventLoop, StopStage, stopping};
 use crate::budget::Account;
-use crate::host::access::Badge;
+use crate::host::access::PresentedCredentials;
 use crate::host::gossip::GossipLink;
 use crate::host::outbox::Outbox;
 use crate::node::{Caller, Input, LinkId, Principal};
@@ -30,21 +30,21 @@ impl EventLoop {
         hello: &ClientHello,
         is_private: bool,
     ) -> Result<(Welcome, Arc<Principal>), RequestError> {
-        if self.stage != Stage::Serving {
+        if self.stage != StopStage::Serving {
             return Err(stopping());
         }
-        let badge = Badge::new(hello.access_token.clone(), is_private).in_session(hello.session);
-        let principal = self.recognize(now, &badge)?;
+        let credentials = PresentedCredentials::new(hello.access_token.clone(), is_private).in_session(hello.session);
+        let principal = self.recognize(now, &credentials)?;
         self.rates.admit_one(now.instant, &principal)?;
         let welcome = self.node.welcome(now, hello, &principal)?;
         Ok((welcome, principal))
     }
 
     /// Authenticates an HTTP caller, and checks the session that it presents.
-    pub(super) fn caller(&mut self, now: Now, badge: &Badge) -> Result<Caller, RequestError> {
-        let principal = self.recognize(now, badge)?;
-        let session = match badge.session {
-            Some(_) => self.node.session(now, badge.session, &principal)?.actor,
+    pub(super) fn caller(&mut self, now: Now, credentials: &PresentedCredentials) -> Result<Caller, RequestError> {
+        let principal = self.recognize(now, credentials)?;
+        let session = match credentials.session {
+            Some(_) => self.node.session(now, credentials.session, &principal)?.actor,
             // Session 0 stands for callers that do not bind operations.
             None => Actor::session(0, 0),
         };
@@ -52,16 +52,20 @@ impl EventLoop {
     }
 
     /// Grants a session to an HTTP caller.
-    pub(super) fn grant(&mut self, now: Now, badge: &Badge) -> Result<SessionGrant, RequestError> {
-        let principal = self.recognize(now, badge)?;
+    pub(super) fn grant(&mut self, now: Now, credentials: &PresentedCredentials) -> Result<SessionGrant, RequestError> {
+        let principal = self.recognize(now, credentials)?;
         self.rates.admit_one(now.instant, &principal)?;
         self.node.session(now, None, &principal)
     }
 
-    pub(super) fn recognize(&mut self, now: Now, badge: &Badge) -> Result<Arc<Principal>, RequestError> {
+    pub(super) fn recognize(
+        &mut self,
+        now: Now,
+        credentials: &PresentedCredentials,
+    ) -> Result<Arc<Principal>, RequestError> {
         let mut is_unknown = false;
-        let found = self.doorkeeper.recognize(
-            badge,
+        let found = self.authenticator.recognize(
+            credentials,
             |id| {
                 let known = self.node.credential(id);
                 is_unknown = known.is_none();
@@ -75,14 +79,19 @@ impl EventLoop {
         // The result may have been cached before the token expired.
         let found = found.and_then(|principal| self.node.check_proof(now, &principal).map(|()| principal));
         found
-            .inspect(|principal| badge.belongs_to(principal))
+            .inspect(|principal| credentials.belongs_to(principal))
             .inspect_err(|error| self.audit.refused(now.instant, "unknown client", None, error))
     }
 
     /// Checks that a caller has `right` on every keyspace, and returns its account. `None` only checks that
     /// the caller is authenticated.
-    pub(super) fn permit(&mut self, now: Now, badge: &Badge, right: Option<Right>) -> Result<Account, RequestError> {
-        let known = self.recognize(now, badge)?;
+    pub(super) fn authorize(
+        &mut self,
+        now: Now,
+        credentials: &PresentedCredentials,
+        right: Option<Right>,
+    ) -> Result<Account, RequestError> {
+        let known = self.recognize(now, credentials)?;
         let account = self.node.budget().account(&known.name);
         // An authentication-only check is followed by the real request, and that one is rate-limited.
         let Some(right) = right else { return Ok(account) };
@@ -101,7 +110,7 @@ impl EventLoop {
     ) -> Result<PeerHello, RequestError> {
         if !self.is_self(hello) {
             self.check(now, hello)?;
-            self.switchboard.add_link(link, hello.member.node, hello.member.boot_nonce, outbox);
+            self.connections.add_link(link, hello.member.node, hello.member.boot_nonce, outbox);
             self.peers.learn(&hello.member, None);
         }
         Ok(self.node.hello())
@@ -120,7 +129,7 @@ impl EventLoop {
     pub(super) fn peer_up(&mut self, now: Now, hello: PeerHello, outbox: Rc<Outbox>) -> Result<(), RequestError> {
         self.check(now, &hello)?;
         info!(node = %hello.member.node, name = hello.member.name, "linked");
-        self.switchboard.add_peer(hello.member.node, hello.member.boot_nonce, outbox);
+        self.connections.add_peer(hello.member.node, hello.member.boot_nonce, outbox);
         self.peers.learn(&hello.member, None);
         self.node.handle(now, Input::PeerUp { hello }, &mut self.effects);
         Ok(())
@@ -129,7 +138,7 @@ impl EventLoop {
     /// Accepts a gossip connection. A stopping node does so, too, because it tells the others by gossip that
     /// it leaves.
     pub(super) fn gossip_up(&mut self, now: Now, hello: &PeerHello, link: Rc<GossipLink>) -> Result<(), RequestError> {
-        if matches!(self.stage, Stage::Parting(_)) {
+        if matches!(self.stage, StopStage::Parting(_)) {
             return Err(stopping());
         }
         self.check_trust(now, hello)?;
@@ -144,7 +153,7 @@ impl EventLoop {
     }
 
     fn check(&mut self, now: Now, hello: &PeerHello) -> Result<(), RequestError> {
-        if self.stage != Stage::Serving {
+        if self.stage != StopStage::Serving {
             return Err(stopping());
         }
         self.check_trust(now, hello)

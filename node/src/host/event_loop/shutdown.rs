@@ -12,7 +12,7 @@ use crate::node::Input;
 
 /// The progress of a graceful stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::host) enum Stage {
+pub(in crate::host) enum StopStage {
     Serving,
     /// New requests are refused. Open ones can finish until this time.
     Draining(Instant),
@@ -26,28 +26,28 @@ impl EventLoop {
     /// Continues a graceful stop. Returns `true` when it is complete.
     pub(super) fn has_parted(&mut self) -> bool {
         let now = Instant::now();
-        if let Stage::Draining(until) = self.stage
-            && (now >= until || self.switchboard.client_requests_count() == 0 && self.node.may_stop())
+        if let StopStage::Draining(until) = self.stage
+            && (now >= until || self.connections.client_requests_count() == 0 && self.node.may_stop())
         {
             let clocks = self.now();
             self.node.handle(clocks, Input::Leave, &mut self.effects);
             self.perform();
-            self.stage = Stage::Leaving(now + LEAVE_WITHIN);
+            self.stage = StopStage::Leaving(now + LEAVE_WITHIN);
         }
 
-        if let Stage::Leaving(until) = self.stage
+        if let StopStage::Leaving(until) = self.stage
             && (now >= until || self.node.has_left())
         {
             self.peers.stop();
             self.gossip_links.end_all();
-            self.switchboard.dismiss_all(&stopping());
+            self.connections.dismiss_all(&stopping());
             self.endpoint.set_server_config(None);
-            self.stage = Stage::Parting(now + PART_WITHIN);
+            self.stage = StopStage::Parting(now + PART_WITHIN);
         }
 
         match self.stage {
-            Stage::Serving | Stage::Draining(_) | Stage::Leaving(_) => false,
-            Stage::Parting(until) => now >= until || self.switchboard.is_empty(),
+            StopStage::Serving | StopStage::Draining(_) | StopStage::Leaving(_) => false,
+            StopStage::Parting(until) => now >= until || self.connections.is_empty(),
         }
     }
 

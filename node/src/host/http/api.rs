@@ -34,15 +34,15 @@ use axum::routing::{MethodRouter, delete, get, post, put};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::Operation;
 
+use super::caller::HttpCaller;
 use super::problem::Problem;
 use super::routes::Site;
-use super::visitor::Visitor;
 use crate::host::load::{is_long, take_long};
 pub(super) use context::CONTEXT;
-use context::Seen;
-use parameters::{Deleting, Reading, Writing};
-use sessions::Turn;
-use target::Target;
+use context::SeenContext;
+use parameters::{DeleteParameters, ReadParameters, WriteParameters};
+use sessions::WriteNumber;
+use target::AddressedObject;
 
 /// Returns all routes of the API.
 pub(super) fn routes(site: &Arc<Site>) -> Router<Arc<Site>> {
@@ -66,7 +66,7 @@ fn is_collection(uri: &Uri) -> bool {
 
 /// Reads the body of a request. A long one is read only if its caller is authenticated and has enough memory
 /// left in its share. The answer counts in the caller's share until the client has read it.
-async fn take_body(visitor: Visitor, request: Request, next: Next) -> Result<Response, Problem> {
+async fn take_body(caller: HttpCaller, request: Request, next: Next) -> Result<Response, Problem> {
     if is_collection(request.uri()) && !matches!(*request.method(), Method::GET | Method::HEAD) {
         return Ok(refuse_method(request.uri().clone()).await);
     }
@@ -74,7 +74,7 @@ async fn take_body(visitor: Visitor, request: Request, next: Next) -> Result<Res
 
     let (parts, body) = request.into_parts();
     let is_short = body.size_hint().upper().is_some_and(|bytes| bytes <= STRANGERS_BODY_BYTES_MAX);
-    let account = if is_short { None } else { Some(visitor.permit(None).await?) };
+    let account = if is_short { None } else { Some(caller.authorize(None).await?) };
     let max = BODY_BYTES_MAX as u64;
     let announced = body.size_hint().lower();
     let too_long = RequestError::Limit { limit: "frame".into(), actual: announced.max(max + 1), max };
@@ -89,7 +89,7 @@ async fn take_body(visitor: Visitor, request: Request, next: Next) -> Result<Res
     let body = match account.filter(|_| is_long(bytes)) {
         Some(account) => {
             let (body, room) = take_long(&account, bytes, whole).await?;
-            visitor.held.add(Some(room));
+            caller.held.add(Some(room));
             body
         }
         None => whole.await,
@@ -101,7 +101,7 @@ async fn take_body(visitor: Visitor, request: Request, next: Next) -> Result<Res
     let (parts, body) = answer.into_parts();
     // A stream of events counts each event separately.
     let body = match body.size_hint().exact() {
-        Some(_) => visitor.held.keep(to_bytes(body, usize::MAX).await.map_err(Problem::damaged)?)?.into(),
+        Some(_) => caller.held.keep(to_bytes(body, usize::MAX).await.map_err(Problem::damaged)?)?.into(),
         None => body,
     };
     Ok(Response::from_parts(parts, body))
@@ -130,14 +130,14 @@ fn table() -> Vec<(&'static str, &'static str, MethodRouter<Arc<Site>>)> {
     ]
 }
 
-async fn read(visitor: Visitor, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+async fn read(caller: HttpCaller, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
     if path(&uri).ends_with('/') {
-        return listing::show(visitor, &uri, &headers).await;
+        return listing::show(caller, &uri, &headers).await;
     }
     accept::check_no_events(&headers)?;
-    let reading: Reading = parameters::read(&uri)?;
-    let target = Target::find(&visitor, path(&uri)).await?;
-    let (record, context) = target.read(&visitor, &reading, Seen::read(&headers)?.into()).await?;
+    let reading: ReadParameters = parameters::read(&uri)?;
+    let target = AddressedObject::find(&caller, path(&uri)).await?;
+    let (record, context) = target.read(&caller, &reading, SeenContext::read(&headers)?.into()).await?;
     // The context is returned for an absent key, too, because the next write needs it.
     let headers = context::headers(&context);
     Ok(match record {
@@ -147,43 +147,43 @@ async fn read(visitor: Visitor, uri: Uri, headers: HeaderMap) -> Result<Response
 }
 
 /// Replaces the value of a register by the body.
-async fn write(visitor: Visitor, uri: Uri, headers: HeaderMap, body: Bytes) -> Result<Response, Problem> {
-    let writing: Writing = parameters::read(&uri)?;
-    let target = Target::find(&visitor, path(&uri)).await?;
-    let operation = Operation::Replace { value: value::read(&visitor, &headers, body).await? };
-    let seen = Seen::read(&headers)?;
+async fn write(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: Bytes) -> Result<Response, Problem> {
+    let writing: WriteParameters = parameters::read(&uri)?;
+    let target = AddressedObject::find(&caller, path(&uri)).await?;
+    let operation = Operation::Replace { value: value::read(&caller, &headers, body).await? };
+    let seen = SeenContext::read(&headers)?;
     seen.is_said(target.info.spec.conflict)?;
-    let change = target.change(operation, seen, Turn::read(&headers)?)?;
-    Ok(target::answer(&target.write(&visitor, &writing, change).await?))
+    let change = target.change(operation, seen, WriteNumber::read(&headers)?)?;
+    Ok(target::answer(&target.write(&caller, &writing, change).await?))
 }
 
-async fn remove(visitor: Visitor, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
-    let deleting: Deleting = parameters::read(&uri)?;
-    let target = Target::find(&visitor, path(&uri)).await?;
-    let change = target.change(Operation::Delete, Seen::read(&headers)?, Turn::read(&headers)?)?;
-    Ok(target::answer(&target.write(&visitor, &deleting.into(), change).await?))
+async fn remove(caller: HttpCaller, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+    let deleting: DeleteParameters = parameters::read(&uri)?;
+    let target = AddressedObject::find(&caller, path(&uri)).await?;
+    let change = target.change(Operation::Delete, SeenContext::read(&headers)?, WriteNumber::read(&headers)?)?;
+    Ok(target::answer(&target.write(&caller, &deleting.into(), change).await?))
 }
 
 /// Performs an operation of a counter, set, flag or map.
-async fn operate(visitor: Visitor, uri: Uri, headers: HeaderMap, body: Bytes) -> Result<Response, Problem> {
-    let writing: Writing = parameters::read(&uri)?;
-    let target = Target::find(&visitor, path(&uri)).await?;
+async fn operate(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: Bytes) -> Result<Response, Problem> {
+    let writing: WriteParameters = parameters::read(&uri)?;
+    let target = AddressedObject::find(&caller, path(&uri)).await?;
     let bytes_count = body.len();
     let parse = move || {
         let mut members =
             serde_json::from_slice(&body).map_err(|error| format!("the body is not a JSON object: {error}"))?;
         Ok::<_, String>((operation::take::<String>(&mut members, "context")?, operation::read(members)?))
     };
-    let (context, operation) = visitor.beside(bytes_count, parse).await?.map_err(Problem::request)?;
+    let (context, operation) = caller.beside(bytes_count, parse).await?.map_err(Problem::request)?;
     let seen = match context {
         Some(_) if headers.contains_key(&CONTEXT) => {
             return Err(Problem::request(format!("there is a context in the body and another one in {CONTEXT}")));
         }
-        Some(context) => Seen::parse(&context)?,
-        None => Seen::read(&headers)?,
+        Some(context) => SeenContext::parse(&context)?,
+        None => SeenContext::read(&headers)?,
     };
-    let change = target.change(operation, seen, Turn::read(&headers)?)?;
-    Ok(target::answer(&target.write(&visitor, &writing, change).await?))
+    let change = target.change(operation, seen, WriteNumber::read(&headers)?)?;
+    Ok(target::answer(&target.write(&caller, &writing, change).await?))
 }
 
 /// Returns the address in a path. Its parts are still percent-encoded.

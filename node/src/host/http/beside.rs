@@ -5,11 +5,11 @@
 
 use tokio::task::spawn_blocking;
 
+use super::caller::HttpCaller;
 use super::problem::Problem;
-use super::visitor::Visitor;
-use crate::host::slots::Slot;
+use crate::host::slots::FairSlot;
 
-impl Visitor {
+impl HttpCaller {
     /// Performs `work`. If it processes many `bytes`, it runs on another thread, when it is the caller's turn.
     pub(super) async fn beside<T: Send + 'static>(
         &self,
@@ -23,7 +23,7 @@ impl Visitor {
     }
 }
 
-async fn in_slot<T: Send + 'static>(slot: Slot, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Problem> {
+async fn in_slot<T: Send + 'static>(slot: FairSlot, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Problem> {
     let work = move || {
         let _slot = slot;
         work()
@@ -41,14 +41,14 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::host::places::Holder;
-    use crate::host::slots::Slots;
+    use crate::host::connection_limit::ClientKey;
+    use crate::host::slots::FairSlots;
 
     #[tokio::test]
     async fn a_client_that_leaves_gives_its_slot_back_when_its_work_has_ended() {
         let (end, ended) = mpsc::channel::<()>();
-        let slots = Slots::new(1);
-        let client = Holder::Stranger(None, 0);
+        let slots = FairSlots::new(1);
+        let client = ClientKey::Stranger(None, 0);
         let left = in_slot(slots.take(client.clone()).await, move || ended.recv()).now_or_never();
         assert!(left.is_none());
         assert!(slots.take(client.clone()).now_or_never().is_none());

@@ -20,19 +20,23 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::time::{Instant, timeout};
 
-use super::routes::Line;
-use super::secure::Stream;
+use super::routes::HttpConnection;
+use super::secure::HttpStream;
 use super::upload;
 
 /// Answers requests until the connection ends or becomes a WebSocket.
-pub(super) async fn serve(stream: Box<dyn Stream>, line: Line, routes: Router) -> Result<(), Box<dyn Error>> {
+pub(super) async fn serve(
+    stream: Box<dyn HttpStream>,
+    link: HttpConnection,
+    routes: Router,
+) -> Result<(), Box<dyn Error>> {
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(HEADERS_WITHIN).max_buf_size(HEADERS_BYTES_MAX);
     let routes = TowerToHyperService::new(routes);
     let begun = Instant::now();
     let routes = service_fn(move |request: Request<Incoming>| {
         let mut request = upload::receive(request);
-        request.extensions_mut().insert(line.clone());
+        request.extensions_mut().insert(link.clone());
         routes.call(request).map_ok(move |answer| announce(answer, begun.elapsed()))
     });
     let connection = http.serve_connection(TokioIo::new(stream), routes).with_upgrades();
@@ -71,14 +75,14 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
-    use crate::host::places::Places;
+    use crate::host::connection_limit::ConnectionLimit;
 
     /// Returns a client, and the task that serves its connection. Time passes only while both wait.
     fn connected() -> (DuplexStream, impl Future<Output = Result<(), Box<dyn Error>>>) {
         let (client, server) = duplex(HEADERS_BYTES_MAX);
-        let seat = Arc::new(Places::new(1).enter(None).unwrap());
-        let line = Line { is_private: true, is_tls: false, address: None, seat };
-        (client, serve(Box::new(server), line, Router::new().route("/", get(async || "answered"))))
+        let permit = Arc::new(ConnectionLimit::new(1).enter(None).unwrap());
+        let link = HttpConnection { is_private: true, is_tls: false, address: None, permit };
+        (client, serve(Box::new(server), link, Router::new().route("/", get(async || "answered"))))
     }
 
     async fn ask(client: &mut DuplexStream) -> String {
@@ -93,7 +97,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_busy_connection_ends_after_an_answer_that_says_so() {
         let (mut client, served) = connected();
-        let visit = async {
+        let command = async {
             let begun = Instant::now();
             while !ask(&mut client).await.contains("\r\nconnection: close\r\n") {
                 advance(Duration::from_millis(700)).await;
@@ -101,13 +105,13 @@ mod tests {
             assert!(begun.elapsed() >= OPEN_WITHIN);
             assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
         };
-        assert!(tokio::join!(served, visit).0.is_ok());
+        assert!(tokio::join!(served, command).0.is_ok());
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_idle_connection_lasts_for_longer_than_its_client_was_told() {
         let (mut client, served) = connected();
-        let visit = async {
+        let command = async {
             let answer = ask(&mut client).await;
             let (_, told) = answer.split_once("keep-alive: timeout=").unwrap();
             let told = Duration::from_secs(told.split("\r\n").next().unwrap().parse().unwrap());
@@ -115,6 +119,6 @@ mod tests {
             assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
             assert!(told < begun.elapsed() && begun.elapsed() < OPEN_WITHIN);
         };
-        let _ = tokio::join!(served, visit);
+        let _ = tokio::join!(served, command);
     }
 }

@@ -14,7 +14,7 @@ use super::routes::{WEBSOCKET_PATH, WEBTRANSPORT_PATH};
 
 /// How the document was requested.
 #[derive(Clone, Copy)]
-pub(super) struct Asked<'a> {
+pub(super) struct DiscoveryRequest<'a> {
     /// The `host[:port]` to which the request was sent.
     pub(super) authority: Option<&'a str>,
     /// Whether the client uses TLS, with the node or with a proxy.
@@ -25,23 +25,23 @@ pub(super) struct Asked<'a> {
 
 /// The document.
 #[derive(Serialize)]
-pub(super) struct Document {
+pub(super) struct DiscoveryDocument {
     cluster: String,
     certificate_hashes: Vec<String>,
-    nodes: Vec<Node>,
+    nodes: Vec<DiscoveredNode>,
 }
 
 #[derive(Serialize)]
-struct Node {
+struct DiscoveredNode {
     name: String,
     alive: bool,
     webtransport: Vec<String>,
     websocket: Vec<String>,
 }
 
-impl Document {
+impl DiscoveryDocument {
     /// Creates the document from the node's status.
-    pub(super) fn new(status: &Status, certificate_hashes: Vec<String>, asked: Asked<'_>) -> Self {
+    pub(super) fn new(status: &Status, certificate_hashes: Vec<String>, asked: DiscoveryRequest<'_>) -> Self {
         let (own, others): (Vec<_>, Vec<_>) =
             status.members.iter().partition(|member| member.endpoint.node == status.node);
 
@@ -55,7 +55,7 @@ impl Document {
             let urls = |addresses: &[&str], scheme: &str, path: &str| {
                 addresses.iter().map(|address| format!("{scheme}://{address}{path}")).collect()
             };
-            Node {
+            DiscoveredNode {
                 name: member.endpoint.name.clone(),
                 alive: is_own || member.is_reachable(),
                 webtransport: urls(direct, "https", WEBTRANSPORT_PATH),

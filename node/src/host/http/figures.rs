@@ -125,21 +125,21 @@ fn encode_times(metric: &mut MetricEncoder<'_>, times: &Times) -> fmt::Result {
 /// A metric made of one or more figures.
 struct Family {
     name: &'static str,
-    kind: Kind,
+    kind: MetricKind,
     help: &'static str,
     /// The labels of each figure (at most one), and its name.
     figures: &'static [(&'static [(&'static str, &'static str)], &'static str)],
 }
 
 #[derive(Clone, Copy)]
-enum Kind {
+enum MetricKind {
     Counter,
     Gauge,
     /// A percentage, exported as a fraction of 1.
     Ratio,
 }
 
-impl Kind {
+impl MetricKind {
     const fn metric_type(self) -> MetricType {
         match self {
             Self::Counter => MetricType::Counter,
@@ -158,7 +158,7 @@ impl Kind {
 
 const fn family(
     name: &'static str,
-    kind: Kind,
+    kind: MetricKind,
     help: &'static str,
     figures: &'static [(&'static [(&'static str, &'static str)], &'static str)],
 ) -> Family {
@@ -166,10 +166,15 @@ const fn family(
 }
 
 const FAMILIES: &[Family] = &[
-    family("storage_pressure_ratio", Kind::Ratio, "How much writes are slowed", &[(&[], "storage_pressure_percent")]),
+    family(
+        "storage_pressure_ratio",
+        MetricKind::Ratio,
+        "How much writes are slowed",
+        &[(&[], "storage_pressure_percent")],
+    ),
     family(
         "storage_written_bytes",
-        Kind::Counter,
+        MetricKind::Counter,
         "Bytes written to the disk",
         &[
             (&[("to", "log")], "storage_log_bytes_written"),
@@ -180,38 +185,58 @@ const FAMILIES: &[Family] = &[
     ),
     family(
         "storage_objects_loaded",
-        Kind::Counter,
+        MetricKind::Counter,
         "Objects read from the disk because they were not in memory",
         &[(&[], "storage_objects_loaded")],
     ),
     family(
         "writes_near_limits",
-        Kind::Counter,
+        MetricKind::Counter,
         "Writes to objects that use more than three quarters of a limit",
         &[(&[], "writes_near_limits")],
     ),
     family(
         "gossip_dropped",
-        Kind::Counter,
+        MetricKind::Counter,
         "Gossip messages that were malformed or beyond a limit",
         &[(&[("reason", "malformed")], "gossip_malformed"), (&[("reason", "over_limits")], "gossip_over_limits")],
     ),
-    family("hints_oldest_seconds", Kind::Gauge, "Age of the oldest hint", &[(&[], "hints_oldest_s")]),
-    family("hints_refused", Kind::Counter, "Hints refused because a limit was reached", &[(&[], "hints_refused")]),
-    family("debts_lost", Kind::Counter, "Partitions of which missed writes are unknown", &[(&[], "debts_lost")]),
-    family("handoff_keys", Kind::Counter, "Keys delivered to nodes that had missed them", &[(&[], "handoff_keys")]),
-    family("handoff_bytes", Kind::Counter, "Bytes delivered to nodes that had missed them", &[(&[], "handoff_bytes")]),
-    family("repair_exchanges", Kind::Counter, "Comparisons with another replica", &[(&[], "repair_exchanges")]),
+    family("hints_oldest_seconds", MetricKind::Gauge, "Age of the oldest hint", &[(&[], "hints_oldest_s")]),
+    family(
+        "hints_refused",
+        MetricKind::Counter,
+        "Hints refused because a limit was reached",
+        &[(&[], "hints_refused")],
+    ),
+    family("debts_lost", MetricKind::Counter, "Partitions of which missed writes are unknown", &[(&[], "debts_lost")]),
+    family(
+        "handoff_keys",
+        MetricKind::Counter,
+        "Keys delivered to nodes that had missed them",
+        &[(&[], "handoff_keys")],
+    ),
+    family(
+        "handoff_bytes",
+        MetricKind::Counter,
+        "Bytes delivered to nodes that had missed them",
+        &[(&[], "handoff_bytes")],
+    ),
+    family("repair_exchanges", MetricKind::Counter, "Comparisons with another replica", &[(&[], "repair_exchanges")]),
     family(
         "repair_clean_age_seconds",
-        Kind::Gauge,
+        MetricKind::Gauge,
         "Longest time since a partition was last found equal",
         &[(&[], "repair_partitions_clean_age_max_s")],
     ),
-    family("repair_compared_bytes", Kind::Counter, "Bytes moved by comparisons", &[(&[], "repair_bytes_compared")]),
+    family(
+        "repair_compared_bytes",
+        MetricKind::Counter,
+        "Bytes moved by comparisons",
+        &[(&[], "repair_bytes_compared")],
+    ),
     family(
         "repair_keys",
-        Kind::Counter,
+        MetricKind::Counter,
         "Keys that this node lacked and received",
         &[
             (&[("cause", "exchange")], "repair_keys_exchange"),
@@ -223,7 +248,7 @@ const FAMILIES: &[Family] = &[
     ),
     family(
         "repair_bytes",
-        Kind::Counter,
+        MetricKind::Counter,
         "Bytes that this node lacked and received",
         &[
             (&[("cause", "exchange")], "repair_bytes_exchange"),
@@ -233,6 +258,11 @@ const FAMILIES: &[Family] = &[
             (&[("cause", "scrub")], "repair_bytes_scrub"),
         ],
     ),
-    family("scrub_partitions", Kind::Counter, "Partitions that were fully verified", &[(&[], "scrub_partitions")]),
-    family("allocations", Kind::Counter, "Allocations of memory by the process", &[(&[], "allocations")]),
+    family(
+        "scrub_partitions",
+        MetricKind::Counter,
+        "Partitions that were fully verified",
+        &[(&[], "scrub_partitions")],
+    ),
+    family("allocations", MetricKind::Counter, "Allocations of memory by the process", &[(&[], "allocations")]),
 ];

@@ -11,14 +11,14 @@ use prometheus_client::encoding::text::{encode_eof, encode_registry};
 use prometheus_client::registry::Registry;
 use shoal_protocol::access::Right;
 
+use super::caller::HttpCaller;
 use super::figures::Figures;
 use super::problem::Problem;
-use super::routes::{Line, Site};
-use super::visitor::Visitor;
+use super::routes::{HttpConnection, Site};
 
 /// Returns 200 while the node accepts requests of clients, otherwise 503 and the reason.
-pub(super) async fn ready(State(site): State<Arc<Site>>, Extension(line): Extension<Line>) -> Response {
-    match site.status(line.seat.stranger()).await.map(|status| status.serving) {
+pub(super) async fn ready(State(site): State<Arc<Site>>, Extension(link): Extension<HttpConnection>) -> Response {
+    match site.status(link.permit.stranger()).await.map(|status| status.serving) {
         Some(Ok(())) => "ready\n".into_response(),
         Some(Err(reason)) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
         None => (StatusCode::SERVICE_UNAVAILABLE, "the node is stopping\n").into_response(),
@@ -26,10 +26,10 @@ pub(super) async fn ready(State(site): State<Arc<Site>>, Extension(line): Extens
 }
 
 /// Returns the metrics of the host and of the node.
-pub(super) async fn metrics(visitor: Visitor) -> Result<Response, Problem> {
-    visitor.permit(Some(Right::Read)).await?;
-    let site = &visitor.site;
-    let measures = site.measures(visitor.client()).await.ok_or_else(Problem::stopping)?;
+pub(super) async fn metrics(caller: HttpCaller) -> Result<Response, Problem> {
+    caller.authorize(Some(Right::Read)).await?;
+    let site = &caller.site;
+    let measures = site.measures(caller.client()).await.ok_or_else(Problem::stopping)?;
     let mut counted = Registry::with_prefix(PREFIX);
     let mut text = String::new();
     counted.register_collector(Box::new(Figures(measures)));

@@ -19,7 +19,7 @@ pub(in crate::host::http) struct Problem {
 
 /// The JSON form of an error.
 #[derive(Serialize)]
-pub(in crate::host::http) struct Document<'a> {
+pub(in crate::host::http) struct ProblemDocument<'a> {
     title: &'a str,
     status: u16,
     code: &'a str,
@@ -97,10 +97,10 @@ impl Problem {
     }
 
     /// Returns the JSON form.
-    pub(in crate::host::http) fn document(&self) -> Document<'_> {
+    pub(in crate::host::http) fn document(&self) -> ProblemDocument<'_> {
         let Self { status, code, detail, retry_after_ms, weak } = self;
         let title = status.canonical_reason().unwrap_or_default();
-        Document { title, status: status.as_u16(), code, detail, retry_after_ms: *retry_after_ms, weak: *weak }
+        ProblemDocument { title, status: status.as_u16(), code, detail, retry_after_ms: *retry_after_ms, weak: *weak }
     }
 }
 

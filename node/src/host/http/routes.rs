@@ -21,39 +21,39 @@ use shoal_protocol::client::Status;
 use shoal_protocol::error::RequestError;
 use tokio::sync::oneshot;
 
-use super::discovery::{Asked, Document};
+use super::commands::{CommandSender, RouteCommand};
+use super::discovery::{DiscoveryDocument, DiscoveryRequest};
 use super::files::Files;
 use super::messages::MESSAGE_BYTES_MAX;
 use super::problem::Problem;
 use super::request_id;
-use super::visits::{Visit, Visits};
 use super::{Web, api, console, health};
-use crate::host::places::{Holder, Places, Seat};
-use crate::host::slots::Slots;
+use crate::host::connection_limit::{ClientKey, ConnectionLimit, ConnectionPermit};
+use crate::host::slots::FairSlots;
 use crate::node::Measures;
 
 /// The connection on which a request arrived.
 #[derive(Clone)]
-pub(super) struct Line {
+pub(super) struct HttpConnection {
     /// Whether no other party can read the connection.
     pub(super) is_private: bool,
     /// The client's address; `None` behind a proxy.
     pub(super) address: Option<IpAddr>,
     /// Whether the client uses TLS with this node, not with a proxy.
     pub(super) is_tls: bool,
-    /// The place of the connection, which it loses if others need it more.
-    pub(super) seat: Arc<Seat>,
+    /// The permit of the connection, which it loses if others need it more.
+    pub(super) permit: Arc<ConnectionPermit>,
 }
 
 /// The state that all routes share.
 pub(super) struct Site {
     pub(super) web: Web,
     pub(super) files: Files,
-    pub(super) visits: Visits,
+    pub(super) commands: CommandSender,
     /// Slots for long work, which runs beside the node's own thread.
-    pub(super) long_work: Slots,
-    /// Places for WebSockets.
-    pub(super) places: Places,
+    pub(super) long_work: FairSlots,
+    /// Permits for WebSockets.
+    pub(super) limit: ConnectionLimit,
     /// Metrics that the host itself measures.
     pub(super) measured: Registry,
 }
@@ -127,30 +127,34 @@ async fn check_origin(State(site): State<Arc<Site>>, request: Request, next: Nex
 
 impl Site {
     /// Returns the node's status; `None` if the node is stopping.
-    pub(super) async fn status(&self, client: Holder) -> Option<Status> {
+    pub(super) async fn status(&self, client: ClientKey) -> Option<Status> {
         let (answer, answered) = oneshot::channel();
-        self.visits.send(client, Visit::Status(answer)).await;
+        self.commands.send(client, RouteCommand::Status(answer)).await;
         answered.await.ok()
     }
 
     /// Returns the node's metrics; `None` if the node is stopping.
-    pub(super) async fn measures(&self, client: Holder) -> Option<Measures> {
+    pub(super) async fn measures(&self, client: ClientKey) -> Option<Measures> {
         let (answer, answered) = oneshot::channel();
-        self.visits.send(client, Visit::Measures(answer)).await;
+        self.commands.send(client, RouteCommand::Measures(answer)).await;
         answered.await.ok()
     }
 }
 
-async fn discover(State(site): State<Arc<Site>>, Extension(line): Extension<Line>, headers: HeaderMap) -> Response {
-    match site.status(line.seat.stranger()).await {
+async fn discover(
+    State(site): State<Arc<Site>>,
+    Extension(link): Extension<HttpConnection>,
+    headers: HeaderMap,
+) -> Response {
+    match site.status(link.permit.stranger()).await {
         Some(status) => {
             // A client that sends a false header misleads only itself.
             let forwarded = headers.get(FORWARDED_PROTO).map(|scheme| scheme == "https");
-            let is_https = forwarded.unwrap_or(line.is_tls);
+            let is_https = forwarded.unwrap_or(link.is_tls);
             let is_proxied = forwarded == Some(true);
             let authority = authority(&headers).filter(|name| !name.is_empty());
-            let asked = Asked { authority, is_https, is_proxied };
-            let document = Document::new(&status, site.web.certificates.hashes(), asked);
+            let asked = DiscoveryRequest { authority, is_https, is_proxied };
+            let document = DiscoveryDocument::new(&status, site.web.certificates.hashes(), asked);
             ([(CACHE_CONTROL, "no-store")], Json(document)).into_response()
         }
         None => Problem::stopping().into_response(),
@@ -159,13 +163,13 @@ async fn discover(State(site): State<Arc<Site>>, Extension(line): Extension<Line
 
 async fn upgrade(
     State(site): State<Arc<Site>>,
-    Extension(line): Extension<Line>,
+    Extension(link): Extension<HttpConnection>,
     socket: WebSocketUpgrade,
 ) -> Response {
-    let Some(seat) = site.places.enter(line.address) else {
+    let Some(permit) = site.limit.enter(link.address) else {
         return Problem::from(RequestError::Overloaded { retry_after_ms: AGAIN_AFTER_MS }).into_response();
     };
-    let visits = site.visits.clone();
+    let commands = site.commands.clone();
     socket
         .read_buffer_size(BUFFER_BYTES)
         .write_buffer_size(0)
@@ -175,7 +179,9 @@ async fn upgrade(
         .max_frame_size(MESSAGE_BYTES_MAX)
         .on_upgrade(async move |socket| {
             // If the node is stopping, the socket is dropped.
-            visits.send(line.seat.stranger(), Visit::Client(Box::new(socket), line.is_private, seat)).await;
+            commands
+                .send(link.permit.stranger(), RouteCommand::Client(Box::new(socket), link.is_private, permit))
+                .await;
         })
 }
 
@@ -201,7 +207,7 @@ const FORWARDED_PROTO: &str = "x-forwarded-proto";
 pub(super) const WEBSOCKET_PATH: &str = "/shoal/ws";
 /// Path for frames over WebTransport, on the UDP port.
 pub(in crate::host) const WEBTRANSPORT_PATH: &str = "/shoal/wt";
-/// When a client should try again if all places for WebSockets are taken, in ms. Guess.
+/// When a client should try again if all permits for WebSockets are taken, in ms. Guess.
 const AGAIN_AFTER_MS: u32 = 1_000;
 /// Read buffer of a WebSocket in bytes. Each connection keeps one.
 const BUFFER_BYTES: usize = 16 << 10;

@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-use super::routes::Line;
+use super::routes::HttpConnection;
 use crate::host::config::ServerConfig;
 use crate::host::https_certificate;
 use crate::host::tls::{TlsError, provider};
@@ -24,9 +24,9 @@ use crate::host::tls::{TlsError, provider};
 pub(in crate::host) struct Secure(TlsAcceptor);
 
 /// A connection that carries HTTP, encrypted or not.
-pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(super) trait HttpStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> HttpStream for S {}
 
 impl Secure {
     /// Creates the TLS settings of a node that listens on this address.
@@ -42,16 +42,20 @@ impl Secure {
     }
 
     /// Finishes the TLS handshake of a connection that begins with one, and notes that the connection is encrypted.
-    pub(super) async fn open(&self, stream: TcpStream, line: Line) -> io::Result<(Box<dyn Stream>, Line)> {
+    pub(super) async fn open(
+        &self,
+        stream: TcpStream,
+        link: HttpConnection,
+    ) -> io::Result<(Box<dyn HttpStream>, HttpConnection)> {
         let opened = timeout(HANDSHAKE_WITHIN, async {
             let mut first = [0];
             // If the client has closed the connection without sending a byte, the code for HTTP handles that.
             stream.peek(&mut first).await?;
             if first != [HANDSHAKE_RECORD] {
-                return Ok((Box::new(stream) as Box<dyn Stream>, line));
+                return Ok((Box::new(stream) as Box<dyn HttpStream>, link));
             }
             let stream = self.0.accept(stream).await?;
-            Ok((Box::new(stream) as Box<dyn Stream>, Line { is_private: true, is_tls: true, ..line }))
+            Ok((Box::new(stream) as Box<dyn HttpStream>, HttpConnection { is_private: true, is_tls: true, ..link }))
         });
         opened.await?
     }
@@ -74,8 +78,8 @@ mod tests {
 
     use super::*;
     use crate::host::config::Settings;
+    use crate::host::connection_limit::ConnectionLimit;
     use crate::host::https_certificate::HttpsAuthority;
-    use crate::host::places::Places;
     use crate::host::secret::ClusterSecrets;
 
     #[tokio::test]
@@ -86,8 +90,11 @@ mod tests {
         let secure = Secure::new(&config.resolve().unwrap(), address).unwrap();
         let open = async || {
             let (stream, _) = listener.accept().await.unwrap();
-            let seat = Arc::new(Places::new(1).enter(None).unwrap());
-            secure.open(stream, Line { is_private: false, is_tls: false, address: None, seat }).await.unwrap()
+            let permit = Arc::new(ConnectionLimit::new(1).enter(None).unwrap());
+            secure
+                .open(stream, HttpConnection { is_private: false, is_tls: false, address: None, permit })
+                .await
+                .unwrap()
         };
 
         let mut roots = RootCertStore::empty();
@@ -99,13 +106,13 @@ mod tests {
             let stream = TcpStream::connect(address).await.unwrap();
             tls.connect(ServerName::try_from("127.0.0.1").unwrap(), stream).await.unwrap()
         };
-        let ((_, line), _client) = tokio::join!(open(), dial());
-        assert!(line.is_private && line.is_tls);
+        let ((_, link), _client) = tokio::join!(open(), dial());
+        assert!(link.is_private && link.is_tls);
 
         let mut client = TcpStream::connect(address).await.unwrap();
         client.write_all(b"GET").await.unwrap();
-        let (mut stream, line) = open().await;
-        assert!(!line.is_private && !line.is_tls);
+        let (mut stream, link) = open().await;
+        assert!(!link.is_private && !link.is_tls);
         let mut read = [0; 3];
         stream.read_exact(&mut read).await.unwrap();
         assert_eq!(&read, b"GET");

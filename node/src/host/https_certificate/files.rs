@@ -35,14 +35,14 @@ impl HttpsFiles {
     /// # Errors
     /// `TlsError::File`.
     pub fn check(&self) -> Result<(), TlsError> {
-        self.judge(&self.read()?).map(drop)
+        self.parse(&self.read()?).map(drop)
     }
 
     /// Reads the certificate, and starts a task that follows its changes.
     pub(super) fn follow(&self) -> Result<Arc<Followed>, TlsError> {
         let text = self.read()?;
-        let followed = Arc::new(Followed { files: self.clone(), shown: Mutex::new(Arc::new(self.judge(&text)?)) });
-        spawn_local(Arc::clone(&followed).follow(Seen { text: Ok(text), is_judged: true }));
+        let followed = Arc::new(Followed { files: self.clone(), shown: Mutex::new(Arc::new(self.parse(&text)?)) });
+        spawn_local(Arc::clone(&followed).follow(LastContent { text: Ok(text), is_judged: true }));
         Ok(followed)
     }
 
@@ -51,7 +51,7 @@ impl HttpsFiles {
         Ok(Text { certificate: read(&self.certificate)?, key: read(&self.key)? })
     }
 
-    fn judge(&self, text: &Text) -> Result<CertifiedKey, TlsError> {
+    fn parse(&self, text: &Text) -> Result<CertifiedKey, TlsError> {
         let chain = CertificateDer::pem_slice_iter(&text.certificate).collect::<Result<Vec<_>, _>>();
         let chain = chain.map_err(|error| wrong(&self.certificate, error))?;
         if chain.is_empty() {
@@ -85,12 +85,12 @@ struct Text {
 }
 
 /// The content at the last reading, or the reason why the files could not be read.
-struct Seen {
+struct LastContent {
     text: Result<Text, String>,
     is_judged: bool,
 }
 
-impl Seen {
+impl LastContent {
     /// Notes a new reading. Returns whether it must be checked: once for each change, when two readings in a row
     /// are equal.
     fn settles(&mut self, text: Result<Text, String>) -> bool {
@@ -110,7 +110,7 @@ pub(super) struct Followed {
 }
 
 impl Followed {
-    async fn follow(self: Arc<Self>, mut seen: Seen) {
+    async fn follow(self: Arc<Self>, mut seen: LastContent) {
         loop {
             sleep(READ_AGAIN_AFTER).await;
             let files = self.files.clone();
@@ -124,7 +124,7 @@ impl Followed {
 
     fn take(&self, text: &Result<Text, String>) {
         let text = text.as_ref().map_err(String::clone);
-        match text.and_then(|text| self.files.judge(text).map_err(|error| error.to_string())) {
+        match text.and_then(|text| self.files.parse(text).map_err(|error| error.to_string())) {
             Ok(certificate) => {
                 *self.shown.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(certificate);
                 info!(file = %self.files.certificate.display(), "HTTPS uses the new certificate");
@@ -168,7 +168,7 @@ mod tests {
     #[test]
     fn a_change_is_judged_once_when_two_readings_agree_on_it() {
         let read = |text: &str| Ok(Text { certificate: text.into(), key: Vec::new() });
-        let mut seen = Seen { text: read("a"), is_judged: true };
+        let mut seen = LastContent { text: read("a"), is_judged: true };
         let readings = [("a", false), ("b", false), ("c", false), ("c", true), ("c", false), ("a", false), ("a", true)];
         for (index, (text, is_due)) in readings.into_iter().enumerate() {
             assert_eq!(seen.settles(read(text)), is_due, "reading {index}");
@@ -180,7 +180,7 @@ mod tests {
     fn a_pair_that_cannot_be_used_leaves_the_last_one() {
         let files = HttpsFiles { certificate: "cert.pem".into(), key: "key.pem".into() };
         let first = text();
-        let followed = Followed { shown: Mutex::new(Arc::new(files.judge(&first).unwrap())), files };
+        let followed = Followed { shown: Mutex::new(Arc::new(files.parse(&first).unwrap())), files };
         let shown = followed.shown();
         followed.take(&Ok(Text { certificate: text().certificate, key: text().key }));
         followed.take(&Err("gone".to_owned()));

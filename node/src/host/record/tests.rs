@@ -9,12 +9,12 @@ fn register(values: Vec<Value>) -> View {
     View::Register { values }
 }
 
-fn round_trip(record: &Record) -> Record {
+fn round_trip(record: &JsonRecord) -> JsonRecord {
     let collection = record.collection.clone().unwrap_or_default();
     let lines = lines(&collection, &record.key, &record.view).unwrap();
     assert_eq!(lines.len(), 1);
     assert!(!lines[0].contains('\n'));
-    Record::parse(&lines[0]).unwrap_or_else(|error| panic!("{}: {error}", lines[0]))
+    JsonRecord::parse(&lines[0]).unwrap_or_else(|error| panic!("{}: {error}", lines[0]))
 }
 
 #[test]
@@ -51,15 +51,15 @@ fn the_natural_form_of_each_type_is_golden() {
 
 #[test]
 fn shorthands_are_understood() {
-    let record = Record::parse(r#"{"key":"k","value":{"json":null}}"#).unwrap();
-    let expected = Record { collection: None, key: "k".into(), view: register(vec![Value::json("null")]) };
+    let record = JsonRecord::parse(r#"{"key":"k","value":{"json":null}}"#).unwrap();
+    let expected = JsonRecord { collection: None, key: "k".into(), view: register(vec![Value::json("null")]) };
     assert_eq!(record, expected);
     for (line, view) in [
         (r#"{"key":"k","type":"counter","value":{"json":7}}"#, View::Counter(7)),
         (r#"{"key":"k","type":"flag","value":false}"#, View::Flag(false)),
         (r#"{"key":"k","type":"set","value":["x"]}"#, View::Set(vec![Element::Text("x".into())])),
     ] {
-        assert_eq!(Record::parse(line).unwrap().view, view, "{line}");
+        assert_eq!(JsonRecord::parse(line).unwrap().view, view, "{line}");
     }
 }
 
@@ -69,9 +69,9 @@ fn maps_nested_too_deeply_are_refused_before_they_fill_the_stack() {
         let head = r#"{"key":"k","type":"map","value":"#;
         [head, &r#"{"f":{"type":"map","value":"#.repeat(depth), "{}", &"}}".repeat(depth), "}"].concat()
     };
-    assert!(Record::parse(&nested(DEPTH_MAX - 1)).is_ok());
+    assert!(JsonRecord::parse(&nested(DEPTH_MAX - 1)).is_ok());
     for depth in [DEPTH_MAX, 50_000] {
-        let error = Record::parse(&nested(depth)).unwrap_err();
+        let error = JsonRecord::parse(&nested(depth)).unwrap_err();
         assert!(error.contains(&format!("nested deeper than {DEPTH_MAX}")), "{error}");
     }
 }
@@ -88,7 +88,7 @@ fn json_that_does_not_fit_into_a_line_is_written_as_base64() {
     let deep = ["[".repeat(100_000), "]".repeat(100_000)].concat();
     for text in ["{\n}", " 1", "not json", &deep] {
         let value = Value::json(text.to_owned());
-        let record = Record { collection: None, key: "k".into(), view: register(vec![value]) };
+        let record = JsonRecord { collection: None, key: "k".into(), view: register(vec![value]) };
         assert_eq!(round_trip(&record), record, "{text}");
     }
 }
@@ -114,7 +114,7 @@ fn an_error_names_the_mistake_in_the_line() {
         (r#"{"key":"k","type":"map","value":{"f":{"type":"flag"}}}"#, "field \"f\": `value` is missing"),
         (r#"{"key":"k","value":{"json":1}} x"#, "trailing characters"),
     ] {
-        let said = Record::parse(line).unwrap_err();
+        let said = JsonRecord::parse(line).unwrap_err();
         assert!(said.contains(why), "{line}: {said}");
     }
 }
@@ -156,12 +156,12 @@ proptest! {
         collection in proptest::option::of(proptest::collection::vec(any::<u8>(), 1..6)),
         key in proptest::collection::vec(any::<u8>(), 1..6),
     ) {
-        let record = Record { collection: collection.map(Bytes::from), key: key.into(), view };
+        let record = JsonRecord { collection: collection.map(Bytes::from), key: key.into(), view };
         prop_assert_eq!(round_trip(&record), record);
     }
 
     #[test]
     fn any_line_is_read_or_refused(line in ".{0,80}") {
-        let _ = Record::parse(&line);
+        let _ = JsonRecord::parse(&line);
     }
 }

@@ -19,7 +19,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use shoal_protocol::id::NodeId;
 
 use super::super::clock::wall_time;
-use super::{Identity, Issued, TlsError, names, pin_of, provider};
+use super::{CertificateBundle, Issued, TlsError, names, pin_of, provider};
 
 /// The files of a node's certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ impl CertificateFiles {
     /// # Errors
     /// `TlsError::File` if a file cannot be read, or if other nodes would not accept the certificate as this
     /// node's.
-    pub(super) fn read(&self, node: NodeId) -> Result<Identity, TlsError> {
+    pub(super) fn read(&self, node: NodeId) -> Result<CertificateBundle, TlsError> {
         let mut chain = certificates(&self.certificate)?;
         let key = PrivateKeyDer::from_pem_file(&self.key).map_err(|error| wrong(&self.key, error))?;
         CertifiedKey::from_der(chain.clone(), key.clone_key(), &provider()).map_err(|error| wrong(&self.key, error))?;
@@ -60,7 +60,7 @@ impl CertificateFiles {
         if !chain.contains(&issuer) {
             chain.push(issuer);
         }
-        Ok(Identity { own: Issued { chain, key }, roots: Arc::new(roots), pin })
+        Ok(CertificateBundle { own: Issued { chain, key }, roots: Arc::new(roots), pin })
     }
 }
 
@@ -128,7 +128,7 @@ mod tests {
         params: &CertificateParams,
         by: &CertifiedIssuer<'static, KeyPair>,
         trusted: &str,
-    ) -> Result<Identity, String> {
+    ) -> Result<CertificateBundle, String> {
         let directory = tempfile::tempdir().unwrap();
         let [certificate, key, ca] = ["cert.pem", "key.pem", "ca.pem"].map(|name| directory.path().join(name));
         let pair = KeyPair::generate().unwrap();
@@ -143,10 +143,10 @@ mod tests {
         let (old, new) = (ca(), ca());
         let both = format!("{}{}", new.pem(), old.pem());
         for names in [&NAMES[..], &[NODE_SERVER_NAME, "*.node.shoal.internal"]] {
-            let identity = read(&params(names), &old, &both).unwrap();
-            assert_eq!(identity.pin, pin_of(old.der()), "clients pin the one that it comes from");
-            assert_eq!(identity.own.chain.last(), Some(old.der()));
-            assert_eq!(identity.roots.len(), 2);
+            let bundle = read(&params(names), &old, &both).unwrap();
+            assert_eq!(bundle.pin, pin_of(old.der()), "clients pin the one that it comes from");
+            assert_eq!(bundle.own.chain.last(), Some(old.der()));
+            assert_eq!(bundle.roots.len(), 2);
         }
     }
 

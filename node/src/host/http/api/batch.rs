@@ -18,36 +18,36 @@ use serde_json::value::{RawValue, to_raw_value};
 use shoal_protocol::client::BATCH_COUNT_MAX;
 use shoal_protocol::error::RequestError;
 
-use super::context::Seen;
-use super::operation::{self, Members};
-use super::parameters::{self, Reading, Writing};
-use super::sessions::Turn;
-use super::target::{Target, Written};
-use super::{Problem, Visitor};
+use super::context::SeenContext;
+use super::operation::{self, JsonMembers};
+use super::parameters::{self, ReadParameters, WriteParameters};
+use super::sessions::WriteNumber;
+use super::target::{AddressedObject, WriteDocument};
+use super::{HttpCaller, Problem};
 
 #[derive(Serialize)]
-struct Read {
+struct ReadResult {
     status: u16,
     record: Box<RawValue>,
 }
 
 #[derive(Serialize)]
-struct Done {
+struct WriteResult {
     status: u16,
     #[serde(flatten)]
-    written: Written,
+    written: WriteDocument,
     context: String,
 }
 
 /// Performs the operations of a batch, up to `AT_ONCE` at the same time. Without a valid token the whole
 /// batch is refused.
-pub(super) async fn run(visitor: Visitor, uri: Uri, body: Bytes) -> Result<Json<Vec<Box<RawValue>>>, Problem> {
-    visitor.permit(None).await?;
-    let writing: Writing = parameters::read(&uri)?;
+pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Json<Vec<Box<RawValue>>>, Problem> {
+    caller.authorize(None).await?;
+    let writing: WriteParameters = parameters::read(&uri)?;
     let bytes_count = body.len();
     // Items stay encoded until they are counted, because decoded ones take more memory.
     let split = move || serde_json::from_slice::<Vec<Box<RawValue>>>(&body);
-    let items = visitor
+    let items = caller
         .beside(bytes_count, split)
         .await?
         .map_err(|error| Problem::request(format!("the body is not a list of operations: {error}")))?;
@@ -58,33 +58,33 @@ pub(super) async fn run(visitor: Visitor, uri: Uri, body: Bytes) -> Result<Json<
     }
     let bytes_count = AtomicUsize::new(0);
     let answers = items.into_iter().map(async |item| {
-        let answer = one(&visitor, &writing, item, &bytes_count).await;
+        let answer = one(&caller, &writing, item, &bytes_count).await;
         answer.unwrap_or_else(|problem| raw(&problem.document()))
     });
     Ok(Json(iter(answers).buffered(AT_ONCE).collect().await))
 }
 
 async fn one(
-    visitor: &Visitor,
-    writing: &Writing,
+    caller: &HttpCaller,
+    writing: &WriteParameters,
     item: Box<RawValue>,
     bytes_count: &AtomicUsize,
 ) -> Result<Box<RawValue>, Problem> {
-    let mut item: Members = serde_json::from_str(item.get())
+    let mut item: JsonMembers = serde_json::from_str(item.get())
         .map_err(|error| Problem::request(format!("the operation is not a JSON object: {error}")))?;
     let mut text = |name| operation::take::<String>(&mut item, name).map_err(Problem::request);
     let (at, context, session) = (text("at")?, text("context")?, text("session")?);
-    let target = Target::find(visitor, &at.ok_or_else(|| Problem::request("`at` must name a key"))?).await?;
-    let seen = context.map_or(Ok(Seen::Unsaid), |context| Seen::parse(&context))?;
+    let target = AddressedObject::find(caller, &at.ok_or_else(|| Problem::request("`at` must name a key"))?).await?;
+    let seen = context.map_or(Ok(SeenContext::Unsaid), |context| SeenContext::parse(&context))?;
 
     if operation::take::<bool>(&mut item, "get").map_err(Problem::request)? == Some(true) {
         if session.is_some() || !item.is_empty() {
             return Err(Problem::request("with `get`, only `at` and `context` are allowed"));
         }
         check_room(bytes_count.load(Relaxed))?;
-        let reading = Reading { r: None, timeout_ms: writing.timeout_ms };
-        let record = target.read(visitor, &reading, seen.into()).await?.0?;
-        let answer = raw(&Read { status: OK, record });
+        let reading = ReadParameters { r: None, timeout_ms: writing.timeout_ms };
+        let record = target.read(caller, &reading, seen.into()).await?.0?;
+        let answer = raw(&ReadResult { status: OK, record });
         // Other items may have been read at the same time, so the size is checked again.
         let before = bytes_count.fetch_add(answer.get().len(), Relaxed);
         if before > 0 {
@@ -93,10 +93,10 @@ async fn one(
         return Ok(answer);
     }
 
-    let turn = session.map(|session| Turn::parse(&session)).transpose()?;
-    let change = target.change(operation::read(item).map_err(Problem::request)?, seen, turn)?;
-    let written = target.write(visitor, writing, change).await?;
-    Ok(raw(&Done { status: OK, written: (&written).into(), context: written.context.to_string() }))
+    let numbered = session.map(|session| WriteNumber::parse(&session)).transpose()?;
+    let change = target.change(operation::read(item).map_err(Problem::request)?, seen, numbered)?;
+    let written = target.write(caller, writing, change).await?;
+    Ok(raw(&WriteResult { status: OK, written: (&written).into(), context: written.context.to_string() }))
 }
 
 fn check_room(bytes: usize) -> Result<(), Problem> {

@@ -8,39 +8,39 @@ use shoal_protocol::access::Right;
 use shoal_protocol::client::{ClientRequest, ClientResponse, ClusterRequest};
 use shoal_protocol::healing::RepairView;
 
-use super::{Problem, Target, Visitor, path};
-use crate::documents::{self, Known, Transfer};
+use super::{AddressedObject, HttpCaller, Problem, path};
+use crate::documents::{self, ExplainedKey, Transfer};
 use crate::host::record::Name;
 
-pub(super) async fn status(visitor: Visitor) -> Result<Json<Value>, Problem> {
-    let answer = visitor.ask(None, ClientRequest::Cluster(ClusterRequest::Status)).await?;
+pub(super) async fn status(caller: HttpCaller) -> Result<Json<Value>, Problem> {
+    let answer = caller.ask(None, ClientRequest::Cluster(ClusterRequest::Status)).await?;
     let ClientResponse::Status(status) = answer else { return Err(Problem::senseless()) };
     Ok(Json(documents::status(&status)))
 }
 
 /// Returns how each node sees the other nodes.
-pub(super) async fn members(visitor: Visitor) -> Result<Json<Value>, Problem> {
-    let answer = visitor.ask(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::MemberViews)).await?;
+pub(super) async fn members(caller: HttpCaller) -> Result<Json<Value>, Problem> {
+    let answer = caller.ask(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::MemberViews)).await?;
     let ClientResponse::MemberViews(views) = answer else { return Err(Problem::senseless()) };
     Ok(Json(documents::views(&views)))
 }
 
-pub(super) async fn layouts(visitor: Visitor) -> Result<Json<Value>, Problem> {
-    let answer = visitor.ask(None, ClientRequest::Cluster(ClusterRequest::Layouts)).await?;
+pub(super) async fn layouts(caller: HttpCaller) -> Result<Json<Value>, Problem> {
+    let answer = caller.ask(None, ClientRequest::Cluster(ClusterRequest::Layouts)).await?;
     let ClientResponse::Layouts(layouts) = answer else { return Err(Problem::senseless()) };
     let mut document = documents::layouts(&layouts);
-    document["transfer"] = json!(Transfer::of(&views(&visitor).await?).document());
+    document["transfer"] = json!(Transfer::of(&views(&caller).await?).document());
     Ok(Json(document))
 }
 
-pub(super) async fn repair(visitor: Visitor) -> Result<Json<Value>, Problem> {
-    Ok(Json(documents::repair(&views(&visitor).await?)))
+pub(super) async fn repair(caller: HttpCaller) -> Result<Json<Value>, Problem> {
+    Ok(Json(documents::repair(&views(&caller).await?)))
 }
 
 /// Returns the collections that receive most requests on this node, and the largest ones that it holds.
-pub(super) async fn collections(visitor: Visitor) -> Result<Json<Value>, Problem> {
-    visitor.permit(Some(Right::Read)).await?;
-    let measures = visitor.site.measures(visitor.client()).await.ok_or_else(Problem::stopping)?;
+pub(super) async fn collections(caller: HttpCaller) -> Result<Json<Value>, Problem> {
+    caller.authorize(Some(Right::Read)).await?;
+    let measures = caller.site.measures(caller.client()).await.ok_or_else(Problem::stopping)?;
     let hottest = measures.hottest.iter().map(
         |(keyspace, hot)| json!({ "keyspace": keyspace, "collection": Name::of(&hot.collection), "share": hot.share }),
     );
@@ -51,20 +51,20 @@ pub(super) async fn collections(visitor: Visitor) -> Result<Json<Value>, Problem
     Ok(Json(json!({ "hottest": hottest.collect::<Vec<_>>(), "largest": largest.collect::<Vec<_>>() })))
 }
 
-pub(super) async fn explain(visitor: Visitor, uri: Uri) -> Result<Json<Value>, Problem> {
-    let Target { address, place, .. } = Target::find(&visitor, path(&uri)).await?;
-    let answer = visitor.ask(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::Explain { place })).await?;
+pub(super) async fn explain(caller: HttpCaller, uri: Uri) -> Result<Json<Value>, Problem> {
+    let AddressedObject { address, place, .. } = AddressedObject::find(&caller, path(&uri)).await?;
+    let answer = caller.ask(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::Explain { place })).await?;
     let ClientResponse::Explained(explanation) = answer else { return Err(Problem::senseless()) };
     // A caller that can read the key may lack the right to see the writes that nodes owe each other.
-    let repair = views(&visitor).await.unwrap_or_default();
-    let document = move || Known::of(&explanation, &repair).map(|known| known.document(&address));
+    let repair = views(&caller).await.unwrap_or_default();
+    let document = move || ExplainedKey::of(&explanation, &repair).map(|known| known.document(&address));
     // The size of the explanation does not show how many writes must be compared, so it always runs on
     // another thread.
-    Ok(Json(visitor.beside(usize::MAX, document).await?.map_err(Problem::damaged)?))
+    Ok(Json(caller.beside(usize::MAX, document).await?.map_err(Problem::damaged)?))
 }
 
-async fn views(visitor: &Visitor) -> Result<Vec<RepairView>, Problem> {
-    let answer = visitor.ask(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::Repair)).await?;
+async fn views(caller: &HttpCaller) -> Result<Vec<RepairView>, Problem> {
+    let answer = caller.ask(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::Repair)).await?;
     if let ClientResponse::Repair(views) = answer { Ok(views) } else { Err(Problem::senseless()) }
 }
 

@@ -7,7 +7,7 @@ use shoal_protocol::object::{Conflict, Operation};
 use super::Problem;
 
 /// What a client has seen of the key, according to its request.
-pub(super) enum Seen {
+pub(super) enum SeenContext {
     /// The request does not say.
     Unsaid,
     /// `none`: the client has not read the key.
@@ -16,7 +16,7 @@ pub(super) enum Seen {
     This(EncodedContext),
 }
 
-impl Seen {
+impl SeenContext {
     /// Reads the header of a request.
     pub(super) fn read(headers: &HeaderMap) -> Result<Self, Problem> {
         headers.get(&CONTEXT).map_or(Ok(Self::Unsaid), |value| Self::parse(value.to_str().unwrap_or_default()))
@@ -30,7 +30,7 @@ impl Seen {
     }
 }
 
-impl Seen {
+impl SeenContext {
     /// Checks that a write of a whole value says what the client has seen, if the keyspace keeps siblings.
     /// Otherwise the node could not know which siblings the new value replaces.
     pub(super) fn is_said(&self, conflict: Conflict) -> Result<(), Problem> {
@@ -58,11 +58,11 @@ impl Seen {
     }
 }
 
-impl From<Seen> for Option<EncodedContext> {
-    fn from(seen: Seen) -> Self {
+impl From<SeenContext> for Option<EncodedContext> {
+    fn from(seen: SeenContext) -> Self {
         match seen {
-            Seen::Unsaid | Seen::Nothing => None,
-            Seen::This(context) => Some(context),
+            SeenContext::Unsaid | SeenContext::Nothing => None,
+            SeenContext::This(context) => Some(context),
         }
     }
 }

@@ -10,12 +10,12 @@ use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{ClientRequest, ClientResponse, KeyspaceInfo, KeyspaceLayout, KeyspaceRequest};
 
 use super::Problem;
-use super::{CREATED, Visitor};
+use super::{CREATED, HttpCaller};
 use crate::documents::{KeyspaceDocument, KeyspaceSettings};
 
 /// Returns the keyspace with this name.
-pub(super) async fn find(visitor: &Visitor, name: KeyspaceName) -> Result<KeyspaceInfo, Problem> {
-    one(visitor, ClientRequest::Keyspace(KeyspaceRequest::Show { name })).await
+pub(super) async fn find(caller: &HttpCaller, name: KeyspaceName) -> Result<KeyspaceInfo, Problem> {
+    one(caller, ClientRequest::Keyspace(KeyspaceRequest::Show { name })).await
 }
 
 /// Checks that an address names a collection if, and only if, the keyspace has collections.
@@ -30,18 +30,18 @@ pub(super) fn check_layout(info: &KeyspaceInfo, has_collection: bool) -> Result<
     }
 }
 
-pub(super) async fn list(visitor: Visitor) -> Result<Response, Problem> {
-    let answer = visitor.ask(None, ClientRequest::Keyspace(KeyspaceRequest::List)).await?;
+pub(super) async fn list(caller: HttpCaller) -> Result<Response, Problem> {
+    let answer = caller.ask(None, ClientRequest::Keyspace(KeyspaceRequest::List)).await?;
     let ClientResponse::Keyspaces(all) = answer else { return Err(Problem::senseless()) };
     Ok(Json(all.iter().map(KeyspaceDocument::from).collect::<Vec<_>>()).into_response())
 }
 
-pub(super) async fn show(visitor: Visitor, Path(name): Path<String>) -> Result<Response, Problem> {
-    let info = find(&visitor, named(name)?).await?;
+pub(super) async fn show(caller: HttpCaller, Path(name): Path<String>) -> Result<Response, Problem> {
+    let info = find(&caller, named(name)?).await?;
     Ok(Json(KeyspaceDocument::from(&info)).into_response())
 }
 
-pub(super) async fn create(visitor: Visitor, Path(name): Path<String>, body: Bytes) -> Result<Response, Problem> {
+pub(super) async fn create(caller: HttpCaller, Path(name): Path<String>, body: Bytes) -> Result<Response, Problem> {
     // The `Content-Type` is ignored, because `curl -d` sets a wrong one by default.
     let settings: KeyspaceSettings = serde_json::from_slice(&body).map_err(|error| {
         Problem::request(format!(
@@ -49,17 +49,17 @@ pub(super) async fn create(visitor: Visitor, Path(name): Path<String>, body: Byt
         ))
     })?;
     let request = ClientRequest::Keyspace(KeyspaceRequest::Create { name: named(name)?, spec: settings.into() });
-    let info = one(&visitor, request).await?;
+    let info = one(&caller, request).await?;
     Ok((CREATED, Json(KeyspaceDocument::from(&info))).into_response())
 }
 
-pub(super) async fn drop_one(visitor: Visitor, Path(name): Path<String>) -> Result<Response, Problem> {
-    let info = one(&visitor, ClientRequest::Keyspace(KeyspaceRequest::Drop { name: named(name)? })).await?;
+pub(super) async fn drop_one(caller: HttpCaller, Path(name): Path<String>) -> Result<Response, Problem> {
+    let info = one(&caller, ClientRequest::Keyspace(KeyspaceRequest::Drop { name: named(name)? })).await?;
     Ok(Json(KeyspaceDocument::from(&info)).into_response())
 }
 
-async fn one(visitor: &Visitor, request: ClientRequest) -> Result<KeyspaceInfo, Problem> {
-    let ClientResponse::Keyspace(info) = visitor.ask(None, request).await? else { return Err(Problem::senseless()) };
+async fn one(caller: &HttpCaller, request: ClientRequest) -> Result<KeyspaceInfo, Problem> {
+    let ClientResponse::Keyspace(info) = caller.ask(None, request).await? else { return Err(Problem::senseless()) };
     Ok(info)
 }
 

@@ -26,15 +26,15 @@ use shoal_protocol::watch::Watch;
 use tokio::time::sleep;
 
 use super::accept::{check_no_events, prefers_events};
-use super::parameters::{self, Listing, Nothing};
-use super::{CONTEXT, Visitor, keyspaces, path};
+use super::parameters::{self, ListParameters, NoParameters};
+use super::{CONTEXT, HttpCaller, keyspaces, path};
 use super::{JSON, Problem};
 use crate::documents::is_weak;
 use crate::host::clock::wall_time;
 use crate::host::record::{self, Whole};
 
 #[derive(Serialize)]
-struct Listed<'a> {
+struct PageDocument<'a> {
     rows: Vec<Whole<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     cursor: Option<String>,
@@ -42,12 +42,12 @@ struct Listed<'a> {
 }
 
 /// Answers a request whose path ends with `/`: the path names a collection or a keyspace.
-pub(super) async fn show(visitor: Visitor, uri: &Uri, headers: &HeaderMap) -> Result<Response, Problem> {
+pub(super) async fn show(caller: HttpCaller, uri: &Uri, headers: &HeaderMap) -> Result<Response, Problem> {
     let wants_events = prefers_events(headers);
     if wants_events {
-        let Nothing {} = parameters::read(uri)?;
+        let NoParameters {} = parameters::read(uri)?;
     }
-    let listing: Listing = parameters::read(uri)?;
+    let listing: ListParameters = parameters::read(uri)?;
     if headers.contains_key(CONTEXT) {
         return Err(Problem::request(format!("{CONTEXT}: only a single key can be read as of a context")));
     }
@@ -56,34 +56,34 @@ pub(super) async fn show(visitor: Visitor, uri: &Uri, headers: &HeaderMap) -> Re
     let (Some(keyspace), collection, None) = (parts.next(), parts.next(), parts.next()) else {
         return Err(Problem::request("KEYSPACE/COLLECTION/ and KEYSPACE/ can be listed"));
     };
-    let info = keyspaces::find(&visitor, KeyspaceName::new(keyspace).map_err(Problem::request)?).await?;
+    let info = keyspaces::find(&caller, KeyspaceName::new(keyspace).map_err(Problem::request)?).await?;
     let Some(collection) = collection else {
         check_no_events(headers)?;
-        return list_all(&visitor, &info, &listing).await;
+        return list_all(&caller, &info, &listing).await;
     };
 
     keyspaces::check_layout(&info, true)?;
     let collection = Bytes::from(decode_part(collection));
     if wants_events {
-        return watch(visitor, info, collection, headers.get(&LAST_EVENT_ID).map(AsRef::as_ref)).await;
+        return watch(caller, info, collection, headers.get(&LAST_EVENT_ID).map(AsRef::as_ref)).await;
     }
-    list(&visitor, &info, collection, &listing).await
+    list(&caller, &info, collection, &listing).await
 }
 
 async fn list(
-    visitor: &Visitor,
+    caller: &HttpCaller,
     info: &KeyspaceInfo,
     collection: Bytes,
-    listing: &Listing,
+    listing: &ListParameters,
 ) -> Result<Response, Problem> {
     let scope = ScanScope::Collection(collection);
-    let page = scan(visitor, info, listing, scope, cursor(listing)?.map(Bytes::from)).await?;
-    answer(visitor, info.spec.conflict, page).await
+    let page = scan(caller, info, listing, scope, cursor(listing)?.map(Bytes::from)).await?;
+    answer(caller, info.spec.conflict, page).await
 }
 
 /// Lists the rows of all partitions, one partition after the other. A cursor consists of the partition in which
 /// to continue, and the position in it.
-async fn list_all(visitor: &Visitor, info: &KeyspaceInfo, listing: &Listing) -> Result<Response, Problem> {
+async fn list_all(caller: &HttpCaller, info: &KeyspaceInfo, listing: &ListParameters) -> Result<Response, Problem> {
     let begin = cursor(listing)?.unwrap_or_default();
     let (mut partition, mut inner) = match begin.split_first_chunk() {
         Some((index, rest)) => {
@@ -102,8 +102,8 @@ async fn list_all(visitor: &Visitor, info: &KeyspaceInfo, listing: &Listing) -> 
             break;
         }
 
-        let listing = Listing { limit: Some(left), ..listing.clone() };
-        let page = scan(visitor, info, &listing, ScanScope::Partition(partition), inner.take()).await?;
+        let listing = ListParameters { limit: Some(left), ..listing.clone() };
+        let page = scan(caller, info, &listing, ScanScope::Partition(partition), inner.take()).await?;
         all.complete &= page.complete;
         bytes_count += page.rows.iter().map(|row| row.object.len()).sum::<usize>();
         all.rows.extend(page.rows);
@@ -113,18 +113,18 @@ async fn list_all(visitor: &Visitor, info: &KeyspaceInfo, listing: &Listing) -> 
         }
     }
 
-    answer(visitor, info.spec.conflict, all).await
+    answer(caller, info.spec.conflict, all).await
 }
 
-fn cursor(listing: &Listing) -> Result<Option<Vec<u8>>, Problem> {
+fn cursor(listing: &ListParameters) -> Result<Option<Vec<u8>>, Problem> {
     let cursor = listing.cursor.as_ref().map(|cursor| URL_SAFE_NO_PAD.decode(cursor)).transpose();
     cursor.map_err(|error| Problem::request(format!("cursor: {error}")))
 }
 
 async fn scan(
-    visitor: &Visitor,
+    caller: &HttpCaller,
     info: &KeyspaceInfo,
-    listing: &Listing,
+    listing: &ListParameters,
     scope: ScanScope,
     cursor: Option<Bytes>,
 ) -> Result<Page, Problem> {
@@ -138,13 +138,13 @@ async fn scan(
         values: !listing.keys,
         r: listing.r,
     };
-    let answer = visitor.ask(listing.timeout_ms, ClientRequest::Data(DataRequest::Scan(scan))).await?;
+    let answer = caller.ask(listing.timeout_ms, ClientRequest::Data(DataRequest::Scan(scan))).await?;
     let ClientResponse::Page(page) = answer else { return Err(Problem::senseless()) };
     Ok(Page { complete: page.complete && !is_weak(listing.r, info.spec.class), ..page })
 }
 
-async fn answer(visitor: &Visitor, conflict: Conflict, page: Page) -> Result<Response, Problem> {
-    let text = visitor.beside(bytes(&page.rows), move || write(conflict, page)).await??;
+async fn answer(caller: &HttpCaller, conflict: Conflict, page: Page) -> Result<Response, Problem> {
+    let text = caller.beside(bytes(&page.rows), move || write(conflict, page)).await??;
     Ok(([(CONTENT_TYPE, JSON)], text).into_response())
 }
 
@@ -159,7 +159,7 @@ fn write(conflict: Conflict, page: Page) -> Result<String, Problem> {
     };
     let rows = page.rows.iter().zip(&views).map(whole).collect();
     let cursor = page.cursor.map(|cursor| URL_SAFE_NO_PAD.encode(cursor));
-    serde_json::to_string(&Listed { rows, cursor, complete: page.complete }).map_err(Problem::damaged)
+    serde_json::to_string(&PageDocument { rows, cursor, complete: page.complete }).map_err(Problem::damaged)
 }
 
 /// Returns the visible content of a row; `Absent` for a row that came without its object.
@@ -172,7 +172,7 @@ fn view(conflict: Conflict, row: &Row) -> Result<View, Problem> {
 }
 
 async fn watch(
-    visitor: Visitor,
+    caller: HttpCaller,
     info: KeyspaceInfo,
     collection: Bytes,
     last_event_id: Option<&[u8]>,
@@ -193,14 +193,14 @@ async fn watch(
     // This first request is answered at once. If it can never succeed, the client gets an error instead of a
     // stream. After any other error the stream begins, and tries again by itself.
     let question = ClientRequest::Data(DataRequest::Watch(Watch { place, cursor: None }));
-    if let Err(problem) = visitor.ask(None, question).await
+    if let Err(problem) = caller.ask(None, question).await
         && problem.is_final()
     {
         return Err(problem);
     }
 
-    let events = unfold((visitor, info, watching), async |(visitor, info, mut watching)| {
-        let answer = visitor.ask(Some(WAIT_MS), ClientRequest::Data(watching.request())).await;
+    let events = unfold((caller, info, watching), async |(caller, info, mut watching)| {
+        let answer = caller.ask(Some(WAIT_MS), ClientRequest::Data(watching.request())).await;
         if answer.as_ref().is_err_and(Problem::is_refusal) {
             return None;
         }
@@ -211,7 +211,7 @@ async fn watch(
                 let changed =
                     |event: &WatchEvent| if let WatchEvent::Changed(row) = event { row.object.len() } else { 0 };
                 let bytes_count = events.iter().map(changed).sum();
-                visitor.beside(bytes_count, move || tell(conflict, &id, events)).await.unwrap_or_default()
+                caller.beside(bytes_count, move || format_events(conflict, &id, events)).await.unwrap_or_default()
             }
             None => {
                 // No answer can be given now, so ask again a little later.
@@ -224,8 +224,8 @@ async fn watch(
         let text = if told.is_empty() { ":\n\n".to_owned() } else { told };
         // If the client's share of memory has no room for the events, the connection ends. The client can then
         // continue after the last event that it has received.
-        let text = visitor.held.keep(text.into());
-        Some((text, (visitor, info, watching)))
+        let text = caller.held.keep(text.into());
+        Some((text, (caller, info, watching)))
     });
 
     let headers = [(CONTENT_TYPE, EVENTS), (CACHE_CONTROL, "no-store")];
@@ -233,7 +233,7 @@ async fn watch(
 }
 
 /// Writes events as text. `id` says where to continue after them.
-fn tell(conflict: Conflict, id: &str, events: Vec<WatchEvent>) -> String {
+fn format_events(conflict: Conflict, id: &str, events: Vec<WatchEvent>) -> String {
     let last = events.len().saturating_sub(1);
     let mut told = String::new();
     for (at, event) in events.into_iter().enumerate() {

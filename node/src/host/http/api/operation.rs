@@ -18,13 +18,13 @@ use shoal_protocol::object::{DEPTH_MAX, Element, Operation, OperationKind, Value
 use crate::host::json;
 
 /// The members of a JSON object.
-pub(super) type Members = BTreeMap<String, Box<RawValue>>;
+pub(super) type JsonMembers = BTreeMap<String, Box<RawValue>>;
 
 /// Reads an operation.
 ///
 /// # Errors
 /// A description of the mistake, for the client.
-pub(super) fn read(mut members: Members) -> Result<Operation, String> {
+pub(super) fn read(mut members: JsonMembers) -> Result<Operation, String> {
     let path = take::<Vec<String>>(&mut members, "path")?.unwrap_or_default();
     let mut members = members.into_iter();
     let (Some((name, about)), None) = (members.next(), members.next()) else {
@@ -37,7 +37,7 @@ pub(super) fn read(mut members: Members) -> Result<Operation, String> {
 ///
 /// # Errors
 /// The member has another type.
-pub(super) fn take<T: DeserializeOwned>(members: &mut Members, name: &str) -> Result<Option<T>, String> {
+pub(super) fn take<T: DeserializeOwned>(members: &mut JsonMembers, name: &str) -> Result<Option<T>, String> {
     members.remove(name).map(|about| one(name, &about)).transpose()
 }
 
@@ -92,15 +92,15 @@ fn one<T: DeserializeOwned>(name: &str, about: &RawValue) -> Result<T, String> {
 fn element(name: &str, about: &RawValue) -> Result<Element, String> {
     #[derive(Deserialize)]
     #[serde(untagged)]
-    enum Given {
+    enum ElementArgument {
         Int(i64),
         Text(String),
         Raw { base64: String },
     }
     Ok(match one(name, about).map_err(|_| format!("{name}: use a string, a whole number or {{\"base64\": ...}}"))? {
-        Given::Int(int) => Element::Int(int),
-        Given::Text(text) => Element::Text(text),
-        Given::Raw { base64 } => {
+        ElementArgument::Int(int) => Element::Int(int),
+        ElementArgument::Text(text) => Element::Text(text),
+        ElementArgument::Raw { base64 } => {
             let bytes = STANDARD.decode(base64).map_err(|error| format!("{name}: {error}"))?;
             Element::Bytes(bytes.into())
         }

@@ -18,13 +18,13 @@ use crate::host::clock::wall_time;
 /// For requests without parameters.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Nothing {}
+pub(super) struct NoParameters {}
 
 /// Parameters for reading a key.
 #[derive(Debug, Default, Deserialize)]
 #[cfg_attr(test, derive(serde::Serialize))]
 #[serde(default, deny_unknown_fields)]
-pub(super) struct Reading {
+pub(super) struct ReadParameters {
     /// Replies to wait for.
     pub(super) r: Option<u8>,
     pub(super) timeout_ms: Option<u32>,
@@ -34,17 +34,17 @@ pub(super) struct Reading {
 #[derive(Debug, Default, Deserialize)]
 #[cfg_attr(test, derive(serde::Serialize))]
 #[serde(default, deny_unknown_fields)]
-pub(super) struct Writing {
+pub(super) struct WriteParameters {
     /// Acks to wait for.
     pub(super) w: Option<u8>,
     /// `sloppy`: acks of fallbacks count, too.
-    pub(super) quorum: Option<Quorum>,
+    pub(super) quorum: Option<QuorumParameter>,
     pub(super) timeout_ms: Option<u32>,
     /// Lifetime of register values, in seconds.
     pub(super) expires_in: Option<NonZeroU32>,
 }
 
-impl Writing {
+impl WriteParameters {
     /// Returns the time at which a value expires if it is written now.
     pub(super) fn expires_at(&self) -> Option<WallTime> {
         self.expires_in.map(|seconds| WallTime(wall_time().0 + u64::from(seconds.get()) * 1_000))
@@ -55,14 +55,14 @@ impl Writing {
 #[derive(Debug, Default, Deserialize)]
 #[cfg_attr(test, derive(serde::Serialize))]
 #[serde(default, deny_unknown_fields)]
-pub(super) struct Deleting {
+pub(super) struct DeleteParameters {
     w: Option<u8>,
-    quorum: Option<Quorum>,
+    quorum: Option<QuorumParameter>,
     timeout_ms: Option<u32>,
 }
 
-impl From<Deleting> for Writing {
-    fn from(Deleting { w, quorum, timeout_ms }: Deleting) -> Self {
+impl From<DeleteParameters> for WriteParameters {
+    fn from(DeleteParameters { w, quorum, timeout_ms }: DeleteParameters) -> Self {
         Self { w, quorum, timeout_ms, expires_in: None }
     }
 }
@@ -71,7 +71,7 @@ impl From<Deleting> for Writing {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[cfg_attr(test, derive(serde::Serialize))]
 #[serde(default, deny_unknown_fields)]
-pub(super) struct Listing {
+pub(super) struct ListParameters {
     /// Replies to wait for.
     pub(super) r: Option<u8>,
     pub(super) timeout_ms: Option<u32>,
@@ -86,12 +86,12 @@ pub(super) struct Listing {
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[cfg_attr(test, derive(serde::Serialize))]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Quorum {
+pub(super) enum QuorumParameter {
     Strict,
     Sloppy,
 }
 
-impl Quorum {
+impl QuorumParameter {
     /// Returns the mode as client requests name it.
     pub(super) const fn mode(self) -> QuorumMode {
         match self {
@@ -119,10 +119,10 @@ mod tests {
     fn accepted(method: &str, path: &str) -> BTreeSet<String> {
         let defaults = match method {
             _ if !path.starts_with(DATA) && path != BATCH => json!({}),
-            "get" if path.ends_with('/') => json!(Listing::default()),
-            "get" => json!(Reading::default()),
-            "delete" => json!(Deleting::default()),
-            _ => json!(Writing::default()),
+            "get" if path.ends_with('/') => json!(ListParameters::default()),
+            "get" => json!(ReadParameters::default()),
+            "delete" => json!(DeleteParameters::default()),
+            _ => json!(WriteParameters::default()),
         };
         defaults.as_object().unwrap().keys().cloned().collect()
     }

@@ -19,12 +19,12 @@ use shoal_protocol::id::Actor;
 use shoal_protocol::object::{NumberError, Numbered, Object, Operation};
 use shoal_protocol::time::WallTime;
 
-use super::{Problem, Visitor};
+use super::{HttpCaller, Problem};
 use crate::host::clock::wall_time;
 
 /// The number of a write in its session.
 #[derive(Clone, Copy)]
-pub(super) struct Turn {
+pub(super) struct WriteNumber {
     pub(super) session: SessionGrant,
     number: u32,
 }
@@ -38,27 +38,27 @@ struct Granted {
 }
 
 /// Grants a session to an authenticated caller.
-pub(super) async fn grant(visitor: Visitor) -> Result<Response, Problem> {
-    let grant = visitor.grant().await?;
+pub(super) async fn grant(caller: HttpCaller) -> Result<Response, Problem> {
+    let grant = caller.grant().await?;
     let last_day = grant.actor.expiry_day().unwrap_or_default();
     let granted = Granted { session: text(grant), expires_at: (u64::from(last_day) + 1) * WallTime::DAY_MS };
     Ok((StatusCode::CREATED, Json(granted)).into_response())
 }
 
-impl Turn {
+impl WriteNumber {
     /// Reads the header, if there is one.
     pub(super) fn read(headers: &HeaderMap) -> Result<Option<Self>, Problem> {
         headers.get(&SESSION).map(|value| Self::parse(value.to_str().unwrap_or_default())).transpose()
     }
 
     pub(super) fn parse(text: &str) -> Result<Self, Problem> {
-        let turn = text.split_once(':').and_then(|(session, number)| {
+        let numbered = text.split_once(':').and_then(|(session, number)| {
             let session = URL_SAFE_NO_PAD.decode(session).ok()?;
             let (actor, mac) = session.split_first_chunk()?;
             let session = SessionGrant { actor: Actor(u64::from_be_bytes(*actor)), mac: mac.try_into().ok()? };
             Some(Self { session, number: number.parse().ok().filter(|number| *number > 0)? })
         });
-        turn.ok_or_else(|| Problem::request(format!("{SESSION} must be SESSION:NUMBER, SESSION from /v1/sessions")))
+        numbered.ok_or_else(|| Problem::request(format!("{SESSION} must be SESSION:NUMBER, SESSION from /v1/sessions")))
     }
 
     /// Binds a write: returns its delta, given the object that a quorum has shown.

@@ -14,43 +14,43 @@ use shoal_protocol::client::{self, ClientRequest, ClientResponse, DataRequest, G
 use shoal_protocol::object::{Object, Operation, View};
 use shoal_protocol::time::WallTime;
 
-use super::context::Seen;
+use super::context::SeenContext;
 use super::operation::writes_value;
-use super::parameters::{Quorum, Reading, Writing};
-use super::sessions::Turn;
-use super::{Problem, Visitor, context, keyspaces};
+use super::parameters::{QuorumParameter, ReadParameters, WriteParameters};
+use super::sessions::WriteNumber;
+use super::{HttpCaller, Problem, context, keyspaces};
 use crate::host::clock::wall_time;
 use crate::host::record::Whole;
 
 /// The object that an address names, and its keyspace.
-pub(super) struct Target {
+pub(super) struct AddressedObject {
     pub(super) address: Address,
     pub(super) place: Place,
     pub(super) info: KeyspaceInfo,
 }
 
 /// A write that a client requests.
-pub(super) struct Change {
+pub(super) struct RequestedWrite {
     operation: Operation,
     /// The context of what the client has seen.
     seen: Option<EncodedContext>,
     /// The session and the write's number in it, if there is one.
-    turn: Option<Turn>,
+    numbered: Option<WriteNumber>,
 }
 
 /// The answer to a write.
 #[derive(Serialize)]
-pub(super) struct Written {
+pub(super) struct WriteDocument {
     acks: u8,
     fallbacks: u8,
     weak: bool,
 }
 
-impl Target {
+impl AddressedObject {
     /// Finds the object at an address. The parts of `path` are percent-encoded.
-    pub(super) async fn find(visitor: &Visitor, path: &str) -> Result<Self, Problem> {
+    pub(super) async fn find(caller: &HttpCaller, path: &str) -> Result<Self, Problem> {
         let address = Address::parse(path).map_err(Problem::request)?;
-        let info = keyspaces::find(visitor, address.keyspace.clone()).await?;
+        let info = keyspaces::find(caller, address.keyspace.clone()).await?;
         keyspaces::check_layout(&info, !address.collection.is_empty())?;
         let place = address.place(info.id);
         Ok(Self { address, place, info })
@@ -60,11 +60,11 @@ impl Target {
     /// and the context.
     pub(super) async fn read(
         &self,
-        visitor: &Visitor,
-        reading: &Reading,
+        caller: &HttpCaller,
+        reading: &ReadParameters,
         min_ctx: Option<EncodedContext>,
     ) -> Result<(Result<Box<RawValue>, Problem>, EncodedContext), Problem> {
-        let Got { object, context, weak, .. } = self.get(visitor, reading, min_ctx).await?;
+        let Got { object, context, weak, .. } = self.get(caller, reading, min_ctx).await?;
         let object_bytes = object.len();
         let address = self.address.clone();
         let conflict = self.info.spec.conflict;
@@ -77,51 +77,56 @@ impl Target {
             let whole = Whole::new(&address.collection, &address.key, &view, Some(shown)).weak(weak);
             to_raw_value(&whole).map_err(Problem::damaged)
         };
-        Ok((visitor.beside(object_bytes, record).await?, context))
+        Ok((caller.beside(object_bytes, record).await?, context))
     }
 
     /// Prepares an operation of a client that has seen this.
-    pub(super) fn change(&self, operation: Operation, seen: Seen, turn: Option<Turn>) -> Result<Change, Problem> {
+    pub(super) fn change(
+        &self,
+        operation: Operation,
+        seen: SeenContext,
+        numbered: Option<WriteNumber>,
+    ) -> Result<RequestedWrite, Problem> {
         let operation = seen.settle(operation, self.info.spec.conflict)?;
-        Ok(Change { operation, seen: seen.into(), turn })
+        Ok(RequestedWrite { operation, seen: seen.into(), numbered })
     }
 
     /// Performs a write and returns its result.
     pub(super) async fn write(
         &self,
-        visitor: &Visitor,
-        writing: &Writing,
-        change: Change,
+        caller: &HttpCaller,
+        writing: &WriteParameters,
+        change: RequestedWrite,
     ) -> Result<client::Written, Problem> {
         if writing.expires_in.is_some() && !writes_value(&change.operation) {
             return Err(Problem::request("expires_in: only the value of a register can expire"));
         }
 
-        let answer = if let Some(turn) = change.turn {
-            let visitor = visitor.in_session(turn.session);
-            let write = self.bind(&visitor, writing, &change, turn).await?;
-            visitor.ask(writing.timeout_ms, ClientRequest::Data(DataRequest::Write(write))).await?
+        let answer = if let Some(numbered) = change.numbered {
+            let caller = caller.in_session(numbered.session);
+            let write = self.bind(&caller, writing, &change, numbered).await?;
+            caller.ask(writing.timeout_ms, ClientRequest::Data(DataRequest::Write(write))).await?
         } else {
-            let Change { mut operation, seen: context, turn: _ } = change;
+            let RequestedWrite { mut operation, seen: context, numbered: _ } = change;
             operation.expire_by_default(writing.expires_at());
             let w = writing.w;
-            let quorum = writing.quorum.map(Quorum::mode);
+            let quorum = writing.quorum.map(QuorumParameter::mode);
             let operate = Operate { place: self.place.clone(), operation, context, w, quorum };
-            visitor.ask(writing.timeout_ms, ClientRequest::Data(DataRequest::Operate(operate))).await?
+            caller.ask(writing.timeout_ms, ClientRequest::Data(DataRequest::Operate(operate))).await?
         };
         if let ClientResponse::Written(written) = answer { Ok(written) } else { Err(Problem::senseless()) }
     }
 
     async fn bind(
         &self,
-        visitor: &Visitor,
-        writing: &Writing,
-        change: &Change,
-        turn: Turn,
+        caller: &HttpCaller,
+        writing: &WriteParameters,
+        change: &RequestedWrite,
+        numbered: WriteNumber,
     ) -> Result<client::Write, Problem> {
         let expires_at = writing.expires_at();
-        let reading = Reading { r: None, timeout_ms: writing.timeout_ms };
-        let got = self.get(visitor, &reading, change.seen.clone()).await?;
+        let reading = ReadParameters { r: None, timeout_ms: writing.timeout_ms };
+        let got = self.get(caller, &reading, change.seen.clone()).await?;
         let by_default = || self.info.spec.ttl_s.map(|s| WallTime(wall_time().0 + u64::from(s) * 1_000));
         let expires_at = expires_at.or_else(by_default);
         let object = got.object.clone();
@@ -129,22 +134,27 @@ impl Target {
         let seen = change.seen.clone();
         let bind = move || {
             let found = Object::decode_shared(&object).map_err(Problem::damaged)?;
-            turn.bind(&found, &operation, expires_at, seen.as_ref())
+            numbered.bind(&found, &operation, expires_at, seen.as_ref())
         };
-        let delta = visitor.beside(got.object.len(), bind).await??;
+        let delta = caller.beside(got.object.len(), bind).await??;
         let w = writing.w;
-        let quorum = writing.quorum.map(Quorum::mode);
+        let quorum = writing.quorum.map(QuorumParameter::mode);
         Ok(client::Write { place: self.place.clone(), delta, contexts: vec![got.context], w, quorum })
     }
 
-    async fn get(&self, visitor: &Visitor, reading: &Reading, min_ctx: Option<EncodedContext>) -> Result<Got, Problem> {
+    async fn get(
+        &self,
+        caller: &HttpCaller,
+        reading: &ReadParameters,
+        min_ctx: Option<EncodedContext>,
+    ) -> Result<Got, Problem> {
         let get = Get { place: self.place.clone(), r: reading.r, min_ctx };
-        let answer = visitor.ask(reading.timeout_ms, ClientRequest::Data(DataRequest::Get(get))).await?;
+        let answer = caller.ask(reading.timeout_ms, ClientRequest::Data(DataRequest::Get(get))).await?;
         if let ClientResponse::Got(got) = answer { Ok(got) } else { Err(Problem::senseless()) }
     }
 }
 
-impl From<&client::Written> for Written {
+impl From<&client::Written> for WriteDocument {
     fn from(written: &client::Written) -> Self {
         Self { acks: written.acks, fallbacks: written.fallbacks, weak: written.weak }
     }
@@ -152,5 +162,5 @@ impl From<&client::Written> for Written {
 
 /// Returns the answer to a single write.
 pub(super) fn answer(written: &client::Written) -> Response {
-    (context::headers(&written.context), Json(Written::from(written))).into_response()
+    (context::headers(&written.context), Json(WriteDocument::from(written))).into_response()
 }

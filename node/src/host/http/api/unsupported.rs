@@ -9,7 +9,7 @@ use axum::http::header::{
 };
 use axum::http::{HeaderMap, HeaderName, Method, StatusCode, Uri};
 
-use super::parameters::{self, Nothing};
+use super::parameters::{self, NoParameters};
 use super::sessions::SESSION;
 use super::{BATCH, CONTEXT, DATA, Problem};
 
@@ -38,7 +38,7 @@ pub(super) fn check(method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(
         return Err(Problem::request(format!("{name}: this request does not support the header")));
     }
     if !is_data && uri.path() != BATCH {
-        let Nothing {} = parameters::read(uri)?;
+        let NoParameters {} = parameters::read(uri)?;
     }
     Ok(())
 }

@@ -9,17 +9,17 @@ use axum::http::{HeaderMap, StatusCode};
 use mime::{APPLICATION_JSON, APPLICATION_WWW_FORM_URLENCODED, CHARSET, Mime};
 use shoal_protocol::object::{ContentType, Value};
 
-use super::{Problem, Visitor};
+use super::{HttpCaller, Problem};
 use crate::host::json;
 
 /// Returns the value in a request.
-pub(super) async fn read(visitor: &Visitor, headers: &HeaderMap, body: Bytes) -> Result<Value, Problem> {
+pub(super) async fn read(caller: &HttpCaller, headers: &HeaderMap, body: Bytes) -> Result<Value, Problem> {
     let content_type = content_type(headers)?;
     if content_type != ContentType::Json {
         return Ok(Value { content_type, bytes: body, expires_at: None });
     }
     let text = String::from_utf8(body.into()).map_err(|_| Problem::request("the body is JSON, but not UTF-8"))?;
-    let compact = visitor.beside(text.len(), move || json::compact(&text)).await?.map_err(|error| {
+    let compact = caller.beside(text.len(), move || json::compact(&text)).await?.map_err(|error| {
         Problem::request(format!("the body is not JSON ({error}); for other data, set its Content-Type"))
     })?;
     Ok(Value::json(compact))

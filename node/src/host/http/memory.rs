@@ -9,9 +9,9 @@ use crate::budget::Hold;
 
 /// The memory that one request occupies. Clones share it.
 #[derive(Clone, Default)]
-pub(super) struct Held(Arc<Mutex<Vec<Hold>>>);
+pub(super) struct RequestMemory(Arc<Mutex<Vec<Hold>>>);
 
-impl Held {
+impl RequestMemory {
     pub(super) fn add(&self, hold: Option<Hold>) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(hold);
     }
@@ -56,7 +56,7 @@ mod tests {
     #[test]
     fn an_answer_holds_its_length_until_the_last_part_of_it_has_left() {
         let budget = Budget::new(1_000);
-        let held = Held::default();
+        let held = RequestMemory::default();
         held.add(budget.account("a").reserve(300));
         held.add(budget.account("a").reserve(400));
         let mut text = held.keep(Bytes::from(vec![b'x'; 100])).unwrap();

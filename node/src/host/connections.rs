@@ -26,27 +26,27 @@ use crate::node::{ConnectionId, LinkId};
 
 /// The connections on which both ends have sent their hello.
 #[derive(Default)]
-pub(super) struct Switchboard {
+pub(super) struct Connections {
     clients: BTreeMap<ConnectionId, Rc<Outbox>>,
-    links: BTreeMap<LinkId, Asker>,
-    peers: BTreeMap<NodeId, Peer>,
+    links: BTreeMap<LinkId, IncomingLink>,
+    peers: BTreeMap<NodeId, OutgoingLink>,
     /// HTTP requests that wait for an answer. Each has a connection id of its own.
-    guests: BTreeMap<ConnectionId, oneshot::Sender<Answered>>,
-    guests_count: u64,
+    http_requests: BTreeMap<ConnectionId, oneshot::Sender<Answered>>,
+    http_requests_count: u64,
 }
 
-struct Asker {
+struct IncomingLink {
     from: NodeId,
     boot_nonce: u64,
     outbox: Rc<Outbox>,
 }
 
-struct Peer {
+struct OutgoingLink {
     boot_nonce: u64,
     outbox: Rc<Outbox>,
 }
 
-impl Switchboard {
+impl Connections {
     pub(super) fn add_client(&mut self, connection: ConnectionId, outbox: Rc<Outbox>) {
         self.clients.insert(connection, outbox);
     }
@@ -66,7 +66,7 @@ impl Switchboard {
         {
             peer.outbox.kill();
         }
-        self.links.insert(link, Asker { from, boot_nonce, outbox });
+        self.links.insert(link, IncomingLink { from, boot_nonce, outbox });
     }
 
     pub(super) fn remove_link(&mut self, link: LinkId) {
@@ -74,7 +74,7 @@ impl Switchboard {
     }
 
     pub(super) fn add_peer(&mut self, node: NodeId, boot_nonce: u64, outbox: Rc<Outbox>) {
-        self.peers.insert(node, Peer { boot_nonce, outbox });
+        self.peers.insert(node, OutgoingLink { boot_nonce, outbox });
     }
 
     /// Removes a peer. Returns whether it was connected.
@@ -83,21 +83,21 @@ impl Switchboard {
     }
 
     /// Adds an HTTP request that waits for an answer. Returns the ids under which the node will answer it.
-    pub(super) fn expect(&mut self, guest: oneshot::Sender<Answered>) -> (ConnectionId, RequestId) {
-        self.guests_count += 1;
-        let connection = ConnectionId(GUESTS | self.guests_count);
-        self.guests.insert(connection, guest);
+    pub(super) fn expect(&mut self, waiting: oneshot::Sender<Answered>) -> (ConnectionId, RequestId) {
+        self.http_requests_count += 1;
+        let connection = ConnectionId(HTTP_CONNECTION_BIT | self.http_requests_count);
+        self.http_requests.insert(connection, waiting);
         (connection, RequestId(0))
     }
 
     /// Whether HTTP requests wait for an answer.
-    pub(super) fn has_guests(&self) -> bool {
-        !self.guests.is_empty()
+    pub(super) fn has_http_requests(&self) -> bool {
+        !self.http_requests.is_empty()
     }
 
     /// Removes and returns the HTTP requests of clients that have disconnected.
-    pub(super) fn gone_guests(&mut self) -> Vec<ConnectionId> {
-        self.guests.extract_if(.., |_, guest| guest.is_closed()).map(|(connection, _)| connection).collect()
+    pub(super) fn take_abandoned(&mut self) -> Vec<ConnectionId> {
+        self.http_requests.extract_if(.., |_, waiting| waiting.is_closed()).map(|(connection, _)| connection).collect()
     }
 
     /// Sends a client the answer to its request.
@@ -108,9 +108,9 @@ impl Switchboard {
         result: &Result<ClientResponse, RequestError>,
         held: Option<Hold>,
     ) {
-        if let Some(guest) = self.guests.remove(&connection) {
+        if let Some(waiting) = self.http_requests.remove(&connection) {
             // The client may have disconnected.
-            let _ = guest.send((result.clone(), held));
+            let _ = waiting.send((result.clone(), held));
             return;
         }
         let Some(outbox) = self.clients.get(&connection) else { return };
@@ -164,7 +164,7 @@ impl Switchboard {
 
     /// Returns how many client requests wait for an answer.
     pub(super) fn client_requests_count(&self) -> usize {
-        self.clients.values().map(|outbox| outbox.in_flight_count()).sum::<usize>() + self.guests.len()
+        self.clients.values().map(|outbox| outbox.in_flight_count()).sum::<usize>() + self.http_requests.len()
     }
 
     /// Whether there are no connections.
@@ -174,4 +174,4 @@ impl Switchboard {
 }
 
 /// The bit that distinguishes HTTP requests from connections.
-const GUESTS: u64 = 1 << 63;
+const HTTP_CONNECTION_BIT: u64 = 1 << 63;

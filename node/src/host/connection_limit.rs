@@ -1,0 +1,196 @@
+//! Limits the number of connections. If all permits are taken, another connection loses its permit to a new one.
+//!
+//! Shape: each connection has a `ConnectionPermit`. At first it belongs to an address, and to a principal once the client is
+//! authenticated. Clients that are not authenticated (*strangers*) lose their permits first: the address with the
+//! most connections loses its oldest one. If there are few strangers, the principal with the most connections
+//! loses its oldest one. So a single client can use all permits, but cannot keep others out.
+//! Invariant: every entry belongs to a `ConnectionPermit` that exists.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::Notify;
+
+/// The permits for one kind of connection. Clones share them.
+#[derive(Clone, Debug)]
+pub(super) struct ConnectionLimit(Arc<LimitState>);
+
+#[derive(Debug)]
+struct LimitState {
+    count_max: usize,
+    permits: Mutex<Permits>,
+}
+
+#[derive(Debug, Default)]
+struct Permits {
+    /// In the order in which they were taken.
+    taken: BTreeMap<u64, PermitEntry>,
+    last: u64,
+}
+
+#[derive(Debug)]
+struct PermitEntry {
+    holder: ClientKey,
+    lost: Arc<Notify>,
+}
+
+/// A client, as far as the node can tell it from others.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ClientKey {
+    /// A client that is not authenticated, with its address. A proxy's address stands for many clients, so each
+    /// connection of a proxy gets a number of its own.
+    Stranger(Option<IpAddr>, u64),
+    Principal(Arc<str>),
+}
+
+/// The permit of one connection. Dropping it frees the permit.
+#[derive(Debug)]
+pub(super) struct ConnectionPermit {
+    limit: ConnectionLimit,
+    number: u64,
+    stranger: ClientKey,
+    is_known: AtomicBool,
+    lost: Arc<Notify>,
+}
+
+impl ConnectionLimit {
+    pub(super) fn new(count_max: usize) -> Self {
+        Self(Arc::new(LimitState { count_max: count_max.max(1), permits: Mutex::default() }))
+    }
+
+    /// Takes a permit, if necessary from another connection. Returns `None` if no connection has to give way.
+    /// `address` is `None` for a proxy.
+    pub(super) fn enter(&self, address: Option<IpAddr>) -> Option<ConnectionPermit> {
+        let mut permits = self.permits();
+        if permits.taken.len() >= self.0.count_max {
+            let loser = permits.loser(self.0.count_max)?;
+            if let Some(taken) = permits.taken.remove(&loser) {
+                taken.lost.notify_one();
+            }
+        }
+        permits.last += 1;
+        let number = permits.last;
+        let lost = Arc::<Notify>::default();
+        let own = if address.is_some() { 0 } else { number };
+        let holder = ClientKey::Stranger(address.map(network), own);
+        permits.taken.insert(number, PermitEntry { holder: holder.clone(), lost: Arc::clone(&lost) });
+        Some(ConnectionPermit { limit: self.clone(), number, stranger: holder, is_known: AtomicBool::new(false), lost })
+    }
+
+    fn permits(&self) -> MutexGuard<'_, Permits> {
+        self.0.permits.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Permits {
+    /// Returns the connection that loses its permit to the next one.
+    fn loser(&self, count_max: usize) -> Option<u64> {
+        let mut counts = BTreeMap::<&ClientKey, usize>::new();
+        for taken in self.taken.values() {
+            *counts.entry(&taken.holder).or_default() += 1;
+        }
+        let (strangers, principals): (Vec<_>, Vec<_>) =
+            counts.into_iter().partition(|(holder, _)| matches!(holder, ClientKey::Stranger(..)));
+        let strangers_count: usize = strangers.iter().map(|(_, count)| count).sum();
+        let largest = most(principals).filter(|(_, count)| *count > count_max / SMALL_PART);
+        let (holder, _) = match largest {
+            Some(largest) if strangers_count <= count_max / STRANGERS_PART => largest,
+            Some(_) | None => most(strangers)?,
+        };
+        self.taken.iter().find(|(_, taken)| taken.holder == *holder).map(|(number, _)| *number)
+    }
+}
+
+impl ConnectionPermit {
+    /// Notes that the connection belongs to this principal.
+    pub(super) fn belongs_to(&self, name: &str) {
+        if !self.is_known.swap(true, Relaxed)
+            && let Some(taken) = self.limit.permits().taken.get_mut(&self.number)
+        {
+            taken.holder = ClientKey::Principal(name.into());
+        }
+    }
+
+    /// Returns the holder that stands for clients of this connection until they are authenticated.
+    pub(super) fn stranger(&self) -> ClientKey {
+        self.stranger.clone()
+    }
+
+    /// Waits until another connection has taken the permit.
+    pub(super) async fn lost(&self) {
+        self.lost.notified().await;
+    }
+}
+
+impl Drop for ConnectionPermit {
+    fn drop(&mut self) {
+        self.limit.permits().taken.remove(&self.number);
+    }
+}
+
+fn most(holders: Vec<(&ClientKey, usize)>) -> Option<(&ClientKey, usize)> {
+    holders.into_iter().max_by_key(|(_, count)| *count)
+}
+
+/// Returns what the addresses of one subscriber have in common: the whole address, or with IPv6 its first half.
+fn network(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => IpAddr::V6((u128::from(address) & !u128::from(u64::MAX)).into()),
+        address @ IpAddr::V4(_) => address,
+    }
+}
+
+/// Strangers keep one in this many permits, even if principals need them.
+const STRANGERS_PART: usize = 8;
+/// A principal with no more than one in this many permits loses none.
+const SMALL_PART: usize = 32;
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    fn address(last: u8) -> Option<IpAddr> {
+        Some(IpAddr::from([192, 0, 2, last]))
+    }
+
+    fn is_lost(permit: &ConnectionPermit) -> bool {
+        permit.lost().now_or_never().is_some()
+    }
+
+    #[test]
+    fn strangers_give_way_first_and_of_them_the_oldest_of_the_busiest_address() {
+        let limit = ConnectionLimit::new(64);
+        let known = limit.enter(address(1)).unwrap();
+        known.belongs_to("ada");
+        let quiet = limit.enter(address(2)).unwrap();
+        let crowd: Vec<ConnectionPermit> = (0..62).map(|_| limit.enter(address(3)).unwrap()).collect();
+        let next = limit.enter(address(4)).unwrap();
+        assert!(is_lost(&crowd[0]) && !is_lost(&crowd[1]));
+        assert!(!is_lost(&known) && !is_lost(&quiet) && !is_lost(&next));
+        drop(next);
+        assert!(limit.enter(address(3)).is_some() && !is_lost(&crowd[1]), "a place was free");
+    }
+
+    #[test]
+    fn one_principal_can_use_all_places_but_cannot_keep_others_out() {
+        let limit = ConnectionLimit::new(64);
+        let enter = |name: &str| {
+            let permit = limit.enter(address(1))?;
+            permit.belongs_to(name);
+            Some(permit)
+        };
+        let all: Vec<ConnectionPermit> = (0..64).map(|_| enter("hog").unwrap()).collect();
+        let others: Vec<ConnectionPermit> = (0..8).map(|_| limit.enter(address(2)).unwrap()).collect();
+        assert!(all[..8].iter().all(is_lost) && !is_lost(&all[8]));
+        let bob = enter("bob").unwrap();
+        assert!(is_lost(&all[8]) && !others.iter().any(is_lost));
+        drop((all, others, bob));
+        let many: Vec<ConnectionPermit> = (0..64).map(|number| enter(&number.to_string()).unwrap()).collect();
+        assert!(limit.enter(address(1)).is_none(), "each principal has a small share");
+        drop(many);
+    }
+}
