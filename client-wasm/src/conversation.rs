@@ -21,12 +21,7 @@ pub enum Heard {
     /// The node accepts the connection. It may carry requests of this session.
     Welcome(Welcome),
     /// A request was answered.
-    Answer {
-        /// The request's id.
-        request: RequestId,
-        /// The answer.
-        answer: Result<ClientResponse, RequestError>,
-    },
+    Answer { request: RequestId, answer: Result<ClientResponse, RequestError> },
     /// The node ends the connection for this reason.
     Goodbye(RequestError),
 }
@@ -121,10 +116,7 @@ pub enum BrowserRequest {
 #[derive(Debug, Serialize)]
 pub enum KeyspaceQuery {
     /// Look a keyspace up by name.
-    Show {
-        /// Its name.
-        name: KeyspaceName,
-    },
+    Show { name: KeyspaceName },
 }
 
 /// The answers to these requests, with the names of `ClientResponse`. Decoding all its variants would take two

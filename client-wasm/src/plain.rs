@@ -17,9 +17,7 @@ use crate::replica::Reading;
 /// JSON text, and the bytes to which it refers by their index.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Plain {
-    /// The text.
     pub text: String,
-    /// The bytes.
     pub bytes: Vec<Bytes>,
 }
 

@@ -125,8 +125,8 @@ impl Object {
         !self.body.is_live()
     }
 
-    /// Returns whether the object only removes content, and takes little space itself. (A removal contains the path to the
-    /// removed content.)
+    /// Returns whether the object only removes content, and takes little space itself. (A removal contains the path to
+    /// the removed content.)
     #[must_use]
     pub fn is_small_removal(&self) -> bool {
         self.is_vacant() && self.gone.weight() <= SMALL_REMOVAL_BYTES_MAX

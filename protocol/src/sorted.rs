@@ -6,7 +6,8 @@
 //! the list of runs if that run is full. So large maps cost about as much as a `BTreeMap`. The code of
 //! `BTreeMap` is repeated for every pair of types, and made up a third of the browser's module.
 //! Invariant: every run except the first has an entry. Short runs are not merged.
-//! Tests can count the entries that are looked at (`steps`): objects consist of these maps, so this is the work on an object.
+//! Tests can count the entries that are looked at (`steps`): objects consist of these maps, so this is the work on an
+//! object.
 
 use std::borrow::Borrow;
 use std::fmt::{Debug, Formatter};

@@ -2,7 +2,8 @@
 //!
 //! Units: `Instant` in microseconds of a monotonic clock with an arbitrary zero; `WallTime` in milliseconds since
 //! 1970-01-01 UTC; `Hlc` = 48 bits of wall milliseconds, then 16 bits of logical counter (Kulkarni et al. 2014, §3).
-//! Invariant: wall time decides only the winner between concurrent `lww` values, and expiry (docs/design/README.md#promises).
+//! Invariant: wall time decides only the winner between concurrent `lww` values, and expiry
+//! (docs/design/README.md#promises).
 
 use std::ops::Add;
 use std::time::Duration;

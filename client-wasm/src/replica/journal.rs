@@ -33,9 +33,7 @@ pub enum Table {
 /// One record of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredRecord {
-    /// The table.
     pub table: Table,
-    /// The key.
     pub key: Bytes,
     /// The value. In a commit, `None` deletes the record.
     pub value: Option<Bytes>,

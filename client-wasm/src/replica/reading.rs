@@ -42,7 +42,6 @@ pub struct GivenUp {
     pub place: Place,
     /// The operation, with its value.
     pub operation: Operation,
-    /// The reason.
     pub failure: Failure,
 }
 

@@ -25,10 +25,7 @@ use super::{Effect, EntryId, Outcome, Replica, StoredRecord, Table, Witness};
 pub enum StoreError {
     /// A newer version has written the store. Use that version, or begin with an empty store.
     #[error("a newer version of this page has changed the store (format {found}): reload")]
-    Format {
-        /// The version found.
-        found: u16,
-    },
+    Format { found: u16 },
     /// A record cannot be decoded. Begin with an empty store. Writes that were not sent yet may be lost.
     #[error("a record of {table:?} is damaged")]
     Damaged {

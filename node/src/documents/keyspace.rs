@@ -14,7 +14,6 @@ pub(crate) struct KeyspaceDocument {
     settings: KeyspaceSettings,
 }
 
-/// The settings of a keyspace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct KeyspaceSettings {

@@ -100,8 +100,8 @@ async fn serve(incoming: Incoming, web: Web, members: MemberAddresses, permit: &
     close(&connection, &end).await;
 }
 
-/// Stops each one-way stream. Only browsers may open them, but a client's ALPN is not known when the limits are sent. An
-/// unread stream would keep its data in memory.
+/// Stops each one-way stream. Only browsers may open them, but a client's ALPN is not known when the limits are sent.
+/// An unread stream would keep its data in memory.
 async fn refuse_one_way_streams(connection: &Connection) -> Infallible {
     while let Ok(mut stream) = connection.accept_uni().await {
         let _ = stream.stop(VarInt::from_u32(0));

@@ -325,7 +325,6 @@ impl ServerConfig {
         Ok(())
     }
 
-    /// Returns the cluster's id.
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
         self.cluster_id.unwrap_or_else(|| self.secrets_or_public().first().cluster_id(&self.cluster))

@@ -1,9 +1,9 @@
 //! Limits the number of connections. If all permits are taken, another connection loses its permit to a new one.
 //!
-//! Shape: each connection has a `ConnectionPermit`. At first it belongs to an address, and to a principal once the client is
-//! authenticated. Clients that are not authenticated (*strangers*) lose their permits first: the address with the
-//! most connections loses its oldest one. If there are few strangers, the principal with the most connections
-//! loses its oldest one. So a single client can use all permits, but cannot keep others out.
+//! Shape: each connection has a `ConnectionPermit`. At first it belongs to an address, and to a principal once the
+//! client is authenticated. Clients that are not authenticated (*strangers*) lose their permits first: the address with
+//! the most connections loses its oldest one. If there are few strangers, the principal with the most connections loses
+//! its oldest one. So a single client can use all permits, but cannot keep others out.
 //! Invariant: every entry belongs to a `ConnectionPermit` that exists.
 
 use std::collections::BTreeMap;

@@ -118,7 +118,6 @@ impl Disk for DirectoryDisk {
     }
 }
 
-/// A log file.
 #[derive(Debug)]
 pub struct LogFile {
     file: FileBackend,

@@ -87,8 +87,8 @@ pub(super) async fn take_long<T>(
     timeout(WHOLE_WITHIN, whole).await.map_err(late)
 }
 
-/// Requests of up to this many bytes are read without waiting for room. A client can begin one on each of its connections
-/// and never finish it.
+/// Requests of up to this many bytes are read without waiting for room. A client can begin one on each of its
+/// connections and never finish it.
 const LONG_BYTES: u32 = 16 << 10;
 /// Longest time from the first bytes of a long request to its last. Guess: the longest request, 16 MiB, takes
 /// this long at 1 Mbit/s.

@@ -98,7 +98,6 @@ pub(super) enum LinkEnd {
     /// The other end has refused to continue.
     #[error("the other end refused: {0}")]
     Dismissed(RequestError),
-    /// The goodbye was written.
     #[error("goodbye said")]
     GoodbyeSaid,
     /// This node has ended the connection.
@@ -106,12 +105,7 @@ pub(super) enum LinkEnd {
     Dropped,
     /// More data waits for the other end than the limit allows.
     #[error("the reader is too slow: {waiting_bytes} bytes wait for it, the limit is {bytes_max}")]
-    SlowReader {
-        /// Bytes that wait.
-        waiting_bytes: usize,
-        /// The limit.
-        bytes_max: usize,
-    },
+    SlowReader { waiting_bytes: usize, bytes_max: usize },
     /// Data waits for the other end, which has stopped reading.
     #[error("the reader has taken nothing for {ms} ms")]
     StalledReader {
@@ -121,7 +115,6 @@ pub(super) enum LinkEnd {
     /// One end does not accept the other's certificate.
     #[error("{0}")]
     Untrusted(&'static str),
-    /// The node is stopping.
     #[error("the node is stopping")]
     Stopping,
 }

@@ -26,10 +26,7 @@ pub struct ClusterSecret([u8; SECRET_BYTES]);
 pub enum SecretError {
     /// The text can be decoded, but has another length.
     #[error("a cluster secret is {SECRET_BYTES} bytes, this one is {bytes}")]
-    WrongLength {
-        /// The length in bytes.
-        bytes: usize,
-    },
+    WrongLength { bytes: usize },
     /// The text is neither hex nor base64.
     #[error("a cluster secret is written as 64 hex digits or as base64 of {SECRET_BYTES} bytes")]
     NotHexOrBase64,

@@ -96,7 +96,6 @@ impl ClusterCa {
         Ok(Self { certificate, issuer: Issuer::new(params, key) })
     }
 
-    /// Returns the CA's certificate.
     #[must_use]
     pub const fn certificate(&self) -> &CertificateDer<'static> {
         &self.certificate

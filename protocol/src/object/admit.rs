@@ -229,8 +229,9 @@ impl<'a> Admission<'a> {
         }
     }
 
-    /// Returns up to which dot of the same actor the delta removes all content of this type at this place, beginning with `dot`; `None`
-    /// if it does not remove `dot`. (One operation cannot add content to a place and remove only a part of another type there.)
+    /// Returns up to which dot of the same actor the delta removes all content of this type at this place, beginning
+    /// with `dot`; `None` if it does not remove `dot`. (One operation cannot add content to a place and remove only a
+    /// part of another type there.)
     fn end_of_removed(&self, dot: Dot, tag: TypeTag, path: &[&String]) -> Option<u64> {
         let removed = std::iter::once(&self.delta.context).chain(self.delta.gone.at(path, tag));
         removed.filter_map(|context| context.end_of_range(dot)).max()
@@ -255,7 +256,8 @@ impl<'a> Admission<'a> {
         if bytes > bytes_max { Err(AdmitError::ValueTooLarge { bytes, bytes_max }) } else { Ok(()) }
     }
 
-    /// Checks the number of siblings that are shown, and also that of all siblings: a write looks at the expired ones, too.
+    /// Checks the number of siblings that are shown, and also that of all siblings: a write looks at the expired ones,
+    /// too.
     fn siblings(&self, current: &Body, delta: &Body, path: &[&String]) -> Result<(), AdmitError> {
         let added = delta.register.iter().filter(|(dot, _)| !self.seen.covers(*dot)).count();
         if added == 0 {
@@ -277,8 +279,8 @@ impl<'a> Admission<'a> {
     }
 }
 
-/// Returns the live dots of `store` that are not removed. `end` says up to which dot of the same actor all are removed; these are passed
-/// over in one step.
+/// Returns the live dots of `store` that are not removed. `end` says up to which dot of the same actor all are removed;
+/// these are passed over in one step.
 fn spared(store: &impl DotStore, end: impl Fn(Dot) -> Option<u64>) -> impl Iterator<Item = Dot> {
     let mut last = None;
     std::iter::from_fn(move || {
@@ -295,8 +297,8 @@ fn spared(store: &impl DotStore, end: impl Fn(Dot) -> Option<u64>) -> impl Itera
     })
 }
 
-/// Most expired values that are passed over in search of live content of another type. If there are more, none is found, and the
-/// write makes a type conflict, as concurrent writes do.
+/// Most expired values that are passed over in search of live content of another type. If there are more, none is
+/// found, and the write makes a type conflict, as concurrent writes do.
 const EXPIRED_MAX: usize = 1_000;
 /// A register can have this many times as many siblings if most of them have expired.
 const EXPIRED_FACTOR: usize = 16;

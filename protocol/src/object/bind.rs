@@ -64,8 +64,8 @@ pub fn bind(operation: &Operation, mint: &Mint, observed: &Object) -> Result<Obj
     bind_seen(operation, mint, observed, &observed.context)
 }
 
-/// Does the same for an author that has seen only `seen` of what is in `observed`. Counters count as seen whole, because they have no
-/// dots.
+/// Does the same for an author that has seen only `seen` of what is in `observed`. Counters count as seen whole,
+/// because they have no dots.
 ///
 /// # Errors
 /// See `BindError`.
@@ -213,7 +213,8 @@ impl Binding<'_> {
         self.replace(part, self.seen);
     }
 
-    /// Removes these live dots, which are all of this `part` of the place. Names what was seen instead of the dots if they are many.
+    /// Removes these live dots, which are all of this `part` of the place. Names what was seen instead of the dots if
+    /// they are many.
     fn replace_all(&mut self, part: Part, dots: impl Iterator<Item = Dot>) {
         let dots: Vec<Dot> = dots.take(NAMED_DOTS_MAX + 1).collect();
         if dots.len() > NAMED_DOTS_MAX {

@@ -1,7 +1,7 @@
 //! Values by dot, in order: the siblings of a register, or the dots of a flag or of a set element.
 //!
-//! Invariant: two values under one dot happen only when a session reused the dot; the greater one stays, so that replicas still
-//! agree.
+//! Invariant: two values under one dot happen only when a session reused the dot; the greater one stays, so that
+//! replicas still agree.
 
 use crate::causality::{Context, Dot};
 use crate::object::join::{DotStore, Join};
@@ -62,8 +62,8 @@ impl<V: Payload> DotMap<V> {
         self.get(dot).map(|value| Self::one(dot, value.clone())).unwrap_or_default()
     }
 
-    /// Returns the entries that a merge of `delta` can change, which removes `dots`, and one more: what is not empty without them
-    /// must not look so.
+    /// Returns the entries that a merge of `delta` can change, which removes `dots`, and one more: what is not empty
+    /// without them must not look so.
     pub(crate) fn touched(&self, delta: &Self, dots: &[Dot]) -> Self {
         let mut touched = Self::default();
         for dot in dots.iter().copied().chain(delta.dots()) {

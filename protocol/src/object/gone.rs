@@ -1,10 +1,11 @@
 //! Removals of entries that the removing client has never seen.
 //!
-//! What: a removal names the entries that its author saw. A replica that missed a write may still hold an older entry, which that write
-//! had replaced. So a delta also says: of what stands *here*, all that its author's context covers is gone. It says nothing of
-//! other places and does not claim to have seen those events, as the object's own context would.
-//! Shape: spot -> context. What the object has seen itself is settled by its body, and left out here: at once if there is little, else now
-//! and then, and always in the encoding. So an object that lacks nothing has nothing here.
+//! What: a removal names the entries that its author saw. A replica that missed a write may still hold an older entry,
+//! which that write had replaced. So a delta also says: of what stands *here*, all that its author's context covers is
+//! gone. It says nothing of other places and does not claim to have seen those events, as the object's own context
+//! would.
+//! Shape: spot -> context. What the object has seen itself is settled by its body, and left out here: at once if there
+//! is little, else now and then, and always in the encoding. So an object that lacks nothing has nothing here.
 //! Invariants: no context is empty; no live dot is gone from its place.
 
 use crate::causality::{Context, Dot};
@@ -66,8 +67,8 @@ impl Gone {
         self.weight = self.weight + spot.weight(known) - before;
     }
 
-    /// Adds what is gone according to `other` and what of it is not in `seen`, the object's context after the merge. If there is much
-    /// of it, it is settled only now and then: a merge must not cost by what the object holds.
+    /// Adds what is gone according to `other` and what of it is not in `seen`, the object's context after the merge. If
+    /// there is much of it, it is settled only now and then: a merge must not cost by what the object holds.
     pub(crate) fn merge(&mut self, other: &Self, seen: &Context) {
         for (spot, context) in other.iter() {
             let unseen = context.minus(seen);

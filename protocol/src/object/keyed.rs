@@ -1,8 +1,8 @@
 //! Stores by key: the elements of a set with their dots, and the fields of a map with their bodies.
 //!
-//! Shape: a delta that removes names only dots; the index leads from them to the keys they live under, so a merge visits
-//! only what changes. Stores and index share the keys. Both are behind one pointer, because most places of an object have no set
-//! or no map.
+//! Shape: a delta that removes names only dots; the index leads from them to the keys they live under, so a merge
+//! visits only what changes. Stores and index share the keys. Both are behind one pointer, because most places of an
+//! object have no set or no map.
 //! Invariants: the index leads every live dot to its key, and holds no other; no key has an empty store.
 
 use std::sync::Arc;
@@ -92,8 +92,8 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
         Self::from_stores(parts.map(|(key, part)| (Arc::clone(key), part)).collect())
     }
 
-    /// Returns what `part` takes of the stores that a merge of `delta` can change, and of one more: what is not empty without them
-    /// must not look so. `part` gets each store with its change and its covered dots.
+    /// Returns what `part` takes of the stores that a merge of `delta` can change, and of one more: what is not empty
+    /// without them must not look so. `part` gets each store with its change and its covered dots.
     pub(crate) fn touched(&self, delta: &Self, covered: &[Dot], part: impl Fn(&V, &V, &[Dot]) -> V) -> Self {
         let Some(Parts { stores, index, .. }) = self.0.as_deref() else { return Self::default() };
         let absent = V::default();

@@ -88,8 +88,8 @@ fn places(operation: &Operation) -> [Operation; 3] {
     [operation.clone(), in_field("f1", operation.clone()), within(&deep(), operation.clone())]
 }
 
-/// Returns the client's next deltas after `size` others: every operation with a small and with a large context, and for each place
-/// and type one that declares all content of the client gone.
+/// Returns the client's next deltas after `size` others: every operation with a small and with a large context, and for
+/// each place and type one that declares all content of the client gone.
 fn deltas(size: u64) -> Vec<(String, Object)> {
     let mut all = Context::default();
     all.insert_range(CLIENT, 0, size);
@@ -191,7 +191,8 @@ fn content_that_is_not_shown_costs_little_when_a_write_of_another_type_comes() {
 
 #[test]
 fn a_merge_does_not_cost_by_what_the_object_declares_gone() {
-    // This object has the removals of a set's elements, but not the elements: so does a memtable, or a replica that was away.
+    // This object has the removals of a set's elements, but not the elements: so does a memtable, or a replica that was
+    // away.
     let object = |size: u64| {
         let mut object = Object::default();
         let seen = Object::of_context([Dot { actor: OTHER, n: 1 }, Dot { actor: OTHER, n: 3 }].into_iter().collect());

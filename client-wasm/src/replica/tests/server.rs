@@ -11,7 +11,6 @@ use shoal_protocol::id::Actor;
 use shoal_protocol::object::{Limits, Object, admit, floors_known, merge};
 use shoal_protocol::time::WallTime;
 
-/// The cluster.
 pub(super) struct Server {
     nodes: [BTreeMap<Place, Object>; 2],
     /// The place of every change, in order.

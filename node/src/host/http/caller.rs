@@ -1,8 +1,8 @@
 //! An HTTP caller: its credentials, and the functions that send its requests to the node.
 //!
 //! Shape: the token comes from the header `Authorization: Bearer TOKEN`. Each request to the node carries it,
-//! and the event loop checks it. All requests that belong to the same HTTP request share one `PresentedCredentials`, so the
-//! token is verified once.
+//! and the event loop checks it. All requests that belong to the same HTTP request share one `PresentedCredentials`, so
+//! the token is verified once.
 
 use std::convert::Infallible;
 use std::sync::Arc;

@@ -23,7 +23,6 @@ pub(super) struct DiscoveryRequest<'a> {
     pub(super) is_proxied: bool,
 }
 
-/// The document.
 #[derive(Serialize)]
 pub(super) struct DiscoveryDocument {
     cluster: String,

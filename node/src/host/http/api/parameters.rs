@@ -51,7 +51,6 @@ impl WriteParameters {
     }
 }
 
-/// Parameters of a delete.
 #[derive(Debug, Default, Deserialize)]
 #[cfg_attr(test, derive(serde::Serialize))]
 #[serde(default, deny_unknown_fields)]

@@ -1,7 +1,8 @@
-//! Headers and parameters that this API does not support. A request with one of them is refused, and the error names it: the client
-//! relies on an effect that the request would not have.
+//! Headers and parameters that this API does not support. A request with one of them is refused, and the error names
+//! it: the client relies on an effect that the request would not have.
 //!
-//! Source: RFC 9110 §8.4 (`Content-Encoding`), §13 (conditions) and §14.4 (`Content-Range`); RFC 9112 §6.1 (`Transfer-Encoding`).
+//! Source: RFC 9110 §8.4 (`Content-Encoding`), §13 (conditions) and §14.4 (`Content-Range`); RFC 9112 §6.1
+//! (`Transfer-Encoding`).
 
 use axum::http::header::{
     CONTENT_ENCODING, CONTENT_RANGE, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_RANGE, IF_UNMODIFIED_SINCE,
