@@ -16,13 +16,16 @@ fn within<'a>(path: impl DoubleEndedIterator<Item = &'a str>, operation: Operati
     path.rev().fold(operation, |inner, field| Operation::MapUpdate { field: field.into(), operation: Box::new(inner) })
 }
 
+/// Makes the operation with a given number.
+type Shape<'a> = Box<dyn Fn(u64) -> Operation + 'a>;
+
 /// Returns an object that took `operation(n)` for each `n`.
 fn object(operation: impl Fn(u64) -> Operation) -> Object {
     let mut object = Object::default();
     for n in 1..=COUNT {
         let dot = Dot { actor: Actor::session(20_000, 7), n };
         let mint = Mint { dot, prev: n - 1, hlc: Hlc(n), total: Some(Totals { p: n, n: 0 }) };
-        object.merge_into(&bind(&operation(n), &mint, &Object::default()).unwrap());
+        object.merge_into(&bind(&operation(n), &mint, &Object::default()).expect("the operations are valid"));
     }
     object
 }
@@ -31,7 +34,7 @@ fn object(operation: impl Fn(u64) -> Operation) -> Object {
 fn no_object_takes_much_more_memory_than_it_weighs() {
     let name = "n".repeat(100);
     let deep = ["a"; 8];
-    let shapes: [(&str, Box<dyn Fn(u64) -> Operation>); 10] = [
+    let shapes: [(&str, Shape<'_>); 10] = [
         ("numbers in a set", Box::new(|n| Operation::SetAdd { element: Element::Int(n as i64) })),
         ("texts in a set", Box::new(|n| Operation::SetAdd { element: Element::Text(format!("element {n}")) })),
         ("writes of one element", Box::new(|_| Operation::SetAdd { element: Element::Text("e".repeat(100)) })),
