@@ -198,6 +198,7 @@ impl Gossip {
             Ok(message) => message,
             Err(why) => return self.count_malformed(why),
         };
+
         self.roster.spoke(from);
         self.hear(now, message.sender.into(), Way::Direct, out);
         let theirs: Vec<_> = message.told.iter().map(|told| told.claim).chain([message.sender]).collect();
@@ -205,6 +206,7 @@ impl Gossip {
         for told in message.told {
             self.hear(now, told, way, out);
         }
+
         match message.body {
             Body::Ping { sequence } => self.send(from, &Body::Ack { sequence }, out),
             Body::Ack { sequence } => self.acked(now, from, sequence, out),
@@ -235,6 +237,7 @@ impl Gossip {
         let mut draft = self.draft(to, body, self.roster.packet_bytes(to));
         let limit = self.retransmit_limit();
         let is_told_first = self.roster.find(to).is_some_and(|record| self.must_tell(record));
+
         let Self { broadcasts, roster, own, .. } = self;
         broadcasts.offer(limit, |news| {
             let (claim, description) = match roster.find(news.node) {
@@ -253,6 +256,7 @@ impl Gossip {
                 Fit::Skipped
             }
         });
+
         out.push(Output::Packet { to, bytes: draft.finish() });
     }
 

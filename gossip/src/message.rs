@@ -83,11 +83,13 @@ impl Message {
         if bytes.len() > BYTES_MAX {
             return Err(Malformed::TooLong { bytes: bytes.len() });
         }
+
         let mut reader = Reader::new(bytes);
         let version = reader.u8()?;
         if version != VERSION {
             return Err(Malformed::ForeignVersion { version });
         }
+
         let kind = reader.u8()?;
         let state = match reader.u8()? {
             0 => Liveness::Alive,
@@ -96,6 +98,7 @@ impl Message {
         };
         let sender = Claim::new(from, state, read_version(&mut reader)?);
         let body = read_body(kind, &mut reader)?;
+
         let mut told = Vec::new();
         while !reader.is_empty() {
             told.push(read_told(&mut reader, bytes)?);

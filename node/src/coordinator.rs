@@ -284,12 +284,14 @@ impl<T: Copy> Coordinator<T> {
             self.start_late(around, late, out);
         }
         self.start_waiting(around, out);
+
         while let Some(&(at, id)) = self.timers.first() {
             if at > around.now.instant {
                 return;
             }
             self.timers.remove(&(at, id));
             let Some(entry) = self.ops.get_mut(&id) else { continue };
+
             let acks_until = entry.began + ACKS_WITHIN;
             if entry.deadline <= around.now.instant
                 && acks_until > around.now.instant

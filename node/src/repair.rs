@@ -92,6 +92,7 @@ impl Repair {
         let mut rng = ChaCha8Rng::from_seed(seed);
         let mut schedule_seed = [0; 32];
         rng.fill_bytes(&mut schedule_seed);
+
         Self {
             me,
             held: BTreeMap::new(),
@@ -136,6 +137,7 @@ impl Repair {
             RepairInput::Refilled => self.heals.counted(),
             RepairInput::Failed => self.store_failed(out),
         }
+
         self.expire(out);
         self.go_on(out);
     }
@@ -355,6 +357,7 @@ impl Repair {
             let plan = self.plan(node, partitions);
             self.exchanges.insert(node, Exchange::new(self.exchanges_count, plan));
         }
+
         let peers: Vec<NodeId> = self.exchanges.keys().copied().collect();
         self.blocked_until = Some(self.budget.ready_at(now)).filter(|at| *at > now && !peers.is_empty());
         if self.blocked_until.is_none() {
@@ -370,6 +373,7 @@ impl Repair {
                 self.settle(node, out);
             }
         }
+
         while let Some(step) = self.heals.next(now, &self.held, |node| self.alive.contains(&node)) {
             self.heal(step, out);
         }

@@ -283,6 +283,7 @@ impl Store {
             // A late completion of a failed engine. Reopening finds out what it did.
             return;
         }
+
         match done {
             StoreDone::Reopened(recovered) => {
                 events.push(StoreEvent::Reopened { damaged_records: recovered.damaged_records });
@@ -326,6 +327,7 @@ impl Store {
                 events.push(StoreEvent::Room);
             }
         }
+
         self.read_for_watches(out);
     }
 
@@ -339,6 +341,7 @@ impl Store {
                 push_load(key, out);
                 continue;
             }
+
             self.loads.done(&key);
             let (cached, lost) = self.with_memtables(&key, row);
             if matches!(cached, Cached::Damaged) {
@@ -352,6 +355,7 @@ impl Store {
             keys.push(key);
         }
         self.loads.advance(out);
+
         if !damaged.is_empty() {
             events.push(StoreEvent::Damaged { keys: damaged });
         }
@@ -371,6 +375,7 @@ impl Store {
             RowRead::Damaged { rest } if entries.iter().flatten().any(|entry| entry.heals) => rest,
             RowRead::Damaged { .. } => return (Cached::Damaged, lost),
         };
+
         let mut visible = match stored {
             Some(StoredRow { object, lsn, digest }) => {
                 VisibleObject { held: CachedForms::encoded(object), lsn, digest: Some(digest) }
@@ -381,6 +386,7 @@ impl Store {
                 digest: None,
             },
         };
+
         let is_lww = self.rules.lww.contains(&key.keyspace());
         for entry in entries.into_iter().flatten() {
             let object = visible.held.change();

@@ -324,6 +324,7 @@ impl System {
                 return false;
             }
         };
+
         if let Some(peer) = self.peers.by_id.get_mut(&from) {
             peer.has_answered = true;
             // While a change waits for answers of a new round, only such an answer may mark the peer as up to
@@ -332,6 +333,7 @@ impl System {
                 peer.known = Some(SystemState::fingerprint_of(bytes));
             }
         }
+
         // A store announces itself in the first state that it stores. So the state's own entry for its sender
         // names the sender's store.
         if let Some(store) = state.incarnation(from) {
@@ -341,6 +343,7 @@ impl System {
                 self.intents.heard(from, store, round);
             }
         }
+
         if self.copies.working.join(&state) {
             self.copies.version += 1;
         }
@@ -405,6 +408,7 @@ impl System {
         if self.may_speak() {
             self.intents.heard(self.node, self.incarnation, self.intents.round());
         }
+
         let (mut verdicts, mut intended) = (Vec::new(), Vec::new());
         let working = &mut self.copies.working;
         // Each step returns whether it changed the state. A change can make another step possible, so the loop ends
@@ -424,8 +428,10 @@ impl System {
         {
             self.copies.version += 1;
         }
+
         out.extend(verdicts.into_iter().map(|(request, verdict)| SystemEffect::Verdict { request, verdict }));
         out.extend(intended.into_iter().map(|(request, result)| SystemEffect::Intended { request, result }));
+
         if !self.copies.is_settled() && self.copies.persisting.is_none() {
             let (version, state) = (self.copies.version, self.copies.working.clone());
             out.push(SystemEffect::Persist { version, state: state.encode().into() });

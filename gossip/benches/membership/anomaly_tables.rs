@@ -23,6 +23,7 @@ pub(crate) fn print(options: &Options) {
             (0..20).filter_map(|seed| kill_one(&mut cluster(&config, count, seed), config.probe_period)).collect();
         let middle =
             |part: fn(&Detection) -> f64| format!("{:.1}", median(&deaths.iter().map(part).collect::<Vec<_>>()));
+
         let mut row = vec![name.to_owned()];
         for (found, plain) in found.into_iter().zip(plain) {
             row.push(share(found.all, plain.all));
@@ -31,6 +32,7 @@ pub(crate) fn print(options: &Options) {
         row.extend([middle(|death| death.down), middle(|death| death.known)]);
         rows.push(row);
     }
+
     let head = [
         "protocol",
         "network stops: false positives",

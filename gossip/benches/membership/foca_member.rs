@@ -150,6 +150,7 @@ impl Codec<Name> for Terse {
             Message::Broadcast => (9, None, None),
             Message::TurnUndead => (10, None, None),
         };
+
         buf.put_u8(kind);
         put_name(header.src, &mut buf);
         buf.put_u16(header.src_incarnation);
@@ -165,6 +166,7 @@ impl Codec<Name> for Terse {
         let src_incarnation = buf.try_get_u16().map_err(|_| Unfit)?;
         let dst = name(&mut buf)?;
         let probe_number = if kind <= 5 { buf.try_get_u8().map_err(|_| Unfit)? } else { 0 };
+
         let message = match kind {
             PING => Message::Ping(probe_number),
             1 => Message::Ack(probe_number),

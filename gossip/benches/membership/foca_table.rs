@@ -20,6 +20,7 @@ pub(crate) fn print(options: &Options) {
         row("ours, plain SWIM", options, |count, seed| cluster(&plain, count, seed)),
         row("ours", options, |count, seed| cluster(&GossipConfig::default(), count, seed)),
     ];
+
     let head = [
         "implementation",
         "bytes/s at 5",
@@ -34,6 +35,7 @@ pub(crate) fn print(options: &Options) {
     ];
     let cells = Anomaly::grid(Stop::Network).len().div_ceil(options.every_cell);
     let count = options.anomaly_members;
+
     table::print(
         &format!("Compared with foca; deaths and {cells} cells of blocked members among {count}"),
         &head,

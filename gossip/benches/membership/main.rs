@@ -67,6 +67,7 @@ fn main() {
         options.members.retain(|count| *count <= 50);
         (options.repeats, options.every_cell, options.anomaly_members) = (10, 23, 48);
     }
+
     let wants = |part| options.only.is_empty() || options.only.contains(&part);
     if wants(Part::Cost) {
         cost_tables::print(&options);

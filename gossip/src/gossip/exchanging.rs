@@ -52,6 +52,7 @@ impl Gossip {
         if node == self.own.node() {
             return;
         }
+
         let description = Description::of(member);
         let version =
             Version { incarnation: 0, boot_nonce: description.member.boot_nonce, digest: description.bytes.digest() };
@@ -69,6 +70,7 @@ impl Gossip {
                 self.add(now, Claim::new(node, Liveness::Alive, version), description, out);
             }
         }
+
         self.roster.spoke(node);
         self.compare(node, out);
     }

@@ -43,10 +43,12 @@ impl Gossip {
             return self.hear_of_own(now, &claim, out);
         }
         let Some(record) = self.roster.find(claim.node) else { return self.hear_of_stranger(now, told, out) };
+
         let believed = record.claim;
         let is_described = record.describes(claim.version);
         let description = if is_described { None } else { self.description(&told) };
         let lacks = !is_described && description.is_none();
+
         if claim.overrides(&believed) {
             let rises = claim.state.is_live() && !believed.state.is_live();
             if way == Way::Exchange && claim.state == Liveness::Down && believed.state.is_live() {
@@ -63,10 +65,12 @@ impl Gossip {
                 self.confirm(claim.node, by);
             }
         }
+
         let is_current = claim.overrides(&believed) || claim.version == believed.version;
         if lacks && is_current && claim.state.is_live() {
             self.wanted.add(now, claim.node, self.config.probe_timeout);
         }
+
         let is_stale = !claim.overrides(&believed) && believed.state == Liveness::Down;
         if is_stale && way == Way::Exchange && claim.state.is_live() {
             // The member may be alive on the other side of a partition that has ended. The ping first tells
@@ -74,6 +78,7 @@ impl Gossip {
             let sequence = self.probes.next_sequence();
             self.send(claim.node, &Body::Ping { sequence }, out);
         }
+
         if way == Way::Direct
             && let Some(record) = self.roster.find_mut(claim.node)
         {

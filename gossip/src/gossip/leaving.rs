@@ -44,6 +44,7 @@ impl Gossip {
         if leaving.next > now {
             return;
         }
+
         let is_over = leaving.rounds_left == 0;
         leaving.rounds_left = leaving.rounds_left.saturating_sub(1);
         leaving.next = now + ROUND;
@@ -52,6 +53,7 @@ impl Gossip {
             out.push(Output::LeaveSpread);
             return;
         }
+
         let count = self.retransmit_limit() as usize;
         let told = self.roster.choose(&mut self.rng, count, |claim| claim.state == Liveness::Alive);
         for to in &told {

@@ -34,6 +34,7 @@ impl DescriptionBytes {
             out.put_u8(addresses.len() as u8);
             addresses.iter().for_each(|address| put_text(&mut out, address));
         }
+
         out.put_u8(member.stores.len() as u8);
         for store in &member.stores {
             out.put_u64(store.incarnation.0);
@@ -41,6 +42,7 @@ impl DescriptionBytes {
         }
         out.put_u8(member.layouts.len() as u8);
         member.layouts.iter().for_each(|layout| out.put_u64(layout.0));
+
         out.put_u8(match member.presence {
             Presence::Stays => 0,
             Presence::Parting => 1,
@@ -89,9 +91,11 @@ impl Description {
         if digest(bytes) != version.digest {
             return Err(Malformed::BadValue { value: version.digest });
         }
+
         let mut reader = Reader::new(bytes);
         let mut text = || reader.text(TEXT_BYTES_MAX).map(str::to_owned);
         let (name, zone, software) = (text()?, text()?, text()?);
+
         let member = Member {
             node,
             name,

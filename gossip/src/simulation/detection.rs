@@ -36,11 +36,13 @@ pub fn kill_one<P: Protocol>(network: &mut Network<P>, period: Duration) -> Opti
     let victim = network.chance(network.count());
     let pause = period.mul_f64(1.0 + network.chance(1000) as f64 / 1000.0);
     network.run_for(pause);
+
     let death = network.now();
     network.kill(victim);
     network.take_probes();
     network.take_history();
     let is_noticed = network.run_while(death + period * 200, |network| !network.agrees());
+
     let periods = |at: Instant| at.since(death).as_secs_f64() / period.as_secs_f64();
     let probe = network.take_probes().into_iter().find(|(_, target)| *target == victim).map(|(at, _)| periods(at));
     let history = network.take_history();

@@ -106,6 +106,7 @@ impl<P: Protocol> Network<P> {
             departures: Vec::new(),
             traffic: Traffic::default(),
         };
+
         let mut network = Self {
             now: Instant(0),
             rng: ChaCha8Rng::seed_from_u64(seed),
@@ -342,9 +343,11 @@ impl<P: Protocol> Network<P> {
             traffic.packets += 1;
             traffic.packet_bytes += bytes.len() as u64;
         }
+
         if to >= self.count() || self.cuts.contains(&(from, to)) {
             return;
         }
+
         let mut delay = LATENCY_MIN + random::time_below(&mut self.rng, LATENCY_SPREAD);
         let mut pause = STREAM_RETRY;
         while self.loss > 0.0 && f64::from(self.rng.next_u32()) < self.loss * f64::from(u32::MAX) {

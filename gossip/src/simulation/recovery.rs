@@ -51,6 +51,7 @@ impl Fault {
         }
         network.run_for(end.since(network.now()));
         let down_during = network.take_history().iter().filter(|seen| seen.liveness == Liveness::Down).count();
+
         network.mend();
         network.set_loss(0.0);
         if self == Self::Freeze {
@@ -61,6 +62,7 @@ impl Fault {
             return None;
         }
         let recovered_after = network.now().since(fault_end);
+
         // The last news may still be under way.
         network.run_for(SETTLE);
         network.take_history();

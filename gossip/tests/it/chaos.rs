@@ -42,6 +42,7 @@ impl Chaos {
             10 if !self.network.lives(one) => self.restart(one),
             6..=8 | 10.. => self.describe(one),
         }
+
         let pause = self.network.chance(4000) as u64;
         self.network.run_for(Duration::from_millis(pause));
     }
@@ -81,6 +82,7 @@ fn play(seed: u64) {
     while chaos.network.now() < end {
         chaos.step();
     }
+
     let Chaos { mut network, lives } = chaos;
     network.mend();
     network.set_loss(0.0);
@@ -94,11 +96,13 @@ fn play(seed: u64) {
             network.act(0, |list, now, out| feed(list, now, Input::Met(own), out));
         }
     }
+
     let healed = network.now();
     assert!(
         network.run_while(healed + RECOVERY_BOUND, |network| !Chaos::agrees(network)),
         "seed {seed}: members do not agree"
     );
+
     network.run_for(Duration::from_secs(30));
     network.take_history();
     network.run_for(Duration::from_secs(60));

@@ -73,6 +73,7 @@ impl Keys {
         };
         let (done, end) = join(all, end).await;
         let (time, cpu) = (start.elapsed(), cpu().others - cpu_before);
+
         let mut measured = Vec::new();
         for loops in done {
             let latency = Histogram::new_with_bounds(1, LATENCY_MICROS_MAX, 3)?;
@@ -90,6 +91,7 @@ impl Keys {
         let mut rng = ChaCha8Rng::seed_from_u64(cpu().all.as_nanos() as u64);
         let mut bytes = vec![0; self.value_bytes.max(8)];
         rng.fill_bytes(&mut bytes);
+
         let (mut latencies, mut errors) = (Vec::new(), 0);
         while !is_over.get() {
             let key = &self.keys[rng.next_u64() as usize % self.keys.len()];

@@ -23,11 +23,13 @@ pub(crate) fn run(options: &Options) -> Outcome<()> {
         pair.load(rows)?;
     }
     pair.exchange()?;
+
     println!("\n{} keys of {} B\n", options.keys, options.value_bytes);
     println!(
         "| differing keys | bytes both ways | roots | tree nodes | keys | objects | messages | CPU, ms | per key, us |"
     );
     println!("|---:|---:|---:|---:|---:|---:|---:|---:|---:|");
+
     for (run, differences) in (1..).zip(&options.differences) {
         pair.overwrite(&changes(options, *differences, run)?)?;
         let cpu_before = cpu().all;

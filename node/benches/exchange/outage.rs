@@ -29,6 +29,7 @@ pub(crate) async fn run(options: &Options) -> Outcome<()> {
     for round in 0..options.rounds {
         rounds.push(measure(&mut cluster, &keys, round % 3, options).await?);
     }
+
     println!("\nputs by {} clients, {} rounds\n", options.clients, options.rounds);
     println!("| | puts/s | p50 us | p99 us | longest us | CPU us | errors |");
     println!("|---|---:|---:|---:|---:|---:|---:|");
@@ -44,6 +45,7 @@ pub(crate) async fn run(options: &Options) -> Outcome<()> {
             of(|of| of.errors as f64)
         );
     }
+
     for (at, what) in [(1, "from the kill on / all nodes run"), (2, "one node is down / all nodes run")] {
         let of = |figure: fn(&Measured) -> f64| {
             median(rounds.iter().map(|round| figure(&round.phases[at]) / figure(&round.phases[0])))
@@ -57,6 +59,7 @@ pub(crate) async fn run(options: &Options) -> Outcome<()> {
         ];
         println!("| **{what}** | {rate:.2} | {middle:.2} | {tail:.2} | {longest:.2} | {cpu:.2} | |");
     }
+
     let healed = median(rounds.iter().map(|round| round.healed.as_secs_f64()));
     println!("\nthe restarted node had all missed writes after {healed:.1} s");
     Ok(())
@@ -66,6 +69,7 @@ async fn measure(cluster: &mut Cluster, keys: &Keys, index: usize, options: &Opt
     let time = Duration::from_secs_f64(options.seconds);
     let clients = [(Kind::Put, options.clients)];
     let ([all], ()) = keys.loops(clients, sleep(time)).await?;
+
     let ([killed], ()) = keys
         .loops(clients, async {
             cluster.kill(index).await;
@@ -74,6 +78,7 @@ async fn measure(cluster: &mut Cluster, keys: &Keys, index: usize, options: &Opt
         .await?;
     cluster.settled().await?;
     let ([down], ()) = keys.loops(clients, sleep(time)).await?;
+
     let start = Instant::now();
     cluster.restart(index).await?;
     cluster.settled().await?;
@@ -81,6 +86,7 @@ async fn measure(cluster: &mut Cluster, keys: &Keys, index: usize, options: &Opt
         sleep(LOOK_EVERY).await;
     }
     let healed = start.elapsed();
+
     let mut before = compared(cluster).await?;
     loop {
         sleep(QUIET).await;

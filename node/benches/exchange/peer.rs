@@ -310,9 +310,11 @@ impl Side {
             doubt: Doubt::Nothing,
         };
         let (engine, recovered) = Engine::open(&DirectoryDisk::open(directory.path())?, &options)?;
+
         let mut effects = Vec::new();
         let mut store = Store::new(StoreBudget::default(), recovered, &mut effects);
         store.set_digest_key(DigestKey([7; 32]), &mut effects);
+
         let config = RepairConfig {
             bytes_per_s: 1 << 50,
             objects_per_s: 1 << 40,

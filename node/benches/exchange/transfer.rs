@@ -103,6 +103,7 @@ async fn join(cluster: &mut Cluster, limits: ServerLimits) -> Outcome<Moved> {
         sleep(LOOK_EVERY).await;
         now = status(cluster, newcomer).await?;
     }
+
     let (start, cpu_before) = begun.ok_or("nothing was pulled")?;
     Ok(Moved {
         waited: start - joined,

@@ -35,6 +35,7 @@ impl Child {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
+
         let mut line = String::new();
         let stdout = process.stdout.take().ok_or("the child has no output")?;
         BufReader::new(stdout).read_line(&mut line)?;

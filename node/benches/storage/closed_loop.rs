@@ -77,6 +77,7 @@ pub(crate) fn puts(
     let (mut idle, mut taken, mut done) = (writers as u64, 0, 0);
     let mut latency = Histogram::new_with_bounds(1, LATENCY_MICROS_MAX, 3)?;
     let mut is_over = false;
+
     loop {
         let now = Instant::now();
         is_over |= match end {
@@ -95,8 +96,10 @@ pub(crate) fn puts(
         if in_flight.is_empty() && held.is_empty() {
             break;
         }
+
         system.submit();
         let durable = system.durable(held.keys().next().map(|(due, _)| *due))?;
+
         let now = Instant::now();
         while let Some(Waiting { ticket, since, due }) = in_flight.pop_front_if(|waiting| waiting.ticket <= durable) {
             held.insert((due, ticket), since);
@@ -107,6 +110,7 @@ pub(crate) fn puts(
             (idle, done) = (idle + 1, done + 1);
         }
     }
+
     let time = start.elapsed();
     system.settle()?;
     let (usage, written) = (Usage::now().since(usage), system.written().since(written));

@@ -121,6 +121,7 @@ fn main() -> Outcome<()> {
     if let [task, directory] = &options.child[..] {
         return child::run(task, Path::new(directory), &options);
     }
+
     let directory = match &options.dir {
         Some(parent) => tempfile::tempdir_in(parent)?,
         None => tempfile::tempdir()?,
@@ -131,8 +132,10 @@ fn main() -> Outcome<()> {
         options.value_bytes,
         meter::load_average()
     );
+
     let rounds = options.runs(Part::Rounds).then(|| rounds::run(directory.path(), &options)).transpose()?;
     let lasting = options.runs(Part::Lasting).then(|| lasting::run(directory.path(), &options)).transpose()?;
+
     if let Some(rounds) = &rounds {
         report::print_rounds(rounds);
     }

@@ -25,6 +25,7 @@ pub(crate) fn print_rounds(rounds: &Rounds) {
         lines.push(puts_line(rounds, *who, *writers, turns, totals));
     }
     print_table(&lines);
+
     println!("\nbytes written per put over the whole run, and what flushes handed to redb (rows + digests + feed)");
     let head = ["SYSTEM", "PUTS", "LOG B", "ROWS FILE B", "OF IT ROWS", "DIGESTS", "FEED", "WRITTEN / KEY+VALUE"];
     let mut lines = vec![head.map(str::to_owned).to_vec()];
@@ -42,6 +43,7 @@ pub(crate) fn print_rounds(rounds: &Rounds) {
         ]);
     }
     print_table(&lines);
+
     println!("\nrandom reads, {} readers: medians over rounds", rounds.readers);
     let mut lines = vec![["SYSTEM", "OPS/S", "CPU us", "FROM MEMORY"].map(str::to_owned).to_vec()];
     for (who, turns) in &rounds.reads {
@@ -63,6 +65,7 @@ fn puts_line(rounds: &Rounds, who: Who, writers: usize, turns: &[Measured], tota
     let rows_cpu = if is_shoal { totals.rows_cpu_ns as f64 / totals.puts.max(1) as f64 } else { 0.0 };
     let own_cpu = of(&|turn| (turn.usage.cpu_ns - turn.usage.rows_cpu_ns) as f64 / turn.count.max(1) as f64);
     let cpu = own_cpu + rows_cpu - rounds.key_making.cpu_ns as f64;
+
     let rows_bytes = if is_shoal {
         totals.written.databases as f64 / totals.puts.max(1) as f64
     } else {
@@ -70,6 +73,7 @@ fn puts_line(rounds: &Rounds, who: Who, writers: usize, turns: &[Measured], tota
     };
     let allocations = of(&|turn| turn.usage.allocations as f64 / turn.count.max(1) as f64);
     let at = |quantile: f64| format!("{:.0}", of(&|turn| turn.latency.value_at_quantile(quantile) as f64));
+
     vec![
         who.name().into(),
         writers.to_string(),
@@ -102,6 +106,7 @@ pub(crate) fn print_lasting(lasting: &Lasting) {
         per_key(load.random_written.all()),
         load.random_file_bytes as f64 / live
     );
+
     let puts = overwrites.measured.count;
     let per_put = |bytes: u64| bytes as f64 / puts.max(1) as f64;
     println!(
@@ -117,6 +122,7 @@ pub(crate) fn print_lasting(lasting: &Lasting) {
         overwrites.allocated_bytes as f64 / live,
         overwrites.measured.latency.max()
     );
+
     let opening = |Opening { open, first_put, cpu }: &Opening| {
         let [open, first_put, cpu] = [open, first_put, cpu].map(Duration::as_secs_f64);
         format!("open in {open:.3} s ({cpu:.3} s of CPU), first put durable at {first_put:.3} s")
@@ -137,6 +143,7 @@ pub(crate) fn print_goals(rounds: Option<&Rounds>, lasting: Option<&Lasting>) {
     let mut goal = |what: &str, at: String, measured: String, is_met: bool| {
         lines.push(vec![what.into(), at, measured, if is_met { "met" } else { "missed" }.into()]);
     };
+
     if let Some(rounds) = rounds {
         if let Some(ratio) = ratio(rounds, Who::Shoal, Who::Redb, 64) {
             goal("puts, 64 writers, over redb alone", ">= 5".into(), format!("{ratio:.2}"), ratio >= 5.0);
@@ -162,6 +169,7 @@ pub(crate) fn print_goals(rounds: Option<&Rounds>, lasting: Option<&Lasting>) {
             }
         }
     }
+
     if let Some(lasting) = lasting {
         let overwrites = &lasting.overwrites;
         let amplification = overwrites.written.all() as f64 / (overwrites.measured.count * lasting.pair_bytes) as f64;
@@ -180,6 +188,7 @@ pub(crate) fn print_goals(rounds: Option<&Rounds>, lasting: Option<&Lasting>) {
         let per_million = grown / lasting.keys as f64;
         goal("resident MB per 1M more keys", "<= 48".into(), format!("{per_million:.0}"), per_million <= 48.0);
     }
+
     print_table(&lines);
 }
 

@@ -77,6 +77,7 @@ pub(crate) fn run(directory: &Path, options: &Options) -> Outcome<Rounds> {
         let (system, keys) = systems.turn(who);
         puts(system, WARM_UP_WRITERS, End::Count(WARM_UP_COUNT), || Some(keys.random_put()))?;
     }
+
     let time = Duration::from_secs_f64(options.seconds);
     for round in 0..options.rounds {
         for writers in &options.writers {
@@ -95,6 +96,7 @@ pub(crate) fn run(directory: &Path, options: &Options) -> Outcome<Rounds> {
             rounds.reads.entry(who).or_default().push(reads);
         }
     }
+
     for (who, (store, _)) in [(Who::Shoal, &mut systems.shoal), (Who::ShoalSmall, &mut systems.small)] {
         let (usage, written) = (Usage::now(), store.written());
         store.flush()?;
@@ -142,6 +144,7 @@ impl Systems {
         let new_keys = || Keys::new(options.keys, options.value_bytes, 0);
         let bytes = options.keys * usize::try_from(new_keys().pair_bytes())?;
         let node = Memory::of_a_node();
+
         let raw_log = (raw_log(&disk(&directory.join("raw-log"))?)?, new_keys());
         let mut keys = new_keys();
         let redb = RedbAlone::load(&disk(&directory.join("redb"))?, &mut keys, node.bytes())?;
@@ -152,6 +155,7 @@ impl Systems {
             store.load(&mut keys, &order)?;
             Ok((store, keys))
         };
+
         let small = Memory::of_bytes(bytes / 4);
         println!(
             "memory: redb alone {} MiB, shoal {} MiB, shoal small {} MiB; keys and values {} MiB",

@@ -140,6 +140,7 @@ impl ShoalStore {
         let (mut count, mut hits, mut asked, mut idle) = (0, 0, 0_u64, readers);
         let mut waiting: BTreeMap<RowKey, usize> = BTreeMap::new();
         let mut is_over = false;
+
         while !is_over || !waiting.is_empty() {
             while idle > 0 && !is_over {
                 asked += 1;
@@ -155,6 +156,7 @@ impl ShoalStore {
             if waiting.is_empty() {
                 continue;
             }
+
             self.submit();
             self.turn(None)?;
             for event in std::mem::take(&mut self.events) {
@@ -168,6 +170,7 @@ impl ShoalStore {
                 }
             }
         }
+
         Ok(Reads { count, hits, time: start.elapsed(), usage: Usage::now().since(before) })
     }
 
@@ -194,6 +197,7 @@ impl ShoalStore {
         if batch.is_none() {
             return Err("the storage threads have ended".into());
         }
+
         while let Some((_, dones)) = batch {
             for done in dones {
                 if let StoreDone::Flushed { written, .. } = &done {
@@ -204,6 +208,7 @@ impl ShoalStore {
             }
             batch = self.done.try_recv().ok();
         }
+
         match self
             .events
             .iter()

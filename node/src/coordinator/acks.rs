@@ -78,6 +78,7 @@ mod tests {
         let mut acks = WriteAcks::default();
         acks.take(first, Applied { store: store_generation(0, 9, 0), cell: 0, lsn: Lsn(1), known: Vec::new() });
         assert_eq!(void(&acks, &[]), []);
+
         acks.take(
             second,
             Applied {
@@ -88,6 +89,7 @@ mod tests {
             },
         );
         assert_eq!(void(&acks, &[]), [first]);
+
         acks.take(
             third,
             Applied {

@@ -89,6 +89,7 @@ impl<T: Copy> Coordinator<T> {
         } else {
             Err(OVERLOADED)
         };
+
         match op {
             Err(error) => self.deliver(around, reply, Err(error), out),
             Ok(op) => {

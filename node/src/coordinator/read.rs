@@ -86,6 +86,7 @@ impl Read {
         let partition = validate::place(info, &get.place)?;
         let (mut tally, weak) = validate::quorum(around.rings, partition, get.r, |numbers| numbers.r)?;
         let min_ctx = get.min_ctx.map(|context| validate::open(around, &get.place, &context)).transpose()?;
+
         let primaries = around.rings.owners(partition);
         let is_catching_up = |node: &&NodeId| around.replaced.contains_key(*node);
         let (replied, needed) = tally.reach(|node| around.alive.contains(node) && !is_catching_up(&node));
@@ -93,6 +94,7 @@ impl Read {
             return Err(RequestError::Unavailable { replied, needed });
         }
         primaries.iter().filter(is_catching_up).for_each(|node| tally.lose(*node));
+
         Ok(Self {
             conflict: info.spec.conflict,
             min_ctx,
@@ -318,6 +320,7 @@ impl Read {
         if self.replies.values().all(|digest| Some(*digest) == first) {
             return;
         }
+
         // If digests differ, `merge` has decoded and kept the objects.
         let Merged::Joined(merged, known) = &mut self.merged else { return };
         let merged = &mut **merged;
@@ -325,6 +328,7 @@ impl Read {
             merged.prune_lww();
         }
         let digest = merged.digest(cx.around.digest_key, &self.place);
+
         for (node, shown) in self.replies.iter_mut() {
             if *shown != digest {
                 let held = known.iter().find(|(known, _)| known == shown);

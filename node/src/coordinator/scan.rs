@@ -62,6 +62,7 @@ impl ScanPages {
                 max: u64::from(SCAN_LIMIT_MAX),
             });
         }
+
         let partition = match &scan.scope {
             ScanScope::Collection(_) if info.spec.layout == KeyspaceLayout::Key => {
                 return bad("a keyspace with layout key has no collections to scan");
@@ -78,6 +79,7 @@ impl ScanPages {
             validate::names(collection, &scan.prefix)?;
         }
         validate::names(&[], &scan.prefix)?;
+
         let position = scan.cursor.as_ref().map(|cursor| codec::decode::<ScanPosition>(cursor)).transpose();
         let position = match (position.as_ref(), &scan.scope) {
             (Err(_), _) => return bad("the cursor is damaged"),
@@ -89,10 +91,12 @@ impl ScanPages {
             }
             (Ok(position), ScanScope::Collection(_) | ScanScope::Partition(_)) => position.clone(),
         };
+
         let (tally, _) = validate::quorum(around.rings, partition, scan.r, |numbers| numbers.r)?;
         let mut candidates = around.rings.owners(partition);
         candidates.retain(|node| !around.replaced.contains_key(node));
         candidates.sort_by_key(|node| (around.suspects.contains(node), *node != around.me));
+
         Ok(Self {
             partition,
             conflict: info.spec.conflict,
@@ -220,6 +224,7 @@ impl ScanPages {
                 continue;
             }
             feed.waiting = true;
+
             cx.ask(
                 *node,
                 ReplicaRequest::Scan(PeerScan {
@@ -256,14 +261,17 @@ impl ScanPages {
         let first = shown.first().and_then(|(_, object)| object.clone());
         let is_same = shown.iter().all(|(_, object)| *object == first);
         let object = first.filter(|_| is_same).unwrap_or_else(|| self.merge(cx, &next, &shown));
+
         self.examined += 1;
         self.position = Some(next.clone());
+
         // A row that cannot be decoded counts as missing.
         if Object::is_absent_in(&object, self.conflict, cx.around.now.wall).unwrap_or(true) {
             cx.noted.deleted_rows += 1;
             return;
         }
         cx.noted.live_rows += 1;
+
         let (collection, key) = next;
         let (object, context) = if self.scan.values {
             let place = Place { keyspace: self.scan.keyspace, collection: collection.clone(), key: key.clone() };

@@ -50,10 +50,13 @@ impl Shows {
             }
             followers = open.followers;
         }
+
+        // Drop expired questions whenever the table has doubled.
         if self.open.len() >= OPEN_COUNT_MIN && self.open.len().is_power_of_two() {
             self.open.retain(|_, open| is_live(open));
             self.leading.retain(|_, first| *first == ask || self.open.contains_key(first));
         }
+
         self.open.insert(ask, OpenShow { to, place: place.clone(), deadline, followers });
         true
     }

@@ -57,6 +57,7 @@ impl Scene {
             ttl_s: None,
         };
         let info = KeyspaceInfo { id: KeyspaceId(7), name: KeyspaceName::new("app").unwrap(), spec };
+
         Self {
             coordinator: Coordinator::new(0, Budget::new(256 << 20)),
             rings: Rings::new(&[Layout::new(Intent { nodes }, stores)], None).unwrap(),
@@ -88,8 +89,10 @@ impl Scene {
             context_keys: &self.keys,
             digest_key: &self.digest_key,
         };
+
         let mut out = Vec::new();
         act(&mut self.coordinator, around, &mut out);
+
         for effect in out {
             self.trace.push_str(&match effect {
                 Effect::Ask(Ask { to, ask, request, .. }) => {

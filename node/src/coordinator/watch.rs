@@ -116,6 +116,7 @@ impl Watch {
         if cursor.as_ref().is_some_and(|cursor| cursor.len() > CURSOR_BYTES_MAX) {
             return bad("the cursor is damaged");
         }
+
         let partition = if !place.key.is_empty() {
             validate::place(info, &place)?
         } else if info.spec.layout == KeyspaceLayout::Key || place.collection.is_empty() {
@@ -131,6 +132,7 @@ impl Watch {
             Some(Ok(_)) => return bad("the cursor is of another place or version"),
             Some(Err(_)) => return bad("the cursor is damaged"),
         };
+
         Ok(Self {
             conflict: info.spec.conflict,
             place,
@@ -272,6 +274,7 @@ impl Watch {
             // The next question reports the same changes again, because the mark has not moved.
             return Step::Pending;
         }
+
         // A replica is asked again after its first gap only: a damaged feed would report gaps for ever.
         let was_met = self.told.get(&from).is_some_and(|seen| !seen.is_whole);
         let has_gap = is_gap && self.seen.is_some();
@@ -281,6 +284,7 @@ impl Watch {
         for (key, lsn) in keys {
             self.changed.entry(key).or_default().insert(from, lsn);
         }
+
         if has_gap {
             // The client must start again if too few replicas are left that were followed without a gap,
             // because a change may be missing. Otherwise this replica is followed from its current position
@@ -322,6 +326,7 @@ impl Watch {
         if replied < needed {
             return self.answer(Err(RequestError::Unavailable { replied, needed }));
         }
+
         while self.reading.len() < READING_MAX && self.bytes < cx.answer_bytes_max {
             let Some((key, mut reporters)) = self.changed.pop_first() else { break };
             // If a replica cannot be reached any more, its mark must stay before the changes that it
@@ -338,6 +343,7 @@ impl Watch {
             }
             self.reading.insert(key, KeyRead { reporters, tally, shown: BTreeSet::new() });
         }
+
         if !self.reading.is_empty() {
             return Step::Pending;
         }
@@ -356,11 +362,13 @@ impl Watch {
             cx.ask(from, ReplicaRequest::Watch(WatchAsk::Show { place }));
             return Step::Pending;
         }
+
         reading.tally.answer(from);
         reading.shown.insert(object);
         if reading.tally.verdict() != QuorumVerdict::Reached {
             return Step::Pending;
         }
+
         let Some(KeyRead { shown, .. }) = self.reading.remove(&key) else { return Step::Pending };
         let place = Place { key, ..self.place.clone() };
         let Ok(row) = cx.shared_rows.merged(cx.around.context_keys, self.conflict, place, shown) else {

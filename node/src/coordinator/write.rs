@@ -94,16 +94,20 @@ impl Write {
     ) -> Result<Self, RequestError> {
         let partition = validate::place(info, &place)?;
         let (tally, weak) = validate::quorum(around.rings, partition, wanted.w, |numbers| numbers.w)?;
+
         let primaries = around.rings.owners(partition);
         let admitters = Admitters::of(around, &primaries);
         let mode = wanted.quorum.unwrap_or(info.spec.quorum);
         let stand_ins = StandIns::of(around, mode, partition, &primaries);
+
+        // Refuse at once if the reachable nodes cannot make a quorum.
         let (replied, needed) = tally.reach(|node| around.alive.contains(node));
         // Only a primary can bind an operation.
         let cannot_bind = matches!(payload, Payload::Unbound { .. }) && !admitters.has_more();
         if usize::from(replied) + stand_ins.left() < usize::from(needed) || cannot_bind {
             return Err(RequestError::Unavailable { replied, needed });
         }
+
         Ok(Self {
             tally,
             others: primaries.iter().copied().collect(),
@@ -133,9 +137,11 @@ impl Write {
         if self.has_answered() {
             return;
         }
+
         if let Ok((tally, _)) = validate::quorum(cx.around.rings, self.partition, self.w, |numbers| numbers.w) {
             self.tally.also(tally);
         }
+
         let is_admitted = self.admitters.at().is_none() && self.may_be_stored;
         for node in cx.around.rings.owners(self.partition) {
             if self.primaries.contains(&node) {
@@ -164,6 +170,7 @@ impl Write {
         }
         let is_binder = self.binders.remove(&from);
         let is_late = is_binder && (self.has_answered() || !self.is_unbound());
+
         let step = match (response, is_late) {
             (response, true) => self.bound_late(cx, from, &response),
             (PeerResponse::Bound { delta, .. }, false) => self.bound_by(cx, from, delta),
@@ -190,6 +197,7 @@ impl Write {
             // No answer to a write.
             _ => self.gone(cx, from),
         };
+
         self.settle(cx, false);
         step
     }
@@ -348,6 +356,7 @@ impl Write {
         if self.stand_ins.left() == 0 || !matches!(self.payload, Payload::Bound { .. }) {
             return;
         }
+
         let is_patient = self.patience.is_some_and(|until| until > cx.around.now.instant);
         for primary in self.primaries.clone() {
             let verdict = self.tally.verdict();
@@ -361,6 +370,7 @@ impl Write {
             if !is_needed || self.acks.has(primary) {
                 continue;
             }
+
             let can_be_asked = |node| cx.around.alive.contains(&node);
             if let Some(fallback) = self.stand_ins.ask(primary, can_be_asked) {
                 self.tally.hope(primary);

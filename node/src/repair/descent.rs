@@ -266,9 +266,11 @@ impl Descent {
             self.give_up();
             return;
         };
+
         let children = nodes.iter().flat_map(|node| node * fanout..(node + 1) * fanout);
         let pairs = children.zip(here.iter().zip(there));
         let differing: Vec<u16> = pairs.filter(|(_, (here, there))| here != there).map(|(child, _)| child).collect();
+
         let level = *level + 1;
         let is_empty_here = here.iter().all(|hash| *hash == empty(level));
         if differing.is_empty() {

@@ -117,6 +117,7 @@ impl Exchange {
             let since = self.equal.remove(&partition);
             self.descents.insert(partition, Descent::new(partition, keyspaces, position, since));
         }
+
         for (partition, descent) in &mut self.descents {
             match descent.next() {
                 Some(DescentStep::Ask { side, question, request }) => {
@@ -132,6 +133,7 @@ impl Exchange {
             let partitions = self.todo.drain(..self.todo.len().min(ROOTS_MAX)).collect();
             self.roots = Some(Roots { partitions, pair: AnswerPair::default() });
         }
+
         let Roots { partitions, pair } = self.roots.as_mut()?;
         let side = pair.unasked()?;
         let ask = RepairAsk::Roots { partitions: partitions.clone() };

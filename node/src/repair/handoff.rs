@@ -256,6 +256,7 @@ impl Handoff {
         let JobSource::Hints { through, next, .. } = &mut job.source else { return };
         through.get_or_insert(page.at);
         *next = page.next;
+
         let target = job.target;
         let HintsPage { receivers, hold_for, .. } = page;
         let is_nobodys = receivers.is_empty() && !page.rows.is_empty();
@@ -265,6 +266,7 @@ impl Handoff {
         });
         job.stage = JobStage::Giving(Delivery::new(outgoing));
         job.since = now;
+
         if page.is_damaged {
             self.figures.missed_writes_lost += 1;
             out.push(HandoffEffect::Lost { peer: target, partition: data_partition(job.partition) });
@@ -282,12 +284,14 @@ impl Handoff {
         let Some((&job_id, job)) = self.jobs.iter_mut().find(|(_, job)| is_its(job)) else { return };
         let JobStage::Giving(delivery) = &mut job.stage else { return };
         let Some((bytes, sent_at)) = delivery.taken(id) else { return };
+
         job.since = now;
         if outcome == DeliveryOutcome::Taken {
             // Only syncs are measured. A refusal comes at once, and would make the target look faster than it
             // is.
             self.paces.entry(job.target).or_default().answered(now.since(sent_at));
         }
+
         match outcome {
             DeliveryOutcome::Failed => {
                 self.fail(now, job_id);
@@ -338,6 +342,7 @@ impl Handoff {
         let Some(job) = self.jobs.get_mut(&id) else { return };
         let JobStage::Giving(delivery) = &mut job.stage else { return };
         let window = self.paces.entry(job.target).or_default().window();
+
         while let Some(bytes) = delivery.next(window).map(OutgoingRow::bytes) {
             let ready_at = self.budget.ready_at(now);
             if ready_at > now {
@@ -352,6 +357,7 @@ impl Handoff {
                 out.push(HandoffEffect::Give { id, to, hold_for, row });
             }
         }
+
         if delivery.is_done() {
             self.go_on(now, id, out);
         }
@@ -467,9 +473,11 @@ mod tests {
         handoff.reach(now, BTreeSet::from([heir]));
         assert!(handoff.admit(now, target, partition, 100));
         assert!(later(&mut handoff, &mut now).is_empty());
+
         handoff.hand_on(now, true);
         let effects = later(&mut handoff, &mut now);
         let [HandoffEffect::ReadHints { job, .. }] = effects[..] else { panic!("{effects:?}") };
+
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
         let rows = vec![HandoffRow { place, delta: Bytes::new() }];
         let (receivers, hold_for) = (vec![heir], Some(target));
@@ -478,6 +486,7 @@ mod tests {
         handoff.hints_read(now, job, page, &mut effects);
         let [HandoffEffect::Give { id, to, hold_for, .. }] = effects[..] else { panic!("{effects:?}") };
         assert_eq!((to, hold_for, handoff.has_no_hints()), (heir, Some(target), false));
+
         let mut effects = Vec::new();
         handoff.given(now, id, DeliveryOutcome::Taken, &mut effects);
         assert!(matches!(effects[..], [HandoffEffect::DropHints { through: Lsn(9), .. }]), "{effects:?}");

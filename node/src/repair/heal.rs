@@ -101,6 +101,7 @@ impl Heals {
                 job.is_writing = true;
                 return Some(HealStep::Write { key: key.clone(), object: Box::new(object) });
             }
+
             let candidates = holding
                 .others
                 .iter()
@@ -110,6 +111,7 @@ impl Heals {
                 job.asked.insert(to);
                 return Some(HealStep::Ask { to, key: key.clone() });
             }
+
             if job.asked.is_empty() {
                 // Nodes that refused or were away may have the object later.
                 job.refused.clear();
@@ -186,15 +188,18 @@ mod tests {
         assert_eq!(heals.found(vec![key("a")]), [].into());
         let now = Instant(0);
         assert!(heals.next(now, &held(), |_| true).is_none(), "not counted");
+
         heals.counted();
         let mut asked = Vec::new();
         while let Some(HealStep::Ask { to, .. }) = heals.next(now, &held(), |_| true) {
             asked.push(to);
         }
         assert_eq!(asked, [NodeId(2), NodeId(3)]);
+
         heals.answered(NodeId(2), &key("a"), Some(Object::default()));
         heals.answered(NodeId(3), &key("a"), None);
         assert!(heals.next(now, &held(), |_| true).is_none(), "one is not enough");
+
         let later = heals.next_at(now).unwrap();
         assert!(matches!(heals.next(later, &held(), |_| true), Some(HealStep::Ask { to: NodeId(3), .. })));
         heals.answered(NodeId(3), &key("a"), Some(Object::default()));
@@ -202,6 +207,7 @@ mod tests {
         heals.written(&key("a"), true);
         assert_eq!(heals.counts(), (1, 1));
         assert!(heals.next(later, &held(), |_| true).is_none());
+
         heals.found(vec![key("b"), key("c")]);
         heals.keep(|kept| *kept == key("c"));
         assert_eq!(heals.counts(), (2, 1), "another node holds b now");

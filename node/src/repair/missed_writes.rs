@@ -120,6 +120,7 @@ mod tests {
             // For each key: the lsn of its last write, as in a feed; all its writes; the writes that the target has.
             let (mut feed, mut writes, mut has) = ([0u64; 4], vec![Vec::new(); 4], vec![Vec::<u64>::new(); 4]);
             let (mut missed_writes, mut lsn, mut reading) = (MissedWrites::default(), 0, None);
+
             for step in steps {
                 match step {
                     Step::Write(key, missed) => {

@@ -187,6 +187,7 @@ impl Schedule {
             PartitionVerdict::Absent => is_wanted,
             PartitionVerdict::Failed | PartitionVerdict::Fills => true,
         };
+
         if is_again {
             let retry_after = self.jittered(RETRY);
             let peer = self.peers.entry(node).or_default();
@@ -196,6 +197,7 @@ impl Schedule {
             }
             peer.soon.insert(partition);
         }
+
         if verdict != PartitionVerdict::Clean {
             return false;
         }
@@ -308,6 +310,7 @@ mod tests {
         schedule.take(now, NOBODY);
         let pulls = BTreeSet::from([(partition(2), A)]);
         schedule.want(now, 7, &pulls);
+
         assert!(
             !schedule.record_verdict(now, ExchangeId { peer: A, number: 7 }, partition(2), PartitionVerdict::Clean),
             "it began before"
@@ -319,6 +322,7 @@ mod tests {
             partition(2),
             PartitionVerdict::Absent
         ));
+
         assert_eq!(schedule.take(now, NOBODY), None, "not at once again");
         let later = schedule.next_at(NOBODY).unwrap();
         assert_eq!(schedule.take(later, NOBODY), Some((A, vec![partition(2)])));
@@ -328,12 +332,14 @@ mod tests {
             partition(2),
             PartitionVerdict::Clean
         ));
+
         schedule.want(later, 9, &pulls);
         assert!(
             !schedule.record_verdict(later, ExchangeId { peer: A, number: 10 }, partition(2), PartitionVerdict::Clean),
             "it was done"
         );
         assert_eq!(schedule.pulls(), (1, 1));
+
         schedule.want(later, 10, &BTreeSet::new());
         schedule.want(later, 10, &pulls);
         assert_eq!(schedule.pulls(), (1, 0));

@@ -151,6 +151,7 @@ impl<T: Clone> RowServer<T> {
         if !is_bounded(&ask) {
             return refuse(from, Refusal::Malformed, out);
         }
+
         self.questions_count += 1;
         let id = self.questions_count;
         let about = match ask {
@@ -180,6 +181,7 @@ impl<T: Clone> RowServer<T> {
                 About::Keys { partition }
             }
         };
+
         self.questions.insert(id, OpenQuery { from, about });
         self.read_next(out);
     }
@@ -218,14 +220,19 @@ impl<T: Clone> RowServer<T> {
         let Some(state) = self.cells.get_mut(&cell) else { return };
         let Some((id, changes)) = state.reading.get_mut(&partition).and_then(VecDeque::pop_front) else { return };
         state.reading.retain(|_, waiting| !waiting.is_empty());
+
         let tree = Tree::of(digests);
         let root = Root { hash: tree.root(), rows: digests.rows_count };
+
+        // Remember the root, so that a later listing can leave out the rows that have not changed since.
         let had = self.had.entry(partition).or_default();
         had.retain(|(before, _)| *before != root.hash);
         if had.len() >= HAD_MAX {
             had.pop_front();
         }
         had.push_back((root.hash, digests.through));
+
+        // Cache the tree only if the rows have not changed while it was read.
         if state.is_as_it_was(partition, changes) {
             state.roots.insert(partition, root);
             if self.trees.len() >= TREES_MAX {
@@ -233,6 +240,7 @@ impl<T: Clone> RowServer<T> {
             }
             self.trees.insert(partition, tree.clone());
         }
+
         match self.questions.get_mut(&id).map(|question| &mut question.about) {
             Some(About::Roots { roots, unread, .. }) => {
                 if let Some(at) = unread.remove(&partition) {
@@ -311,12 +319,14 @@ impl<T: Clone> RowServer<T> {
         let count = self.cells_count;
         let Some(state) = self.cells.get(&cell) else { return };
         let Some(OpenQuery { about, .. }) = self.questions.get_mut(&id) else { return };
+
         if let About::Sizes { partitions, sizes, unlisted } = about {
             unlisted.remove(&cell);
             sizes.extend(
                 filled.iter().filter(|(partition, _)| partitions.contains(partition)).map(|(p, size)| (*p, *size)),
             );
         }
+
         let About::Roots { partitions, roots, unlisted, unread } = about else { return };
         unlisted.remove(&cell);
         for (at, (partition, shown)) in partitions.iter().enumerate() {
@@ -457,16 +467,19 @@ mod tests {
             server.flushed(u64::from(from), &mut out);
             out
         };
+
         assert!(matches!(&ask(&mut server, 1)[..], [ServeEffect::List(CellId::HOME)]));
         let mut out = Vec::new();
         server.listed(CellId::HOME, [(partition(2), Amount { keys: 1, bytes: 90 })].into(), &mut out);
         assert!(matches!(&out[..], [ServeEffect::Digests(read)] if *read == partition(2)));
+
         out.clear();
         server.digests_read(partition(2), &digests(7), &mut out);
         let seven = Root { hash: Tree::of(&digests(7)).root(), rows: 1 };
         let expected = vec![Some(Root { hash: empty(0), rows: 0 }), Some(seven), None];
         assert_eq!(roots(out), [(1, expected.clone())]);
         assert_eq!(roots(ask(&mut server, 2)), [(2, expected)]);
+
         server.changed(CellId::HOME, None);
         assert!(matches!(&ask(&mut server, 3)[..], [ServeEffect::List(CellId::HOME)]));
     }
@@ -489,6 +502,7 @@ mod tests {
             }
             read
         };
+
         assert_eq!(ask(&mut server, 1), [1, 2]);
         assert_eq!(ask(&mut server, 2), [2]);
         server.changed(CellId::HOME, None);
@@ -506,6 +520,7 @@ mod tests {
             all.map(|partition| (partition, Amount { keys: 1, bytes: 90 })).collect(),
             &mut out,
         );
+
         let mut read = Vec::new();
         let answered = loop {
             let effects = std::mem::take(&mut out);

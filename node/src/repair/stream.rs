@@ -102,6 +102,7 @@ impl RowStream {
     pub(super) fn answered(&mut self, response: PeerResponse) -> Paged {
         let PeerResponse::Rows { rows, finished } = response else { return Paged::Refused };
         let Some(keyspace) = self.keyspaces.first().copied() else { return Paged::Malformed };
+
         let (mut page, mut bytes) = (Vec::with_capacity(rows.len()), 0);
         let after = After { row: rows.last().map(|(collection, key, _)| (collection.clone(), key.clone())), finished };
         for (collection, key, object) in rows {
@@ -113,6 +114,8 @@ impl RowStream {
             bytes += (object.len() + place.collection.len() + place.key.len()) as u64;
             page.push((RowKey::new(self.partition, &place), object));
         }
+
+        // The page must continue where the last one ended, in row order.
         let begin = self.after.as_ref().map(|(collection, key)| {
             RowKey::new(self.partition, &Place { keyspace, collection: collection.clone(), key: key.clone() })
         });
@@ -120,6 +123,7 @@ impl RowStream {
         if !goes_on || !page.is_sorted_by(|a, b| a.0 < b.0) || page.is_empty() && !finished {
             return Paged::Malformed;
         }
+
         let objects = page.len() as u64;
         self.state = if page.is_empty() { StreamState::Idle } else { StreamState::Page(page, after) };
         if objects == 0 {

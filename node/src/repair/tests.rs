@@ -226,6 +226,7 @@ impl Rig {
         let side = &mut self.sides[at];
         let is_shown = from.0 == at || side.is_synced;
         let shown = ask.partitions().iter().copied().filter(|_| is_shown).collect();
+
         let mut effects = Vec::new();
         side.server.ask(from, ask, &shown, &mut effects);
         while let Some(effect) = effects.pop() {

@@ -266,6 +266,7 @@ mod tests {
     fn no_other_assignment_within_the_caps_costs_less() {
         let mut rng = ChaCha8Rng::seed_from_u64(5);
         let mut feasible = 0;
+
         for case in 0..300 {
             let zones = if case % 2 == 0 { [0, 0, 1, 1] } else { [0, 1, 2, 2] };
             let holders = zones.map(|zone| ShareHolder { zone, weight: 1 });
@@ -283,6 +284,7 @@ mod tests {
             assert_eq!(is_within.then_some(cost), least, "{scores:?} {shares:?}");
             feasible += usize::from(is_within);
         }
+
         assert!(feasible > 100 && feasible < 300, "{feasible} of 300 have an answer");
     }
 

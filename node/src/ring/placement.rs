@@ -156,6 +156,7 @@ mod tests {
             let n = 1 + random(&mut rng, 5) as u8;
             let placement = compute(&intent, n);
             let (ids, shares) = shares(&intent, n);
+
             for list in placement.preferences() {
                 assert_eq!(list.primaries.len(), usize::from(n).min(ids.len()));
                 let all: BTreeSet<NodeId> = list.primaries.iter().chain(&list.fallbacks).copied().collect();
@@ -166,6 +167,7 @@ mod tests {
                 }
                 assert!(zones.values().all(|&count| count <= shares.zone_cap), "{intent:?} {n}");
             }
+
             let loads = loads(&placement);
             for (node, cap) in ids.iter().zip(&shares.caps) {
                 assert!(loads.get(node).is_none_or(|load| load <= cap), "{intent:?} {n}: {node} over {cap}");

@@ -76,12 +76,14 @@ fn fill(holders: &[ShareHolder], zone_max: &[u128], node_max: u128, total: u128)
             }
             (taken, weight)
         };
+
         let level = |max: u128, (taken, weight): (u128, u128)| max.saturating_sub(taken) / weight;
         let overall = (level(total, open(None)), None);
         let zones = zone_max.iter().enumerate().filter(|&(z, _)| open(Some(z)).1 > 0);
         let zones = zones.map(|(z, &max)| (level(max, open(Some(z))), Some(Full::Zone(z))));
         let nodes = holders.iter().enumerate().filter(|&(i, _)| fair[i].is_none());
         let nodes = nodes.map(|(i, h)| (node_max / u128::from(h.weight), Some(Full::Node(i))));
+
         // All shares grow until the next node or zone is full, or until all slots are given out.
         let (rise, full) = zones.chain(nodes).fold(overall, |least, next| if next.0 < least.0 { next } else { least });
         for (i, holder) in holders.iter().enumerate() {

@@ -52,6 +52,7 @@ impl<D: Disk> Engine<D> {
                 StoreEffect::Reopen => {}
             }
         }
+
         let mut done = Vec::new();
         if !self.is_dead {
             done = self.log.perform(log);

@@ -60,6 +60,7 @@ pub(super) fn join_feed(request: &FeedRequest, read: FeedRows, memtables: Parts<
     // A row that was just flushed is still in a memtable, with the same lsn. The row has the whole object, so
     // it wins.
     changes.extend(read.rows.into_iter().map(|change| (change.lsn, FeedChange::Row(change))));
+
     let next = horizon.max(request.after);
     let mut page = FeedPage { changes: Vec::new(), damaged: read.damaged, next, floor: read.floor, finished: true };
     let mut bytes = 0;
@@ -72,6 +73,7 @@ pub(super) fn join_feed(request: &FeedRequest, read: FeedRows, memtables: Parts<
         bytes += change.object.len();
         page.changes.push(change);
     }
+
     page.finished &= horizon == limit;
     if let Some(last) = page.changes.last().filter(|_| !page.finished) {
         page.next = last.lsn;

@@ -38,8 +38,10 @@ impl Store {
         if !self.progress.serving {
             return NEVER;
         }
+
         let lsn = self.leases.lsn();
         self.progress.append(lsn);
+
         let Logged { bytes, heals } = logged;
         let is_lww = self.rules.lww.contains(&key.keyspace());
         let bytes = match self.cache.join(key, delta, lsn, is_lww) {
@@ -52,9 +54,11 @@ impl Store {
                 self.join_delta(key, Delta { object: delta, bytes: &bytes, lsn, heals }, is_lww, lost).unwrap_or(bytes)
             }
         };
+
         self.watches.joined(key, lsn);
         let record = LogRecord { lsn, key: key.clone(), delta: bytes, heals };
         out.push(StoreEffect::Log(LogEffect::Append(record)));
+
         self.renew_leases(out);
         self.flush_when_big(out);
         lsn

@@ -227,6 +227,7 @@ fn split(bytes: &[u8]) -> Option<(Cow<'_, [u8]>, &[u8])> {
             _ => return None,
         }
     }
+
     let key = &bytes[at + 2..];
     if escaped.is_empty() {
         return Some((Cow::Borrowed(&bytes[HEAD_BYTES..at]), key));

@@ -83,14 +83,17 @@ mod tests {
             Some(StoreEffect::Reads(ReadEffect::Load { keys })) => keys,
             _ => Vec::new(),
         };
+
         let (mut loads, mut out) = (Loads::new(StoreBudget { bytes: OBJECT_BYTES, log_bytes: 1 }), Vec::new());
         (1..=4).chain(1..=4).for_each(|number| loads.want(&key(number), &mut out));
         assert_eq!((read(&mut out), loads.count), (vec![key(1), key(2)], 4));
+
         loads.done(&key(1));
         loads.done(&key(1));
         loads.advance(&mut out);
         assert_eq!(read(&mut out), [key(3)]);
         assert!(loads.is_wanted(&key(4)) && !loads.is_wanted(&key(1)));
+
         loads.clear();
         loads.want(&key(4), &mut out);
         assert_eq!(read(&mut out), [key(4)]);

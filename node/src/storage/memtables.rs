@@ -201,11 +201,14 @@ mod tests {
         let (mut memtables, mut lsns) = (Memtables::new(BUDGET, Memtable::default()), 1..);
         fill(&mut memtables, &mut lsns, BUDGET.memtable_bytes_max());
         assert!(memtables.is_big() && memtables.pressure() <= 0.01);
+
         memtables.freeze();
         let last = memtables.last().unwrap();
         assert!(memtables.next_piece(Lsn(last.0 - 1)).is_none(), "a part of it is not synced");
+
         fill(&mut memtables, &mut lsns, BUDGET.memtables_bytes_max());
         assert!(memtables.pressure() >= 1.0);
+
         let (mut rows_count, mut pieces_count) = (0, 0);
         while let Some(piece) = memtables.next_piece(last) {
             let (before, rows) = (memtables.bytes(), piece.rows);
@@ -219,6 +222,7 @@ mod tests {
             memtables.flushed();
             assert_eq!(memtables.bytes(), before - rows.bytes());
         }
+
         assert!((pieces_count, rows_count) >= (5, last.0), "{pieces_count} pieces of {rows_count} rows");
         assert!(memtables.last() > Some(last) && memtables.pressure() < 0.01);
     }

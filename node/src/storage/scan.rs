@@ -83,6 +83,7 @@ pub(super) fn join_page(
     let (found, mut finished) = gather(request, read, tables);
     let mut page = ScanPage { nameless_count: read.nameless_count, ..ScanPage::default() };
     let mut bytes = 0;
+
     let in_order: Box<dyn Iterator<Item = _>> =
         if request.reverse { Box::new(found.into_iter().rev()) } else { Box::new(found.into_iter()) };
     for (key, found) in in_order {
@@ -98,6 +99,7 @@ pub(super) fn join_page(
             None => page.damaged.push(key),
         }
     }
+
     page.finished = finished;
     page
 }
@@ -113,6 +115,7 @@ fn gather<'a>(
     for row in &read.rows {
         found.entry(row.key.clone()).or_default().row = Some(row);
     }
+
     // Beyond this key, at least one source has not been read.
     let mut horizon = if read.finished { None } else { read.rows.last().map(|row| row.key.clone()) };
     for (index, memtable) in tables.memtables.iter().enumerate() {
@@ -129,6 +132,7 @@ fn gather<'a>(
             horizon = nearer(request.reverse, horizon, last.cloned());
         }
     }
+
     let finished = horizon.is_none();
     if let Some(horizon) = horizon {
         found.retain(|key, _| if request.reverse { *key >= horizon } else { *key <= horizon });
@@ -165,6 +169,7 @@ fn visible(found: &KeyParts<'_>, lww: bool) -> Option<(Bytes, Lsn)> {
         (None, Some(entry), 1) if !lww => return Some((Bytes::from(entry.encoded().into_owned()), entry.lsn)),
         (Some(_) | None, Some(_) | None, _) => {}
     }
+
     let mut lsn = Lsn::default();
     let mut object = Object::default();
     if let Some((bytes, row_lsn)) = stored {

@@ -112,6 +112,7 @@ impl FeedWatches {
             self.remove(id);
             return Some(Changed { id, keys, through: page.next, is_gap });
         }
+
         if page.finished && watch.joined > page.next {
             // An unsynced delta hides an earlier delta of the same key. After a crash only the earlier one
             // may be left, so this part of the feed must be read again.

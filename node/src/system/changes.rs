@@ -89,6 +89,7 @@ impl PendingChange {
         let (stored, needed) = state.majority(&self.stored);
         let (acked, needed_u8) = (saturating_u8(stored), saturating_u8(needed));
         let unknown = || (now >= self.deadline).then_some(Err(RequestError::Unknown { acked, needed: needed_u8 }));
+
         match self.step {
             ChangeStage::Drop if stored >= needed => Some(Ok(self.info.clone())),
             ChangeStage::Drop => unknown(),

@@ -101,6 +101,7 @@ pub(super) fn encode(state: &SystemState) -> Vec<u8> {
         credentials: state.credentials.records.values().cloned().collect(),
         revoked: state.credentials.revoked.read().into_iter().collect(),
     };
+
     let mut bytes = vec![VERSION];
     bytes.extend_from_slice(&codec::encode(&wire));
     bytes
@@ -116,6 +117,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<SystemState, StateError> {
         return Err(StateError::Version { version });
     }
     let wire: WireState = codec::decode(body).map_err(|error| malformed(&error.to_string()))?;
+
     let proposals = wire.proposals.into_iter().map(Proposal::from).map(|proposal| (proposal.id(), proposal)).collect();
     let rounds = |rounds: BTreeMap<u32, u64>| rounds.into_iter().map(|(round, id)| (round, ProposalId(id))).collect();
     let votes = wire.votes.into_iter().map(|(store, cast)| (store, rounds(cast))).collect();
@@ -141,6 +143,8 @@ pub(super) fn decode(bytes: &[u8]) -> Result<SystemState, StateError> {
         },
     };
     state.prune();
+
+    // Only the canonical encoding of a state is accepted.
     let Credentials { records, revoked } = &state.credentials;
     let is_disjoint = state.keyspaces.records.keys().all(|id| !state.keyspaces.dropped.contains(id))
         && records.keys().all(|id| !revoked.contains(id));

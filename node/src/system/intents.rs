@@ -309,6 +309,7 @@ fn changed(
             reason: format!("a zone name may have at most {ZONE_BYTES_MAX} bytes"),
         });
     }
+
     let target = state.target().ok_or_else(|| refused("there is no layout"))?;
     let (published, staged) = (target.intent().nodes.get(&node), state.staged().get(&node));
     let known = staged.or(published);
@@ -319,6 +320,7 @@ fn changed(
     if published.is_none() && leaving == Some(true) {
         return Err(refused("the node is not a member"));
     }
+
     let state_of = |leaving| if leaving { NodeState::Leaving } else { NodeState::Active };
     let mut changed = NodeRole {
         zone: zone.unwrap_or_else(|| role.zone.clone()),
@@ -329,8 +331,10 @@ fn changed(
     if known.is_some_and(|known| known.means(&changed)) {
         return Ok(changed);
     }
+
     let last = published.map(|role| role.revision).max(staged.map(|role| role.revision));
     changed.revision = last.map_or(0, |last| last + 1);
+
     let stays = |other: &NodeId| *other != node;
     if (changed.state == NodeState::Leaving || changed.weight == 0) && !target.members().iter().any(stays) {
         return Err(refused("the node is the last member that holds data"));

@@ -193,6 +193,7 @@ impl World {
         if machine.system.is_some() {
             return;
         }
+
         machine.boot += 1;
         let config = SystemConfig {
             node: node_id(node),
@@ -203,6 +204,7 @@ impl World {
             seed,
         };
         machine.system = Some(System::open(config, machine.disk.as_deref()).unwrap());
+
         self.handle(node, SystemInput::Tick);
         self.prove(node);
         if node == self.setup.seed_node {

@@ -55,6 +55,7 @@ impl SystemState {
     pub fn join(&mut self, other: &Self) -> bool {
         let before = self.clone();
         self.founding.join(&other.founding);
+
         for (id, layout) in &other.layouts {
             self.layouts.entry(*id).or_insert_with(|| layout.clone());
         }
@@ -63,6 +64,7 @@ impl SystemState {
         self.synced.extend(&other.synced);
         self.staged = self.staged.join(&other.staged);
         self.given_up.extend(&other.given_up);
+
         for (node, incarnation) in &other.incarnations {
             self.incarnations
                 .entry(*node)
@@ -72,6 +74,7 @@ impl SystemState {
         self.rejoined.merge(other.rejoined.clone());
         self.keyspaces.join(&other.keyspaces);
         self.credentials.join(&other.credentials);
+
         self.prune();
         *self != before
     }
@@ -230,6 +233,7 @@ mod tests {
         let marker = Marker(Hlc(step), Actor(me));
         let ids: Vec<KeyspaceId> = state.keyspaces.records.keys().copied().collect();
         let some_id = (!ids.is_empty()).then(|| ids[(rng.next_u64() % ids.len() as u64) as usize]);
+
         match (rng.next_u64() % 10, some_id) {
             (0, _) => {
                 let roles = (1..=me).map(|id| (NodeId(id), NodeRole::active("z"))).collect();

@@ -16,6 +16,7 @@ fn input() -> impl Strategy<Value = Input> {
             let claim = Claim { node, state, version, suspected_by: by };
             (claim, is_described.then_some(description))
         });
+
     let body = prop_oneof![
         (0..4u32).prop_map(|sequence| Body::Ping { sequence }),
         (0..4u32).prop_map(|sequence| Body::Ack { sequence }),
@@ -33,6 +34,7 @@ fn input() -> impl Strategy<Value = Input> {
         let state = if has_left { Liveness::Left } else { Liveness::Alive };
         Input::Packet { from, bytes: said(state, from.0, incarnation, &body, &told) }
     });
+
     prop_oneof![
         8 => sent,
         6 => Just(Input::Tick),
@@ -58,6 +60,7 @@ proptest! {
         let mut now = Instant(0);
         let mut believed: BTreeMap<NodeId, (Member, Liveness)> = BTreeMap::new();
         let inputs = inputs.into_iter().chain(leaves.then_some((Input::Leave, 0))).chain(vec![(Input::Tick, 500_000); 9]);
+
         for (input, pause) in inputs {
             now = now + Duration::from_micros(pause);
             let is_tick = input == Input::Tick;
@@ -91,6 +94,7 @@ proptest! {
                 prop_assert_ne!(before.1, state);
                 before.1 = state;
             }
+
             for (node, liveness) in list.members().map(|(member, liveness)| (member.node, liveness)) {
                 let (told, told_liveness) = believed.get_mut(&node).expect("told");
                 prop_assert_eq!(*told_liveness, liveness);

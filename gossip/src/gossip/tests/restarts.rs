@@ -106,6 +106,7 @@ fn two_processes_with_one_id_are_told_about_each_other() {
     let mut one = gossip(&GossipConfig::default(), NodeId(1), 1, Instant(0), 1);
     let mut clone = gossip(&GossipConfig::default(), NodeId(1), 2, Instant(0), 2);
     let mut third = single();
+
     let mut found = Vec::new();
     let mut carry = |out: Vec<Output>, list: &mut Gossip, from: u64| {
         let mut answers = Vec::new();
@@ -126,6 +127,7 @@ fn two_processes_with_one_id_are_told_about_each_other() {
         }
         answers
     };
+
     handle(&mut third, Instant(0), Input::Met(member(NodeId(1), 1)));
     for _ in 0..4 {
         for list in [&mut one, &mut clone] {
@@ -142,6 +144,7 @@ fn two_processes_with_one_id_are_told_about_each_other() {
             handle(list, later + SECOND * 9, Input::Tick);
         }
     }
+
     found.sort_unstable();
     assert_eq!(found, [1, 2]);
 }

@@ -118,14 +118,18 @@ fn if_no_primary_can_be_reached_fallbacks_take_bound_writes_and_no_others() {
     let quorum = Some(QuorumMode::Sloppy);
     let delta = put(1).encode();
     let sloppy = DataRequest::Write(client::Write { place: place(), delta, contexts: Vec::new(), w: None, quorum });
+
     scene.start(write(None));
     assert!(scene.trace.contains("unavailable"), "{}", scene.trace);
+
     scene.start(sloppy.clone());
     fallbacks[..2].iter().for_each(|node| scene.answer(*node, applied()));
     assert!(scene.trace.contains("written with 2, 2 by fallbacks"), "{}", scene.trace);
+
     scene.start(sloppy.clone());
     fallbacks.iter().for_each(|node| scene.answer(*node, PeerResponse::Refused(Refusal::Full)));
     assert!(scene.trace.contains("hints_full"), "{}", scene.trace);
+
     let operation = Operation::CounterAdd { by: 1 };
     let operate = client::Operate { place: place(), operation, context: None, w: None, quorum };
     scene.trace.clear();

@@ -19,6 +19,7 @@ fn a_short_page_passes_many_deleted_rows_in_few_questions() {
         values,
         r: None,
     }));
+
     let (deleted, live) = (Object::of_context(put(1).context().clone()).encode(), put(1).encode());
     let (mut shown, mut rounds) = (0, 0);
     while scene.answered.is_none() {
@@ -33,6 +34,7 @@ fn a_short_page_passes_many_deleted_rows_in_few_questions() {
         }
         (shown, rounds) = (shown + rows_max, rounds + 1);
     }
+
     assert!(scene.trace.ends_with("answer 9 1 rows, complete true\n"), "{}", scene.trace);
     assert!(rounds <= 13, "{rounds} rounds of questions");
 }

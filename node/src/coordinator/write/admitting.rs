@@ -77,6 +77,7 @@ impl Write {
             cx.wake_at(cx.around.now.instant + VIEW_RETRY);
             return Step::Pending;
         }
+
         if self.stand_ins.primary_of(from).is_some() && refusal == Refusal::Full {
             self.stand_ins.note_full();
         }
@@ -84,6 +85,7 @@ impl Write {
         if self.admitters.close(from) {
             return Step::Pending;
         }
+
         if self.admitters.at() == Some(from) {
             return match refusal {
                 Refusal::Full => {
@@ -115,6 +117,7 @@ impl Write {
                 | Refusal::OtherEpoch => self.ask_next_admitter(cx),
             };
         }
+
         self.lose(from);
         self.decide(cx)
     }

@@ -15,15 +15,18 @@ impl Write {
         if self.stage != WriteStage::Answered {
             return;
         }
+
         if self.behind.is_empty() && self.binders.is_empty() && self.admitters.at().is_none() {
             self.payload = Payload::Sent;
             self.place = Place { collection: Bytes::new(), key: Bytes::new(), ..self.place };
             self.bound = None;
         }
+
         if !is_over && cx.may_linger && (!self.waiting.is_empty() || !self.behind.is_empty()) {
             return;
         }
         self.stage = WriteStage::Settled;
+
         let has = |node: &NodeId| self.acks.counts(*node, cx.around.replaced);
         // If coordinators chose different nodes, `target` would get each missed object several times.
         let can_give = |node: &NodeId| has(node) && cx.around.alive.contains(node);
@@ -31,6 +34,7 @@ impl Write {
         let Some((by, lsn)) = by.and_then(|by| Some((by, self.acks.lsn(by)?))) else {
             return self.compare_replicas(cx);
         };
+
         let lsn = Some(lsn);
         for target in self.primaries.iter().copied().filter(|node| !has(node) && !self.stand_ins.holds_for(*node)) {
             cx.note_missed_write(MissedWrite { target, partition: self.partition, by, lsn });

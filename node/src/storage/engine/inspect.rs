@@ -134,6 +134,7 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
         if let Ok(files) = &mut files {
             files.sort();
         }
+
         let snapshot = self.rows.reader().snapshot();
         let (segments, replayed) = in_file(LOG_FILES, || {
             log::inspect(self.disk, self.identity.store_id, snapshot.at.replay_from, &mut |_| {})
@@ -149,6 +150,7 @@ impl<'a, D: Disk> StoppedStore<'a, D> {
             hints_count: 0,
             buckets_count: 0,
         };
+
         for partition in in_file(ROWS_FILE, || snapshot.partitions())? {
             let digests = in_file(ROWS_FILE, || snapshot.digests(partition, Lsn(u64::MAX)))?;
             if is_hint_partition(partition) {

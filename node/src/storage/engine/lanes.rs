@@ -116,10 +116,12 @@ impl<D: Disk> LogWork<D> {
                 LogEffect::Trim { .. } | LogEffect::Lease(_) | LogEffect::Persist { .. } => others.push(effect),
             }
         }
+
         if let Some(through) = records.last().map(|record| record.lsn) {
             self.log.append(&self.disk, &records)?;
             done.push(StoreDone::Synced { through, log_end: self.log.position() });
         }
+
         for effect in others {
             match effect {
                 LogEffect::Append(_) => {}
@@ -134,6 +136,7 @@ impl<D: Disk> LogWork<D> {
                 }
             }
         }
+
         if self.log.position() - self.looked_at >= LOOK_BYTES {
             self.look(done)?;
         }
@@ -222,6 +225,7 @@ impl Lane for RowsLane {
 fn ingest(rows: &mut RowsWriter, loads: Vec<Ingest>, rest: &mut Rest) -> Result<Vec<StoreDone>, StoreFailure> {
     let mut all: Vec<IngestRow> = loads.iter().flat_map(|load| load.rows.iter().cloned()).collect();
     all.sort_by(|a, b| a.key.cmp(&b.key));
+
     let mut written = Vec::new();
     match loads.last() {
         // No key is in two of the loads.
@@ -234,6 +238,7 @@ fn ingest(rows: &mut RowsWriter, loads: Vec<Ingest>, rest: &mut Rest) -> Result<
             }
         }
     }
+
     let mut written = written.into_iter();
     let done = |Ingest { id, rows, .. }: Ingest| {
         let keys = rows.iter().map(|row| row.key.clone()).collect();

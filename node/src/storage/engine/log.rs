@@ -128,6 +128,7 @@ impl<F: StorageBackend> Log<F> {
         let block = BLOCK_BYTES as u64;
         let LogOptions { segment_bytes } = options;
         assert!(segment_bytes.is_multiple_of(block) && segment_bytes >= 2 * block, "segments of {segment_bytes} bytes");
+
         segment::clear_unfinished(disk)?;
         let found = replay::read(disk, store_id, replay_from, visit)?;
         if let Some(tail) = &found.tail {
@@ -135,6 +136,7 @@ impl<F: StorageBackend> Log<F> {
             file.write(tail.offset, &tail.group)?;
             file.sync_data()?;
         }
+
         let log = Self {
             store_id,
             options,
@@ -334,6 +336,7 @@ impl<F: StorageBackend> Log<F> {
     /// Writes and syncs a group of records that fit into the active segment.
     fn write(&mut self, records: &[LogRecord]) -> Result<(), StoreFailure> {
         let Some(active) = &mut self.active else { return Ok(()) };
+
         let bytes = group_bytes(records);
         if self.buffer.len() < bytes {
             self.buffer = Blocks::zeroed(bytes.next_power_of_two());
@@ -341,8 +344,10 @@ impl<F: StorageBackend> Log<F> {
         let group = &mut self.buffer[..bytes];
         let place = Place { store_id: self.store_id, epoch: active.segment.epoch, offset: active.offset };
         group::write(group, place, self.last, records);
+
         active.file.write(active.offset, group)?;
         active.file.sync_data()?;
+
         active.offset += bytes as u64;
         self.position += bytes as u64;
         self.is_unsealed = !records.is_empty();

@@ -115,6 +115,7 @@ impl<D: Disk> Engine<D> {
         let room = RoomWatch::begin(disk, options.reserve_bytes, options.place.cell.is_home());
         let room = room.map_err(|error| OpenError::Disk(error.into()))?;
         clear_temporary(disk)?;
+
         let created = !exists(disk, META_FILE)?;
         if created && !options.place.cell.is_home() {
             return Err(damaged(
@@ -134,13 +135,16 @@ impl<D: Disk> Engine<D> {
             rewrite(disk, META_FILE, COPY_FILE)?;
             rewrite(disk, ROWS_FILE, COPY_FILE)?;
         }
+
         let meta = Meta::new(open_file(disk, options, META_FILE)?);
         let (identity, leases, blobs) = in_file(META_FILE, || meta.read())?;
         let cluster = check_identity(&meta, identity, options)?;
+
         let rows = open_file(disk, options, ROWS_FILE)?;
         let rows = in_file(ROWS_FILE, || RowsWriter::open(rows, identity.store_id, options.cache_bytes))?;
         let at = rows.reader().at();
         let marks = in_file(ROWS_FILE, || rows.marks())?;
+
         let (log, ReplayedLog { memtable, damaged_records }) =
             in_file(LOG_FILES, || replay(disk, identity.store_id, at.replay_from, &marks, options))?;
         let recovered =
@@ -282,6 +286,7 @@ fn replay<D: Disk>(
             Err(_) => replayed.damaged_records += 1,
         }
     })?;
+
     for damage in &found.damage {
         tracing::error!(?damage, "the log is damaged");
     }

@@ -42,6 +42,7 @@ impl RoomWatch {
             Err(error) if error.kind() == io::ErrorKind::Unsupported => return Ok(None),
             free => free?,
         };
+
         let before = self.room;
         let above = |bytes: u64, was_above: bool| if was_above { bytes } else { bytes / 4 * 5 };
         self.room = if free < self.reserve_bytes / 8 {
@@ -53,6 +54,7 @@ impl RoomWatch {
         } else {
             DiskSpace::Enough
         };
+
         if self.has_ballast {
             self.keep_ballast(disk, free)?;
         }

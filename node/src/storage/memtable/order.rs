@@ -105,6 +105,7 @@ mod tests {
     fn changes_come_in_order_with_and_without_a_list() {
         let mut kept = Memtable::default();
         let partition = key(0).partition();
+
         for lsn in 1..=4 * SPARE_MIN as u64 {
             if lsn % 1_500 == 0 {
                 kept.put_in_order(partition);
@@ -123,6 +124,7 @@ mod tests {
                 }
             }
         }
+
         assert_eq!(kept.orders.bytes(), kept.orders.by_partition.values().map(|order| order.bytes).sum::<usize>());
     }
 

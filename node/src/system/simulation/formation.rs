@@ -87,6 +87,7 @@ fn a_node_forms_a_cluster_alone_only_if_configured_to() {
         }
         system.standing()
     };
+
     assert_eq!(run(config(1, true)), Standing::Formed);
     assert_eq!(run(config(1, false)), Standing::NotAskedToFound);
     assert_eq!(run(config(3, true)), Standing::AwaitingMembers { seen: 1, expect: 3 });

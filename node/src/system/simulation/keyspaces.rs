@@ -24,6 +24,7 @@ fn at_most_one_of_concurrent_creations_of_a_name_is_acknowledged_and_it_stays() 
         let nodes_count = if seed % 2 == 0 { 3 } else { 5 };
         let mut world = formed_world(seed, nodes_count);
         world.add_faults(8);
+
         let mut requests = Vec::new();
         for _ in 0..6 {
             let pause = Duration::from_micros(world.below(700_000));
@@ -32,6 +33,7 @@ fn at_most_one_of_concurrent_creations_of_a_name_is_acknowledged_and_it_stays() 
             requests.push(world.change(node, create("app")));
         }
         world.run_for(RUN);
+
         let acked: Vec<&KeyspaceInfo> =
             requests.iter().filter_map(|request| world.verdicts.get(request)?.as_ref().ok()).collect();
         assert!(acked.len() <= 1, "seed {seed}: {acked:?}");
@@ -48,6 +50,7 @@ fn at_most_one_of_concurrent_creations_of_a_name_is_acknowledged_and_it_stays() 
             "seed {seed}: something was left behind"
         );
     }
+
     assert!(won >= 100, "too few creations succeeded: {won}");
 }
 
@@ -119,6 +122,7 @@ fn a_wiped_member_does_not_complete_the_majority_of_a_rival_creation() {
     for seed in 0..300 {
         let mut world = formed_world(seed, 3);
         world.add_faults(8);
+
         let wiped_at = world.below(6);
         let mut requests = Vec::new();
         for at in 0..6 {
@@ -137,6 +141,7 @@ fn a_wiped_member_does_not_complete_the_majority_of_a_rival_creation() {
             }
         }
         world.run_for(RUN);
+
         let acked = requests.iter().filter(|&request| matches!(world.verdicts.get(request), Some(Ok(_)))).count();
         assert!(acked <= 1, "seed {seed}: {acked} creations of one name were acknowledged");
         world.assert_equal();
@@ -144,6 +149,7 @@ fn a_wiped_member_does_not_complete_the_majority_of_a_rival_creation() {
         assert!(visible <= 1, "seed {seed}: {:?}", world.system(0).keyspaces());
         won += acked;
     }
+
     assert!(won >= 150, "too few creations succeeded: {won}");
 }
 
@@ -161,6 +167,7 @@ fn an_invalid_keyspace_is_refused_at_once() {
         }
         KeyspaceCommand::Set { .. } | KeyspaceCommand::Drop { .. } => unreachable!(),
     };
+
     assert_eq!(refused(create("_system")), "bad_request");
     assert_eq!(refused(with(|spec| spec.class.n = 0)), "bad_request");
     assert_eq!(refused(with(|spec| spec.class.n = 16)), "bad_request");
@@ -169,6 +176,7 @@ fn an_invalid_keyspace_is_refused_at_once() {
     assert_eq!(refused(KeyspaceCommand::Drop { name: name("app") }), "unknown_keyspace");
     let change = KeyspaceChange { quorum: None, ttl_s: Some(Some(9)) };
     assert_eq!(refused(KeyspaceCommand::Set { name: name("app"), change }), "unknown_keyspace");
+
     let mut fresh = World::new(1, Setup { nodes_count: 1, expect: 2, seed_node: 0 });
     fresh.run_for(Duration::ZERO);
     let request = fresh.change(0, create("app"));

@@ -104,6 +104,7 @@ pub(super) fn write(out: &mut [u8], place: Place, previous: Lsn, records: &[LogR
     let body_bytes: usize = records.iter().map(record_bytes).sum();
     let first = records.first().map_or(previous, |record| record.lsn);
     let last = records.last().map_or(previous, |record| record.lsn);
+
     let mut writer = Writer { out, at: CHECKSUM_BYTES };
     writer.put(&MAGIC);
     writer.put_length(writer.out.len());
@@ -113,6 +114,7 @@ pub(super) fn write(out: &mut [u8], place: Place, previous: Lsn, records: &[LogR
     for lsn in [first, last, previous] {
         writer.put(&lsn.0.to_be_bytes());
     }
+
     for record in records {
         writer.put(&record.lsn.0.to_be_bytes());
         writer.put(&[u8::from(record.heals)]);
@@ -121,6 +123,7 @@ pub(super) fn write(out: &mut [u8], place: Place, previous: Lsn, records: &[LogR
         writer.put(record.key.as_bytes());
         writer.put(&record.delta);
     }
+
     let end = writer.at;
     out[end..].fill(0);
     let (sum, rest) = out.split_at_mut(CHECKSUM_BYTES);

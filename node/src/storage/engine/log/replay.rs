@@ -99,6 +99,7 @@ pub(super) fn read<D: Disk>(
     }
     candidates.sort_by_key(|candidate| candidate.segment.epoch);
     let next_epoch = candidates.last().map_or(1, |newest| newest.segment.epoch + 1);
+
     let mut replay = Replay { store_id, replay_from, visit, replayed: Replayed::default(), end: None };
     let (mut full, mut free, mut tail) = (Vec::new(), Vec::new(), None);
     for (index, Candidate { mut segment, header }) in candidates.clone().into_iter().enumerate() {
@@ -111,6 +112,7 @@ pub(super) fn read<D: Disk>(
         }
         if segment.records.is_some() { full.push(segment) } else { free.push(segment) }
     }
+
     Ok(LogTail { replayed: replay.replayed, full, free, next_epoch, next_number, tail })
 }
 
@@ -192,6 +194,7 @@ impl Replay<'_> {
                 self.report(&segment.name, segment.bytes, Damaged::Length);
             }
         }
+
         let content = content(&disk.open_log(&segment.name)?, segment.bytes)?;
         let (epoch, mut end, mut last) = (segment.epoch, BLOCK_BYTES, None);
         self.end = Some((segment.name.clone(), end as u64));
@@ -204,6 +207,7 @@ impl Replay<'_> {
         if header.is_none() && segment.records.is_some() {
             self.report(&segment.name, 0, Damaged::Header);
         }
+
         let last = last.filter(|(_, group)| group.last > self.replay_from);
         Ok(last.map(|(offset, group)| {
             let mut copy = Blocks::zeroed(group.whole.len());

@@ -154,6 +154,7 @@ fn change_buckets(
             return Ok(None);
         }
     }
+
     let mut bytes = 0;
     for (index, group) in groups {
         bytes += group.write(table, &group_key(partition, index))?;

@@ -75,12 +75,14 @@ fn drop_chunk(
             gone_bytes += (key.len() + value.len()) as u64;
         }
     })?;
+
     let partition = work.extent.partition;
     let Some(digests_bytes) = digests::remove(&mut tables.digests, partition, &gone)? else {
         rebuild(&mut tables, partition, &mut written)?;
         return cut(&mut tables, work, None, &mut written).map(|()| (next, written));
     };
     written.digests_bytes += digests_bytes;
+
     match counted(&tables, partition)? {
         Some(counts) if counts.rows >= gone.len() as u64 && counts.bytes >= gone_bytes => {
             let (rows, bytes) = (counts.rows - gone.len() as u64, counts.bytes - gone_bytes);

@@ -83,6 +83,7 @@ pub(super) fn trim(
     if surplus == 0 {
         return Ok(());
     }
+
     let (mut last, mut cut) = (None, 0);
     for entry in with_range(&encode_partition(partition), |range| feed.range::<&[u8]>(range)).map_err(failed)? {
         if cut == surplus {
@@ -91,6 +92,7 @@ pub(super) fn trim(
         last = Some(entry.map_err(failed)?.0.value().to_vec());
         cut += 1;
     }
+
     if let Some(last) = last {
         let range = (Bound::Included(&encode_partition(partition)[..]), Bound::Included(last.as_slice()));
         feed.retain_in::<&[u8], _>(range, |_, _| false).map_err(failed)?;

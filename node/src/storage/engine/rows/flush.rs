@@ -113,11 +113,13 @@ impl RowsWriter {
                 Ok((done, chunk))
             })?;
             rest = &rest[done..];
+
             written.chunks += 1;
             written.rows += chunk.rows;
             written.rows_bytes += chunk.rows_bytes;
             written.digests_bytes += chunk.digests_bytes;
             written.feed_bytes += chunk.feed_bytes;
+
             let bytes = chunk.rows_bytes + chunk.digests_bytes + chunk.feed_bytes;
             throttle(CommittedChunk { rows: chunk.rows, bytes, is_first: written.chunks == 1 });
             if rest.is_empty() {
@@ -192,14 +194,17 @@ fn follow(
         }
     };
     let Some(mut counts) = counts else { return Ok(false) };
+
     let Some(digests_bytes) = digests::update(&mut tables.digests, partition, changes)? else { return Ok(false) };
     written.digests_bytes += digests_bytes;
     counts.rows += added as u64;
     counts.bytes = counts.bytes.saturating_add_signed(changes.iter().map(|change| change.grown).sum());
+
     let listed = changes.iter().filter(|change| change.lsn > counts.floor);
     let entries = listed.map(|change| FeedEntry::new(change.key, change.lsn)).collect();
     written.feed_bytes += feed::append(&mut tables.feed, &mut counts, entries)?;
     feed::trim(&mut tables.feed, &mut counts, partition, bounds.feed_slack)?;
+
     written.feed_bytes += put_counts(&mut tables.counts, partition, counts)?;
     Ok(true)
 }

@@ -53,8 +53,10 @@ pub(super) fn rebuild(
             return Err(feed::claimed_twice());
         }
     }
+
     written.digests_bytes += sums.write(&mut tables.digests, partition)?;
     with_range(&prefix, |range| tables.feed.retain_in::<&[u8], _>(range, |_, _| false)).map_err(failed)?;
+
     // Entries at or below the floor stay removed: their rows are gone or may have changed. So keep the floor,
     // if it is known.
     let sealed = tables.counts.get(prefix.as_slice()).map_err(failed)?;
@@ -63,6 +65,7 @@ pub(super) fn rebuild(
     let entries =
         by_lsn.range((Excluded(counts.floor), Unbounded)).map(|(lsn, key)| FeedEntry::new(key, *lsn)).collect();
     written.feed_bytes += feed::append(&mut tables.feed, &mut counts, entries)?;
+
     written.feed_bytes += put_counts(&mut tables.counts, partition, counts)?;
     Ok(())
 }

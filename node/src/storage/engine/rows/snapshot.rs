@@ -37,6 +37,7 @@ impl Snapshot {
             state_number(name, sealed.as_ref().map(|sealed| sealed.value()))
         };
         let count = |name| if state.get(name).map_err(failed)?.is_some() { number(name) } else { Ok(0) };
+
         Ok(Self {
             rows: transaction.open_table(ROWS).map_err(failed)?,
             digests: transaction.open_table(DIGESTS).map_err(failed)?,

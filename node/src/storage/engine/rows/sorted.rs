@@ -41,6 +41,8 @@ pub(super) fn write_sorted<'p, T: KeyValue>(
             done += 1;
             continue;
         }
+
+        // The key is new. Insert it, and the following keys that fit before the next stored one.
         let mut gap = table.lower_bound_mut(Bound::Included(first.key())).map_err(failed)?;
         let end = gap.peek_next().map_err(failed)?.map(|(key, _)| key.value().to_vec());
         while let Some(pair) = pairs.get(done)

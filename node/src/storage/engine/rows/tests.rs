@@ -198,6 +198,7 @@ impl World {
             self.model.remove(&key);
             self.damaged.remove(&key);
         }
+
         let mut left = chunks;
         let _ = catch_unwind(AssertUnwindSafe(|| {
             self.writer.drop_rows(&work, &mut |_| {
@@ -205,6 +206,7 @@ impl World {
             })
         }));
         self.check_rows();
+
         let before = self.writer.reader().at().drops;
         self.writer.drop_rows(&work, &mut |_| ()).unwrap();
         assert_eq!(self.writer.reader().at().drops, before + 1);

@@ -90,11 +90,13 @@ impl Snapshot {
                 report.nameless_count += 1;
                 continue;
             };
+
             report.rows += 1;
             let bytes = (key.as_bytes().len() + value.value().len()) as u64;
             report.rows_bytes += bytes;
             rows.bytes += bytes;
             report.census.count(&key.place(), bytes);
+
             let row = Row::decode(key.as_bytes(), value.value());
             rows.sums.add(&key, row.as_ref());
             match &row {
@@ -103,6 +105,7 @@ impl Snapshot {
                     rows.unknown.insert(bucket_of(&key.place()));
                 }
             }
+
             let sound = row.is_some_and(|row| {
                 let digested = |key_: &DigestKey| Digest::of_encoded(key_, &key.place(), row.object) == row.digest;
                 let object = Object::decode(row.object);
@@ -165,6 +168,7 @@ impl Snapshot {
         listed.retain(|(lsn, _)| *lsn > floor);
         listed.sort_unstable();
         let mut rows = listed.into_iter().peekable();
+
         let (mut found, mut missing) = (0, 0);
         for entry in range(&self.feed, partition)? {
             let (key, value) = entry.map_err(failed)?;
@@ -181,6 +185,7 @@ impl Snapshot {
             }
             rows.next_if_eq(&(lsn, row));
         }
+
         missing += rows.count() as u64;
         if missing > 0 {
             note(report, || format!("{missing} rows of {partition:?} are not in its feed"));

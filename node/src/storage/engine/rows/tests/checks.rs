@@ -33,6 +33,7 @@ impl World {
             let key = RowKey::decode(&key).unwrap();
             let bucket = u16::try_from(key.place().row_hash() >> 54).unwrap();
             let sum = sums.entry((key.partition(), bucket)).or_insert_with(|| Some(BucketDigest::default()));
+
             let Some(row) = Row::decode(key.as_bytes(), &value) else {
                 *sum = None;
                 unlisted.insert(key);
@@ -49,6 +50,7 @@ impl World {
                 listed.insert((key.partition(), row.lsn), (key, Bytes::copy_from_slice(row.object)));
             }
         }
+
         for partition in self.partitions() {
             let digests = self.reader().digests(partition, Lsn(u64::MAX)).unwrap();
             let expected: BTreeMap<_, _> =
@@ -68,6 +70,7 @@ impl World {
         let range = RowRange { keyspace: LWW, from: Unbounded, to: Unbounded, key_prefix: Bytes::new() };
         let mut request = ScanRequest { id: ScanId(1), range, reverse, rows_max: 3, bytes_max: 400 };
         let mut found = Vec::new();
+
         loop {
             let page = self.reader().scan(&request).unwrap();
             assert!(page.finished || !page.rows.is_empty());
@@ -83,6 +86,7 @@ impl World {
         if reverse {
             found.reverse();
         }
+
         let rows = self.pairs(ROWS).into_iter().map(|(key, value)| {
             let row = Row::decode(&key, &value);
             let object = row.map(|row| (Bytes::copy_from_slice(row.object), row.lsn));
@@ -109,6 +113,7 @@ impl World {
                 break;
             }
         }
+
         let expected: Vec<_> = listed.range((partition, Lsn(0))..=(partition, Lsn(u64::MAX))).collect();
         let expected = expected.into_iter().filter(|((_, lsn), _)| *lsn > floor || floor == Lsn(u64::MAX));
         let expected: Vec<_> = expected.map(|((_, lsn), (key, object))| (lsn, key, object)).collect();
