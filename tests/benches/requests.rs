@@ -19,7 +19,7 @@ async fn run() -> Outcome<()> {
         for _ in 0..ROUNDS_COUNT {
             let mut round = Vec::new();
             for (turn, count) in TURNS {
-                round.push(requests.take(turn, (in_flight, count)).await?);
+                round.push(requests.take(turn, in_flight, count).await?);
             }
             rounds.push(round);
         }

@@ -82,7 +82,7 @@ impl Requests {
         let keyspace = client.keyspace("requests").await?;
         let keys = (0..keys_count).map(|number| keyspace.key(format!("key-{number:08}"))).collect::<Result<_, _>>()?;
         let mut requests = Self { keys, echo: Echo::start().await?, log: Syncing::open()?, _cluster: cluster };
-        requests.take(Turn::Put, (64, keys_count)).await?;
+        requests.take(Turn::Put, 64, keys_count).await?;
         Ok(requests)
     }
 
@@ -90,17 +90,17 @@ impl Requests {
     ///
     /// # Errors
     /// An operation failed.
-    pub async fn take(&mut self, turn: Turn, (in_flight, count): (u64, u64)) -> Outcome<Spent> {
+    pub async fn take(&mut self, turn: Turn, in_flight: u64, count: u64) -> Outcome<Spent> {
         let (start, cpu) = (Instant::now(), process_cpu());
         match turn {
-            Turn::Put | Turn::Get => self.ask(turn, (in_flight, count)).await?,
+            Turn::Put | Turn::Get => self.ask(turn, in_flight, count).await?,
             Turn::Echo => self.echo.run(in_flight, count).await?,
             Turn::Sync => self.log.run(in_flight, count)?,
         }
         Ok(Spent { count, time: start.elapsed(), cpu: process_cpu() - cpu })
     }
 
-    async fn ask(&self, turn: Turn, (in_flight, count): (u64, u64)) -> Result<(), shoal_client::Error> {
+    async fn ask(&self, turn: Turn, in_flight: u64, count: u64) -> Result<(), shoal_client::Error> {
         let one_after_the_other = async |first: u64| {
             for number in (first..count).step_by(in_flight as usize) {
                 let key = &self.keys[number as usize % self.keys.len()];

@@ -214,7 +214,7 @@ impl Sim {
                 self.watchers[client - self.clients.len() - 1].answered(world, attempt, *outcome);
             }
             Outside::Answer { client, attempt, outcome } => match self.clients.get_mut(client) {
-                Some(client) => client.answered(world, history, (attempt, *outcome)),
+                Some(client) => client.answered(world, history, attempt, *outcome),
                 None => self.admin.answered(attempt, *outcome),
             },
             Outside::Wake(Wake::Client(client)) => self.clients[client].woken(world, history),

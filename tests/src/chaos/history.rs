@@ -111,7 +111,8 @@ impl History {
     }
 
     /// Records the outcome of a write, as its client learned it.
-    pub fn end_write(&mut self, WriteId(place, index): WriteId, fate: Fate) {
+    pub fn end_write(&mut self, id: WriteId, fate: Fate) {
+        let WriteId(place, index) = id;
         let ended = self.now();
         let write = &mut self.places.get_mut(&place).expect("it was begun").writes[index];
         (write.ended, write.fate) = (ended, fate);

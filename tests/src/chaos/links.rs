@@ -71,7 +71,7 @@ async fn relay_to(node: usize, relay: Arc<UdpSocket>, wires: Arc<Wires>) -> io::
             let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?;
             socket.connect(wires.nodes[node]).await?;
             let socket = Arc::clone(vacant.insert(Arc::new(socket)));
-            tokio::spawn(relay_back((node, sender), socket, Arc::clone(&relay), Arc::clone(&wires)));
+            tokio::spawn(relay_back(node, sender, socket, Arc::clone(&relay), Arc::clone(&wires)));
         }
         if wires.pass(sender, node) {
             let _ = senders[&sender].send(&packet[..length]).await;
@@ -79,7 +79,7 @@ async fn relay_to(node: usize, relay: Arc<UdpSocket>, wires: Arc<Wires>) -> io::
     }
 }
 
-async fn relay_back((node, sender): (usize, usize), socket: Arc<UdpSocket>, relay: Arc<UdpSocket>, wires: Arc<Wires>) {
+async fn relay_back(node: usize, sender: usize, socket: Arc<UdpSocket>, relay: Arc<UdpSocket>, wires: Arc<Wires>) {
     let mut packet = vec![0; PACKET_BYTES_MAX];
     loop {
         let Ok(length) = socket.recv(&mut packet).await else { continue };

@@ -64,7 +64,7 @@ impl Sim {
                 if info.spec != spec {
                     self.world.find("keyspaces", format!("`{name}` was made otherwise than asked"));
                 }
-                self.history.add_space(&self.scenario, (name, info.id, spec));
+                self.history.add_space(&self.scenario, name, info.id, spec);
             }
         }
         true

@@ -158,7 +158,7 @@ impl Client {
     }
 
     /// Handles the end of an attempt.
-    pub(super) fn answered(&mut self, world: &mut World, history: &mut History, (attempt, outcome): (u64, Outcome)) {
+    pub(super) fn answered(&mut self, world: &mut World, history: &mut History, attempt: u64, outcome: Outcome) {
         let end = match outcome {
             Outcome::Welcome(welcome) => {
                 self.sessions.insert(welcome.session.actor, Session::new(welcome.session));
@@ -167,7 +167,7 @@ impl Client {
             }
             Outcome::Answer(Ok(response)) => {
                 if let Some(running) = self.attempts.remove(&attempt).and_then(|op| self.running.remove(&op)) {
-                    self.complete(world, history, (running.task, response));
+                    self.complete(world, history, running.task, response);
                 }
                 return;
             }
@@ -205,7 +205,7 @@ impl Client {
                     let attempt = (self.index as u64) << 32 | self.next;
                     self.attempts.insert(attempt, op);
                     let text = || format!("{attempt} to {node}: {:?}", running.request);
-                    world.trace.note(world.now, (CLIENTS + self.index, "asks"), &attempt.to_le_bytes(), text);
+                    world.trace_event(CLIENTS + self.index, "asks", &attempt.to_le_bytes(), text);
                     let left = world.ask(self.index, node, attempt, ClientAsk::Call(grant, Box::new(call)));
                     running.open.insert(attempt, left);
                 }
@@ -215,7 +215,7 @@ impl Client {
                 }
                 Step::GiveUp(why) => {
                     if let Some(running) = self.running.remove(&op) {
-                        self.fail(world, history, (running.task, &why));
+                        self.fail(world, history, running.task, &why);
                     }
                     return;
                 }
@@ -250,7 +250,7 @@ impl Client {
                 };
                 let write = history.begin_write(*key, write);
                 let text = || format!("{} of {:?}: {:?} as {:?}", write, place_text(&bound), operation, bound.dot);
-                world.trace.note(world.now, (CLIENTS + self.index, "binds"), &bound.delta, text);
+                world.trace_event(CLIENTS + self.index, "binds", &bound.delta, text);
                 Some(BoundWrite { key: *key, write, bound })
             }
             Err(BindError::EarlierOpen) => {

@@ -67,12 +67,14 @@ impl Dice {
     }
 
     /// Returns a duration between two numbers of µs.
-    pub fn micros(&mut self, (low, high): (u64, u64)) -> Duration {
+    pub fn micros(&mut self, range: (u64, u64)) -> Duration {
+        let (low, high) = range;
         Duration::from_micros(self.between(low, high))
     }
 
     /// Returns a duration between two numbers of ms.
-    pub fn millis(&mut self, (low, high): (u64, u64)) -> Duration {
+    pub fn millis(&mut self, range: (u64, u64)) -> Duration {
+        let (low, high) = range;
         self.micros((low * 1000, high * 1000))
     }
 

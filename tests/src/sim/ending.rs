@@ -18,6 +18,7 @@ use shoal_protocol::time::WallTime;
 
 use super::client::Client;
 use super::faults::Act;
+use super::history::BegunRead;
 use super::mutant::Mutant;
 use super::world::EXCHANGE_PERIOD;
 use super::{Sim, oracle};
@@ -191,7 +192,7 @@ impl Sim {
             };
             let (get, got) = self.read_patiently(get)?;
             let floor = self.history.floor(key, get.r);
-            objects.push(self.history.got(&mut self.world, key, (&get, &floor), &got));
+            objects.push(self.history.got(&mut self.world, BegunRead { key, floor: &floor }, &get, &got));
         }
         Some(objects)
     }

@@ -82,12 +82,12 @@ pub fn begin(world: &mut World, scenario: &Scenario) {
     let kind = world.dice.pick(&scenario.faults.kinds);
     let lasts = world.dice.millis(scenario.faults.lasts_ms);
     world.count(name(kind));
-    for (after, act) in steps(&mut world.dice, scenario, (kind, lasts)) {
+    for (after, act) in steps(&mut world.dice, scenario, kind, lasts) {
         world.wake(after, Wake::Act(act));
     }
 }
 
-fn steps(dice: &mut Dice, scenario: &Scenario, (kind, lasts): (FaultKind, Duration)) -> Vec<(Duration, Act)> {
+fn steps(dice: &mut Dice, scenario: &Scenario, kind: FaultKind, lasts: Duration) -> Vec<(Duration, Act)> {
     let zero = Duration::ZERO;
     let node = dice.index(scenario.machines());
     let cut = |pairs: Vec<Pair>| vec![(zero, Act::Stop(pairs.clone())), (lasts, Act::Free(pairs))];

@@ -104,13 +104,25 @@ pub(super) enum Fate {
     Unknown,
 }
 
+/// A write that a client has sent: the index of its key, its index among the key's writes, and the acks it asked for.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SentWrite {
+    pub(super) key: usize,
+    pub(super) write: usize,
+    pub(super) w: Option<u8>,
+}
+
+/// A read of the key with this index.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BegunRead<'a> {
+    pub(super) key: usize,
+    /// The result of `History::floor` when the read began.
+    pub(super) floor: &'a Context,
+}
+
 impl History {
     /// Adds a keyspace that was created, with its keys.
-    pub(super) fn add_space(
-        &mut self,
-        scenario: &Scenario,
-        (name, id, spec): (KeyspaceName, KeyspaceId, KeyspaceSpec),
-    ) {
+    pub(super) fn add_space(&mut self, scenario: &Scenario, name: KeyspaceName, id: KeyspaceId, spec: KeyspaceSpec) {
         let n =
             spec.class.n.min(u8::try_from(scenario.machines() - scenario.leavers.len()).expect("clusters are small"));
         let quorum = |asked: u8| if asked == 0 { n / 2 + 1 } else { asked.min(n) };
@@ -161,12 +173,8 @@ impl History {
     }
 
     /// Checks the acknowledgement of a write, and records it.
-    pub(super) fn written(
-        &mut self,
-        world: &mut World,
-        (key, write, w): (usize, usize, Option<u8>),
-        written: &Written,
-    ) {
+    pub(super) fn written(&mut self, world: &mut World, sent: SentWrite, written: &Written) {
+        let SentWrite { key, write, w } = sent;
         world.count("acks");
         let space = self.space_of(key);
         let (needed, weak) = (w.unwrap_or(space.w), w.is_some_and(|w| w < space.w));
@@ -193,9 +201,9 @@ impl History {
         key.acked.entry(written.acks.saturating_sub(written.fallbacks)).or_default().join(&context);
     }
 
-    /// Checks the answer to a read, and records it. `floor` is what `History::floor` returned when the read
-    /// began. Returns the object.
-    pub(super) fn got(&mut self, world: &mut World, key: usize, (get, floor): (&Get, &Context), got: &Got) -> Object {
+    /// Checks the answer to a read, and records it. Returns the object.
+    pub(super) fn got(&mut self, world: &mut World, read: BegunRead<'_>, get: &Get, got: &Got) -> Object {
+        let key = read.key;
         world.count("reads");
         let space = self.space_of(key);
         let (needed, weak) = (get.r.unwrap_or(space.r), get.r.is_some_and(|r| r < space.r));
@@ -206,7 +214,7 @@ impl History {
         if *object.context() != opened(&got.context) {
             world.find("honest reads", "the sealed context is not the object's");
         }
-        self.shown(world, (key, "read"), &object, floor);
+        self.shown(world, read, "read", &object);
         if let Some(min) = &get.min_ctx
             && !object.context().covers_all(&opened(min))
         {
@@ -215,9 +223,10 @@ impl History {
         object
     }
 
-    /// Records an object that a client was shown, and checks that it covers `floor`. `how` says how the client
+    /// Records an object that a client was shown, and checks that it covers the read's floor. `how` says how the client
     /// read it.
-    pub(super) fn shown(&mut self, world: &mut World, (key, how): (usize, &str), object: &Object, floor: &Context) {
+    pub(super) fn shown(&mut self, world: &mut World, read: BegunRead<'_>, how: &str, object: &Object) {
+        let BegunRead { key, floor } = read;
         let key = &mut self.keys[key];
         if !object.context().covers_all(floor) {
             let seen = object.context();

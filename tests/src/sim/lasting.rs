@@ -17,6 +17,7 @@ use shoal_protocol::object::Operation;
 
 use super::Sim;
 use super::faults::{Act, DiskAct};
+use super::history::BegunRead;
 use super::scenario::COLLECTION;
 
 impl Sim {
@@ -86,7 +87,7 @@ impl Sim {
             if let Some(ClientResponse::Got(got)) =
                 self.demand(node, &ClientRequest::Data(DataRequest::Get(get.clone())))
             {
-                self.history.got(&mut self.world, key, (&get, &floor), &got);
+                self.history.got(&mut self.world, BegunRead { key, floor: &floor }, &get, &got);
             }
         }
     }

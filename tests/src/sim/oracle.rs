@@ -148,7 +148,8 @@ impl Meaning<'_> {
     }
 
     /// Returns whether the operation removes this item, provided that its client had seen the item.
-    fn removes(&self, (path, item): &Located) -> bool {
+    fn removes(&self, located: &Located) -> bool {
+        let (path, item) = located;
         match &self.leaf {
             Leaf::RemoveAll => path.starts_with(&self.path),
             Leaf::Other(Operation::Replace { .. }) if self.path.is_empty() => true,

@@ -54,7 +54,8 @@ impl Tale {
     /// keyspace, and chooses a key whose partition `suits`.
     fn begin(
         head: &str,
-        (cast, founders): (&'static [&'static str], usize),
+        cast: &'static [&'static str],
+        founders: usize,
         suits: impl Fn(&World, Partition) -> bool,
     ) -> Self {
         let sim = quiet(founders, cast.len() - founders);
@@ -90,7 +91,7 @@ impl Tale {
     /// Writes a value through a node. It replaces the values with the context `read`.
     fn put(&mut self, through: &str, value: &str, read: Option<&EncodedContext>, w: u8) {
         let begin = self.talk_len();
-        let Written { acks, fallbacks, .. } = self.write(through, (self.key.clone(), value), read, w);
+        let Written { acks, fallbacks, .. } = self.write(through, replace(self.key.clone(), value, read, w));
         self.tell_requests(begin);
         let of = if fallbacks > 0 { format!(", {fallbacks} of them a stand-in's") } else { String::new() };
         self.text.push_str(&format!("    {through} to the client: written, {acks} acks{of}\n"));
@@ -101,13 +102,11 @@ impl Tale {
         let here = self.key.partition(CLASS);
         let others = self.keys("other").filter(|key| key.partition(CLASS) == here).take(count);
         for other in others.collect::<Vec<_>>() {
-            self.write(self.cast[1], (other, "0"), None, 2);
+            self.write(self.cast[1], replace(other, "0", None, 2));
         }
     }
 
-    fn write(&mut self, through: &str, (place, value): (Place, &str), read: Option<&EncodedContext>, w: u8) -> Written {
-        let operation = Operation::Replace { value: Value::json(format!("\"{value}\"")) };
-        let operate = Operate { place, operation, context: read.cloned(), w: Some(w), quorum: None };
+    fn write(&mut self, through: &str, operate: Operate) -> Written {
         let answer = self.sim.insist(self.node(through), &ClientRequest::Data(DataRequest::Operate(operate)));
         let Some(Ok(ClientResponse::Written(written))) = answer else { panic!("{through} does not write: {answer:?}") };
         self.sim.run_for(MOMENT);
@@ -191,6 +190,12 @@ impl Tale {
         let node = (0..self.cast.len()).find(|node| self.sim.world.id(*node) == id);
         node.map_or("unknown", |node| self.cast[node])
     }
+}
+
+/// Returns a request that replaces what was `read` by a string.
+fn replace(place: Place, value: &str, read: Option<&EncodedContext>, w: u8) -> Operate {
+    let operation = Operation::Replace { value: Value::json(format!("\"{value}\"")) };
+    Operate { place, operation, context: read.cloned(), w: Some(w), quorum: None }
 }
 
 /// Returns whether a node serves, reaches all running nodes, and has nothing left to pull or to hand off.

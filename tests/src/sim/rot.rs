@@ -12,6 +12,7 @@ use shoal_protocol::object::Object;
 use super::Sim;
 use super::ending::figure;
 use super::faults::Act;
+use super::history::BegunRead;
 
 impl Sim {
     /// Flips bits on one machine, and checks that its rows are restored. `objects` are what all replicas hold.
@@ -30,7 +31,7 @@ impl Sim {
             let get = Get { place: self.history.keys[key].place.clone(), r: None, min_ctx: None };
             let Some((get, got)) = self.read_patiently(get) else { return };
             let floor = self.history.floor(key, get.r);
-            if self.history.got(&mut self.world, key, (&get, &floor), &got) != *object {
+            if self.history.got(&mut self.world, BegunRead { key, floor: &floor }, &get, &got) != *object {
                 self.world.find("rot", format!("{:?} is shown with another content", self.history.keys[key].place));
             }
         }

@@ -204,7 +204,7 @@ impl Sim {
             }
             Step::Add(node, value) => {
                 let operation = Operation::AddSibling { value: Value::json(value) };
-                return self.demand_written(&telling.place, part(node), (operation, None));
+                return self.demand_written(&telling.place, part(node), operation, None);
             }
             Step::Delete(node) => return self.demand_change(&telling.place, part(node), Operation::Delete),
             Step::Shows(node, values) => return self.demand_shown(&telling.place, part(node), values),
@@ -245,16 +245,11 @@ impl Sim {
     /// Reads the key and changes it, like a client that knows its values.
     fn demand_change(&mut self, place: &Place, node: usize, operation: Operation) {
         if let Some(got) = self.demand_got(place, node) {
-            self.demand_written(place, node, (operation, Some(got.context)));
+            self.demand_written(place, node, operation, Some(got.context));
         }
     }
 
-    fn demand_written(
-        &mut self,
-        place: &Place,
-        node: usize,
-        (operation, context): (Operation, Option<EncodedContext>),
-    ) {
+    fn demand_written(&mut self, place: &Place, node: usize, operation: Operation, context: Option<EncodedContext>) {
         let operate = Operate { place: place.clone(), operation, context, w: None, quorum: None };
         let answer = self.insist_long(node, &ClientRequest::Data(DataRequest::Operate(operate)));
         if !matches!(answer, Some(ClientResponse::Written(_))) {

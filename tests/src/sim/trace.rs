@@ -15,6 +15,16 @@ pub struct Trace {
     lines: Option<Vec<String>>,
 }
 
+/// The parts of an event that go into the hash.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct TraceEvent<'a> {
+    pub(super) at: Instant,
+    /// The number of the node or client.
+    pub(super) endpoint: usize,
+    pub(super) kind: &'a str,
+    pub(super) bytes: &'a [u8],
+}
+
 impl Trace {
     /// Creates an empty trace. `lines`: also keep the text.
     #[must_use]
@@ -23,15 +33,16 @@ impl Trace {
         Self { hasher: DefaultHasher::new(), events: 0, lines: lines.then(Vec::new) }
     }
 
-    /// Adds an event: the endpoint's number, the kind and the bytes. `text` is called only if the text is kept.
-    pub fn note(&mut self, at: Instant, (who, what): (usize, &str), bytes: &[u8], text: impl FnOnce() -> String) {
+    /// Adds an event. `text` is called only if the text is kept.
+    pub(super) fn note(&mut self, event: TraceEvent<'_>, text: impl FnOnce() -> String) {
+        let TraceEvent { at, endpoint, kind, bytes } = event;
         self.events += 1;
         self.hasher.write_u64(at.0);
-        self.hasher.write_usize(who);
-        self.hasher.write(what.as_bytes());
+        self.hasher.write_usize(endpoint);
+        self.hasher.write(kind.as_bytes());
         self.hasher.write(bytes);
         if let Some(lines) = &mut self.lines {
-            lines.push(format!("{:>12.6} {who} {what} {}", at.0 as f64 / 1e6, text()));
+            lines.push(format!("{:>12.6} {endpoint} {kind} {}", at.0 as f64 / 1e6, text()));
         }
     }
 

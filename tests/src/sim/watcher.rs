@@ -32,7 +32,7 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
-    fn new((client, index): (usize, usize), place: Place) -> Self {
+    fn new(client: usize, index: usize, place: Place) -> Self {
         let watching = Watching::new(place, true);
         Self { client, index, watching, grant: None, attempts: 0, seen: BTreeMap::new(), named: None }
     }
@@ -118,7 +118,7 @@ impl Sim {
         // Their numbers follow those of the clients and the administrator.
         let first = self.clients.len() + 1;
         for (index, place) in places.into_iter().enumerate() {
-            let mut watcher = Watcher::new((first + index, index), place);
+            let mut watcher = Watcher::new(first + index, index, place);
             watcher.ask(&mut self.world);
             self.watchers.push(watcher);
         }

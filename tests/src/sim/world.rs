@@ -6,6 +6,7 @@
 //! answer by its deadline, only one first layout is formed, and data is damaged only where a test flips bits.
 
 mod agenda;
+mod clients;
 mod compared;
 mod host;
 mod machines;
@@ -43,7 +44,7 @@ use super::disk::SimDisk;
 use super::faults::Act;
 use super::mutant::Mutant;
 use super::scenario::Scenario;
-use super::trace::Trace;
+use super::trace::{Trace, TraceEvent};
 
 pub use self::host::client_clock;
 pub use self::network::Pair;
@@ -323,12 +324,17 @@ impl World {
         self.profile.limits.siblings_max
     }
 
+    /// Adds an event of a node or client to the trace, at the present time.
+    pub(super) fn trace_event(&mut self, endpoint: usize, kind: &str, bytes: &[u8], text: impl FnOnce() -> String) {
+        self.trace.note(TraceEvent { at: self.now, endpoint, kind, bytes }, text);
+    }
+
     /// Checks all nodes: none may owe an overdue answer, and all must name the same first layout.
     pub fn inspect(&mut self) {
         for node in 0..self.hosts.len() {
             let Some(process) = &self.hosts[node].process else { continue };
             let is_still = self.hosts[node].still_until >= self.now;
-            let overdue = if is_still { 0 } else { process.door.overdue(self.now) };
+            let overdue = if is_still { 0 } else { process.clients.overdue(self.now) };
             let formed = process.node.founding();
             if overdue > 0 {
                 self.find("one answer by the deadline", format!("node {node} owes {overdue} answers"));
@@ -363,7 +369,7 @@ impl World {
                 let now = self.now;
                 let Some(process) = self.process(node, boot) else { return };
                 if process.tick_at.take_if(|at| *at <= now).is_some() {
-                    self.trace.note(self.now, (node, "tick"), &[], String::new);
+                    self.trace_event(node, "tick", &[], String::new);
                     self.feed(node, Input::Tick);
                     self.watch_ticks(node);
                 }
@@ -374,10 +380,10 @@ impl World {
                 self.feed(to, Input::Gossip { from: self.hosts[from].config.node, parcel });
             }
             Event::Client(letter) => self.deliver_letter(*letter),
-            Event::Gone { node, boot, client, session } => self.hang_up(node, boot, (client, session)),
+            Event::Gone { node, boot, client, session } => self.hang_up(node, boot, client, session),
             Event::Storage { node, boot, cell, step } => {
                 if self.hosts[node].running() == Some(boot) {
-                    self.storage_step((node, cell), step);
+                    self.storage_step(node, cell, step);
                 }
             }
             Event::Boot { node } => self.boot(node),
@@ -401,10 +407,10 @@ impl World {
         for effect in effects {
             match effect {
                 Effect::AnswerClient { connection, request, result, held: _ } => {
-                    self.answer_client(node, (connection, request), result);
+                    self.answer_client(node, connection, request, result);
                 }
-                Effect::Call { to, request, call } => self.send_call(node, to, (request, call)),
-                Effect::AnswerPeer { link, request, response } => self.send_answer(node, (link, request), response),
+                Effect::Call { to, request, call } => self.send_call(node, to, request, call),
+                Effect::AnswerPeer { link, request, response } => self.send_answer(node, link, request, response),
                 Effect::Gossip { to, parcel } => self.send_gossip(node, to, parcel),
                 // Here every machine dials every other one, and requests are not traced.
                 Effect::Learn { .. } | Effect::Traced(_) => {}
@@ -415,8 +421,8 @@ impl World {
 
     fn store(&mut self, node: usize, cell: CellId, effect: StoreEffect) {
         let text = format!("{} {}", cell.0, storage::describe_effect(&effect));
-        self.trace.note(self.now, (node, "store"), text.as_bytes(), || text.clone());
-        self.push_storage((node, cell), effect);
+        self.trace_event(node, "store", text.as_bytes(), || text.clone());
+        self.push_storage(node, cell, effect);
     }
 
     fn plan_tick(&mut self, node: usize) {

@@ -50,7 +50,7 @@ async fn requests_use_no_more_cpu_relative_to_an_echo_than_the_table_allows() {
     for _ in 0..ROUNDS_COUNT {
         let mut cpu_us = Vec::new();
         for (turn, count) in [(Turn::Echo, 1_500), (Turn::Put, 150), (Turn::Get, 400)] {
-            cpu_us.push(requests.take(turn, (IN_FLIGHT, count)).await.unwrap().cpu_us());
+            cpu_us.push(requests.take(turn, IN_FLIGHT, count).await.unwrap().cpu_us());
         }
         rounds.push(cpu_us);
     }

@@ -59,7 +59,8 @@ impl Client {
         let (operation, look) = workload::draw(&mut world.dice, history, key, seen.as_ref());
         let w = self.odd_quorum(world, history, key);
         if history.keys[key].kind.is_loose() && world.dice.percent(50) {
-            return self.begin_operate(world, history, (key, operation, w));
+            let task = self.operate(history, key, operation, w);
+            return self.begin(world, history, task);
         }
         let blind = look == workload::Look::Blind;
         let loose = history.keys[key].kind.is_loose();
@@ -85,17 +86,7 @@ impl Client {
         }
     }
 
-    fn begin_operate(
-        &mut self,
-        world: &mut World,
-        history: &mut History,
-        (key, operation, w): (usize, Operation, Option<u8>),
-    ) {
-        let task = self.operate(history, (key, operation, w));
-        self.begin(world, history, task);
-    }
-
-    fn operate(&self, history: &mut History, (key, operation, w): (usize, Operation, Option<u8>)) -> Task {
+    fn operate(&self, history: &mut History, key: usize, operation: Operation, w: Option<u8>) -> Task {
         let removes = matches!(operation, Operation::SetRemove { .. });
         let memory = self.memory.get(&key).filter(|_| removes);
         let context = memory.map(|memory| memory.context.clone());
@@ -124,7 +115,7 @@ impl Client {
                     KeyKind::LooseCounter => Operation::CounterAdd { by: 1 },
                     _ => Operation::SetAdd { element: shoal_protocol::object::Element::Int(fresh) },
                 };
-                tasks.push(self.operate(history, (key, operation, None)));
+                tasks.push(self.operate(history, key, operation, None));
             } else if world.dice.percent(50) {
                 tasks.push(self.read(world, history, key));
             } else {

@@ -11,7 +11,7 @@ use shoal_protocol::causality::Context;
 use shoal_protocol::client::{KeyspaceLayout, Page, Scan, ScanScope};
 use shoal_protocol::object::{Object, Operation};
 
-use crate::sim::history::{Fate, History};
+use crate::sim::history::{BegunRead, Fate, History};
 use crate::sim::scenario::COLLECTION;
 use crate::sim::world::World;
 
@@ -51,7 +51,7 @@ pub(super) fn draw(world: &mut World, history: &History, space: usize) -> (Scan,
 
 impl Floors {
     /// Checks the page that answers `scan`.
-    pub(super) fn check(&self, world: &mut World, history: &mut History, (scan, page): (&Scan, &Page)) {
+    pub(super) fn check(&self, world: &mut World, history: &mut History, scan: &Scan, page: &Page) {
         world.count("scans");
         let in_order = |pair: &[shoal_protocol::client::Row]| {
             let (a, b) = ((&pair[0].collection, &pair[0].key), (&pair[1].collection, &pair[1].key));
@@ -76,15 +76,15 @@ impl Floors {
                 let object = Object::decode(&row.object).expect("nodes send canonical objects");
                 let none = Context::default();
                 let floor = self.by_key.get(&key).filter(|_| page.complete).map_or(&none, |floor| &floor.context);
-                history.shown(world, (key, "scan"), &object, floor);
+                history.shown(world, BegunRead { key, floor }, "scan", &object);
             }
         }
         if page.cursor.is_none() && page.complete && page.rows.len() < scan.limit as usize {
-            self.check_missing(world, history, (scan, &seen));
+            self.check_missing(world, history, scan, &seen);
         }
     }
 
-    fn check_missing(&self, world: &mut World, history: &History, (scan, seen): (&Scan, &[usize])) {
+    fn check_missing(&self, world: &mut World, history: &History, scan: &Scan, seen: &[usize]) {
         for (key, floor) in self.by_key.iter().filter(|(_, floor)| floor.is_live) {
             let class = history.space_of(*key).spec.class;
             let wanted = match &scan.scope {

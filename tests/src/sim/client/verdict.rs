@@ -7,14 +7,14 @@ use shoal_protocol::client::ClientResponse;
 use shoal_protocol::error::RequestError;
 
 use super::{CLIENTS, Client, Intent, Memory, Task, place_text};
-use crate::sim::history::{Fate, History};
+use crate::sim::history::{BegunRead, Fate, History, SentWrite};
 use crate::sim::world::World;
 
 impl Client {
-    pub(super) fn complete(&mut self, world: &mut World, history: &mut History, done: (Task, ClientResponse)) {
-        match done {
+    pub(super) fn complete(&mut self, world: &mut World, history: &mut History, task: Task, response: ClientResponse) {
+        match (task, response) {
             (Task::Read { key, get, floor, then }, ClientResponse::Got(got)) => {
-                let object = history.got(world, key, (&get, &floor), &got);
+                let object = history.got(world, BegunRead { key, floor: &floor }, &get, &got);
                 let view = object.view(history.space_of(key).spec.conflict, self.clock(world).wall);
                 let memory = Memory { object, context: got.context, view };
                 if let Some((operation, w)) = then {
@@ -27,23 +27,23 @@ impl Client {
                 if let Some(session) = self.sessions.get_mut(&write.bound.grant.actor) {
                     session.verdict(write.bound.dot, Verdict::Applied);
                 }
-                history.written(world, (write.key, write.write, write.bound.w), &written);
+                history.written(world, SentWrite { key: write.key, write: write.write, w: write.bound.w }, &written);
             }
             (Task::Operate { key, write, operate }, ClientResponse::Written(written)) => {
-                history.written(world, (key, write, operate.w), &written);
+                history.written(world, SentWrite { key, write, w: operate.w }, &written);
             }
             (Task::Scan { scan, floors }, ClientResponse::Page(page)) => {
-                floors.check(world, history, (&scan, &page));
+                floors.check(world, history, &scan, &page);
             }
             (Task::Batch(tasks), ClientResponse::Batch(results)) if tasks.len() == results.len() => {
                 for (task, result) in tasks.into_iter().zip(results) {
                     match result {
-                        Ok(response) => self.complete(world, history, (task, response)),
+                        Ok(response) => self.complete(world, history, task, response),
                         Err(error) => {
                             judge(world, &error);
                             let may_have_happened = error.may_have_happened();
                             let why = GiveUp { may_have_happened, answer: Some(error), sent: true };
-                            self.fail(world, history, (task, &why));
+                            self.fail(world, history, task, &why);
                         }
                     }
                 }
@@ -52,7 +52,7 @@ impl Client {
         }
     }
 
-    pub(super) fn fail(&mut self, world: &mut World, history: &mut History, (task, why): (Task, &GiveUp)) {
+    pub(super) fn fail(&mut self, world: &mut World, history: &mut History, task: Task, why: &GiveUp) {
         let fate = if why.may_have_happened { Fate::Unknown } else { Fate::Refused };
         match task {
             Task::Read { .. } | Task::Scan { .. } => world.count("reads failed"),
@@ -64,7 +64,7 @@ impl Client {
                 world.count(if fate == Fate::Refused { "writes refused" } else { "writes unknown" });
                 history.keys[write.key].writes[write.write].fate = fate;
                 let text = || format!("{} of {:?}: {fate:?}, {why:?}", write.write, place_text(&write.bound));
-                world.trace.note(world.now, (CLIENTS + self.index, "gives up"), &[], text);
+                world.trace_event(CLIENTS + self.index, "gives up", &[], text);
                 let hopeless = why.answer.as_ref().is_some_and(|answer| !answer.is_retryable());
                 if fate == Fate::Unknown && !hopeless {
                     self.unknown.push(*write);
@@ -73,7 +73,7 @@ impl Client {
             Task::Operate { key, write, .. } => history.keys[key].writes[write].fate = fate,
             Task::Batch(tasks) => {
                 for task in tasks {
-                    self.fail(world, history, (task, why));
+                    self.fail(world, history, task, why);
                 }
             }
         }

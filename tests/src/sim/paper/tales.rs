@@ -12,7 +12,7 @@ pub fn hinted_handoff() -> String {
     let head = "Hinted handoff: A is down, so D holds a write for A, and hands it over when A is back.\n\
                 Dynamo, Figure 2 and §4.6. The replicas of key K are on A, B and C. D is next on the preference list.";
     let suits = |world: &World, partition| primaries(world, 4, partition) == [0, 1, 2];
-    let mut story = Tale::begin(head, (&["A", "B", "C", "D"], 4), suits);
+    let mut story = Tale::begin(head, &["A", "B", "C", "D"], 4, suits);
     story.say("A client writes D1 through A, and waits for three acks.");
     story.put("A", "D1", None, 3);
     story.tell_held();
@@ -38,7 +38,7 @@ pub fn hinted_handoff() -> String {
 pub fn divergence_and_reconciliation() -> String {
     let head = "Divergence and reconciliation: two clients replace D2 at the same time, and a third one reconciles their versions.\n\
                 Dynamo, Figure 3: \"Version evolution of an object over time\". The clocks in quotes are from the figure.";
-    let mut story = Tale::begin(head, (&["Sx", "Sy", "Sz"], 3), |_, _| true);
+    let mut story = Tale::begin(head, &["Sx", "Sy", "Sz"], 3, |_, _| true);
     story.say("A client writes D1 through Sx. \"D1 ([Sx,1])\"");
     story.put("Sx", "D1", None, 2);
     story.tell_held();
@@ -66,7 +66,7 @@ pub fn divergence_and_reconciliation() -> String {
 pub fn replica_synchronisation() -> String {
     let head = "Replica synchronisation: a replica missed a write, and a comparison of Merkle trees finds it.\n\
                 Dynamo, §4.7. The key K is one of thirty in its partition. Only K is sent.";
-    let mut story = Tale::begin(head, (&["A", "B", "C"], 3), |_, _| true);
+    let mut story = Tale::begin(head, &["A", "B", "C"], 3, |_, _| true);
     story.put_others(29);
     story.say("A client writes D1 through A.");
     story.put("A", "D1", None, 2);
@@ -95,7 +95,7 @@ pub fn join_with_transfer() -> String {
     let head = "Join with transfer: X joins and replaces D as a replica of key K, while a client writes to K.\n\
                 Dynamo, §4.9: X comes between A and B in Figure 2. Of the replicas B, C and D, D is no longer needed.";
     let suits = |world: &World, partition| primaries(world, 4, partition) == [0, 1, 3];
-    let mut story = Tale::begin(head, (&["B", "C", "D", "X"], 3), suits);
+    let mut story = Tale::begin(head, &["B", "C", "D", "X"], 3, suits);
     story.put_others(4);
     story.say("A client writes D1 through B. Four other keys are in the same partition.");
     story.put("B", "D1", None, 2);

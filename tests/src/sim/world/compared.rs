@@ -11,19 +11,27 @@ use crate::sim::mutant::Mutant;
 /// The requests and roots that mutants need for wrong answers.
 #[derive(Debug, Default)]
 pub(super) struct Compared {
-    /// The partitions of each open request, by the node asked, the link and the request.
-    asked: BTreeMap<(usize, u64, RequestId), Vec<Partition>>,
+    /// The partitions of each open request.
+    asked: BTreeMap<ReceivedRequest, Vec<Partition>>,
     /// The last root that each node has sent, by partition.
     told: BTreeMap<(usize, Partition), Root>,
 }
 
+/// Identifies a request at the node that was asked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ReceivedRequest {
+    pub(super) node: usize,
+    pub(super) link: u64,
+    pub(super) request: RequestId,
+}
+
 impl Compared {
     /// Handles a request on its arrival. For a mutant it is changed.
-    pub(super) fn asked(&mut self, from: (usize, u64, RequestId), mutant: Option<Mutant>, request: &mut PeerRequest) {
+    pub(super) fn asked(&mut self, id: ReceivedRequest, mutant: Option<Mutant>, request: &mut PeerRequest) {
         match (mutant, request) {
             (Some(Mutant::SkipLevel), PeerRequest::Repair(RepairAsk::Nodes { level, .. })) => *level += 1,
             (Some(Mutant::TruncatedRanges), PeerRequest::Repair(RepairAsk::Roots { partitions, .. })) => {
-                self.asked.insert(from, partitions.clone());
+                self.asked.insert(id, partitions.clone());
             }
             _ => {}
         }
@@ -33,8 +41,8 @@ impl Compared {
     /// caller's own roots, so that no difference is found there.
     pub(super) fn answered(
         &mut self,
-        (caller, node): (usize, usize),
-        (link, request): (u64, RequestId),
+        id: ReceivedRequest,
+        caller: usize,
         mutant: Option<Mutant>,
         response: PeerResponse,
     ) -> PeerResponse {
@@ -42,11 +50,11 @@ impl Compared {
         else {
             return response;
         };
-        let Some(partitions) = self.asked.remove(&(node, link, request)) else { return response };
+        let Some(partitions) = self.asked.remove(&id) else { return response };
         let mut answer = Vec::new();
         for (partition, root) in partitions.into_iter().zip(roots) {
             if let Some(root) = root {
-                self.told.insert((node, partition), *root);
+                self.told.insert((id.node, partition), *root);
             }
             let is_left_out = partition.index >= PARTITIONS_COUNT / 2;
             let own = self.told.get(&(caller, partition)).copied().filter(|_| is_left_out);

@@ -51,12 +51,12 @@ pub(super) struct Process {
     pub(super) tick_at: Option<Instant>,
     /// Ticks in a row after which another one was due at once. A real host would loop.
     pub(super) vain_ticks_count: u32,
-    pub(super) door: Door,
+    pub(super) clients: ClientConnections,
 }
 
 /// The client connections of one process.
 #[derive(Debug, Default)]
-pub(super) struct Door {
+pub(super) struct ClientConnections {
     connections: BTreeMap<(usize, Actor), ConnectionId>,
     clients: BTreeMap<ConnectionId, usize>,
     gone: BTreeSet<ConnectionId>,
@@ -83,7 +83,7 @@ impl Host {
     }
 }
 
-impl Door {
+impl ClientConnections {
     /// Returns the open connection of a client's session.
     pub(super) fn connection(&self, client: usize, session: Actor) -> Option<ConnectionId> {
         self.connections.get(&(client, session)).copied()

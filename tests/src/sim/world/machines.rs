@@ -10,7 +10,7 @@ use shoal_protocol::id::Actor;
 use shoal_protocol::object::Object;
 use shoal_protocol::time::Instant;
 
-use super::host::{Door, Process};
+use super::host::{ClientConnections, Process};
 use super::storage::{Lane, Storage, StorageStep, describe};
 use super::{Event, World};
 use crate::sim::disk::{SimDisk, Survival};
@@ -20,7 +20,7 @@ use crate::sim::mutant::Mutant;
 impl World {
     /// Performs one step of a fault.
     pub fn act(&mut self, act: Act) {
-        self.trace.note(self.now, (usize::MAX, "act"), format!("{act:?}").as_bytes(), || format!("{act:?}"));
+        self.trace_event(usize::MAX, "act", format!("{act:?}").as_bytes(), || format!("{act:?}"));
         match act {
             Act::Stop(pairs) => self.network.stop(&pairs),
             Act::Free(pairs) => self.network.free(&pairs),
@@ -93,8 +93,8 @@ impl World {
         }
         let older = self.keep_disk(node);
         match self.open_all(node) {
-            Ok(stores) => {
-                self.start(node, stores);
+            Ok((engines, recovered)) => {
+                self.start(node, engines, recovered);
                 self.has_started(node, older);
             }
             Err(error) => {
@@ -105,7 +105,7 @@ impl World {
         }
     }
 
-    fn start(&mut self, node: usize, (engines, recovered): (Vec<Engine<SimDisk>>, Vec<Recovered>)) {
+    fn start(&mut self, node: usize, engines: Vec<Engine<SimDisk>>, recovered: Vec<Recovered>) {
         self.count("boots");
         let seed = self.dice.seed();
         let zero = self.dice.below(1 << 40);
@@ -118,10 +118,12 @@ impl World {
         let mut effects = Vec::new();
         match Node::new(host.config.clone(), recovered, seed, now, &mut effects) {
             Ok(started) => {
-                let (storage, door) = (engines.into_iter().map(Storage::new).collect(), Door::default());
-                host.process = Some(Process { node: started, storage, zero, tick_at: None, vain_ticks_count: 0, door });
+                let (storage, clients) =
+                    (engines.into_iter().map(Storage::new).collect(), ClientConnections::default());
+                host.process =
+                    Some(Process { node: started, storage, zero, tick_at: None, vain_ticks_count: 0, clients });
                 let text = format!("boot {}", host.boot);
-                self.trace.note(self.now, (node, "boot"), text.as_bytes(), || text.clone());
+                self.trace_event(node, "boot", text.as_bytes(), || text.clone());
                 self.perform(node, effects);
                 self.plan_tick(node);
             }
@@ -178,7 +180,7 @@ impl World {
 
     fn cannot_open(&mut self, node: usize, cell: Option<CellId>, error: &OpenError) {
         let text = error.to_string();
-        self.trace.note(self.now, (node, "cannot open"), text.as_bytes(), || text.clone());
+        self.trace_event(node, "cannot open", text.as_bytes(), || text.clone());
         self.count("opens failed");
         if self.hosts[node].disk.is_dead() {
             let survival = self.survival();
@@ -246,11 +248,11 @@ impl World {
     fn end(&mut self, node: usize) {
         self.hosts[node].still_until = self.now;
         let Some(process) = self.hosts[node].process.take() else { return };
-        for (client, attempt) in process.door.waiting() {
+        for (client, attempt) in process.clients.waiting() {
             self.lose(client, attempt.0);
         }
         self.network.forget_caller(node);
-        self.trace.note(self.now, (node, "end"), &[], String::new);
+        self.trace_event(node, "end", &[], String::new);
     }
 
     fn survival(&mut self) -> Survival {
@@ -258,7 +260,7 @@ impl World {
     }
 
     /// Gives an effect to the storage threads.
-    pub(super) fn push_storage(&mut self, (node, cell): (usize, CellId), effect: StoreEffect) {
+    pub(super) fn push_storage(&mut self, node: usize, cell: CellId, effect: StoreEffect) {
         let boot = self.hosts[node].boot;
         if self.mutant == Some(Mutant::AckBeforeSync)
             && let StoreEffect::Log(LogEffect::Append(record)) = &effect
@@ -273,7 +275,7 @@ impl World {
             self.shadows.entry((node, record.key.place())).or_default().merge_into(&applied);
         }
         let Some(lane) = Lane::of(&effect) else {
-            self.plan_storage((node, cell), REOPEN_US, StorageStep::Reopen);
+            self.plan_storage(node, cell, REOPEN_US, StorageStep::Reopen);
             return;
         };
         let Some(process) = &mut self.hosts[node].process else { return };
@@ -286,7 +288,7 @@ impl World {
         let queue = storage.lane(lane);
         queue.effects.push(effect);
         if !std::mem::replace(&mut queue.is_working, true) {
-            self.plan_storage((node, cell), self.lane_us(lane), StorageStep::Work(lane));
+            self.plan_storage(node, cell, self.lane_us(lane), StorageStep::Work(lane));
         }
     }
 
@@ -297,7 +299,7 @@ impl World {
         }
     }
 
-    fn plan_storage(&mut self, (node, cell): (usize, CellId), after_us: (u64, u64), step: StorageStep) {
+    fn plan_storage(&mut self, node: usize, cell: CellId, after_us: (u64, u64), step: StorageStep) {
         let time = self.dice.micros(after_us).saturating_mul(self.hosts[node].slow_disk);
         let at = self.now + time.min(STORAGE_MAX);
         let boot = self.hosts[node].boot;
@@ -305,13 +307,13 @@ impl World {
     }
 
     /// Performs the next step of a running node's storage threads.
-    pub(super) fn storage_step(&mut self, (node, cell): (usize, CellId), step: StorageStep) {
+    pub(super) fn storage_step(&mut self, node: usize, cell: CellId, step: StorageStep) {
         match step {
-            StorageStep::Work(lane) => self.work((node, cell), lane),
-            StorageStep::Reopen => self.reopen((node, cell)),
+            StorageStep::Work(lane) => self.work(node, cell, lane),
+            StorageStep::Reopen => self.reopen(node, cell),
             StorageStep::Done(done) => {
                 let text = format!("{} {}", cell.0, describe(&done));
-                self.trace.note(self.now, (node, "stored"), text.as_bytes(), || text.clone());
+                self.trace_event(node, "stored", text.as_bytes(), || text.clone());
                 if matches!(*done, StoreDone::Failed(_)) {
                     self.count("storage failures");
                     if self.profile.stores > 1 {
@@ -326,7 +328,7 @@ impl World {
         }
     }
 
-    fn work(&mut self, (node, cell): (usize, CellId), lane: Lane) {
+    fn work(&mut self, node: usize, cell: CellId, lane: Lane) {
         let all = self.dice.percent(80);
         let Some(process) = &mut self.hosts[node].process else { return };
         let storage = &mut process.storage[usize::from(cell.0)];
@@ -337,13 +339,13 @@ impl World {
         queue.is_working = again;
         let done = storage.engine.as_mut().map(|engine| engine.perform(batch)).unwrap_or_default();
         if again {
-            self.plan_storage((node, cell), self.lane_us(lane), StorageStep::Work(lane));
+            self.plan_storage(node, cell, self.lane_us(lane), StorageStep::Work(lane));
         }
-        self.done((node, cell), done);
+        self.done(node, cell, done);
     }
 
     /// Plans when the node hears of finished work. If the disk lost power meanwhile, the machine ends.
-    fn done(&mut self, (node, cell): (usize, CellId), done: Vec<StoreDone>) {
+    fn done(&mut self, node: usize, cell: CellId, done: Vec<StoreDone>) {
         if self.hosts[node].disk.is_dead() {
             return self.lose_power(node);
         }
@@ -371,19 +373,19 @@ impl World {
         self.agenda.plan(later, Event::Boot { node });
     }
 
-    fn reopen(&mut self, (node, cell): (usize, CellId)) {
+    fn reopen(&mut self, node: usize, cell: CellId) {
         match self.open_again(node, cell) {
             Ok((engine, recovered)) => {
                 if let Some(process) = &mut self.hosts[node].process {
                     process.storage[usize::from(cell.0)] = Storage::new(engine);
                 }
                 let done = StoreDone::Reopened(Box::new(recovered));
-                self.storage_step((node, cell), StorageStep::Done(Box::new(done)));
+                self.storage_step(node, cell, StorageStep::Done(Box::new(done)));
             }
             Err(_) if self.hosts[node].disk.is_dead() => self.lose_power(node),
             Err(error) => {
                 self.cannot_open(node, Some(cell), &error);
-                self.plan_storage((node, cell), REOPEN_US, StorageStep::Reopen);
+                self.plan_storage(node, cell, REOPEN_US, StorageStep::Reopen);
             }
         }
     }

@@ -103,7 +103,7 @@ impl Network {
 
     /// Returns whether the caller has noticed by now that its connection is broken. `callee_boot` is the
     /// callee's running process, and `is_still` tells whether that is suspended.
-    pub(super) fn is_broken(&mut self, now: Instant, pair: Pair, (callee_boot, is_still): (Option<u32>, bool)) -> bool {
+    pub(super) fn is_broken(&mut self, now: Instant, pair: Pair, callee_boot: Option<u32>, is_still: bool) -> bool {
         let passes = self.passes(pair) && self.passes((pair.1, pair.0));
         let notice = Duration::from_millis(self.profile.notice_ms);
         let Some(connection) = self.connections.get_mut(&pair) else { return false };

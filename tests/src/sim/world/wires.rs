@@ -1,14 +1,12 @@
-//! Messages: between nodes, and between clients and nodes. All of them travel as the bytes of the real codec.
+//! The messages between nodes. They travel as the bytes of the real codec.
 
 use std::time::Duration;
 
-use shoal_node::node::{Caller, ConnectionId, Input, LinkId, Parcel as GossipParcel, Principal};
+use shoal_node::node::{Input, LinkId, Parcel as GossipParcel};
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::Dot;
-use shoal_protocol::client::{ClientCall, ClientHello, ClientResponse, PROTOCOL_VERSIONS, SessionGrant};
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::feature::Features;
 use shoal_protocol::id::{Actor, Lsn, NodeId, RefillCount, RequestId};
 use shoal_protocol::object::{Object, admit};
 use shoal_protocol::peer::{
@@ -16,28 +14,14 @@ use shoal_protocol::peer::{
     StoreGeneration,
 };
 
+use super::compared::ReceivedRequest;
 use super::host::seed_address;
 use super::host::wall;
-use super::{ClientAsk, Event, Letter, Outcome, Outside, Pair, Parcel, World};
+use super::{Event, Pair, Parcel, World};
 use crate::sim::faults::Talk;
 use crate::sim::mutant::Mutant;
 
 impl World {
-    /// Sends a client's message to a node. `next` returns the answer, if one arrives. Returns whether the message
-    /// was sent.
-    pub fn ask(&mut self, client: usize, node: usize, attempt: u64, ask: ClientAsk) -> bool {
-        let pair = (self.hosts.len() + client, node);
-        if !self.is_running(node) || !self.network.passes(pair) && self.dice.percent(50) {
-            let after = self.dice.millis((0, 20));
-            self.tell(after, client, attempt, Outcome::NotSent);
-            return false;
-        }
-        if let Some(after) = self.network.delay(&mut self.dice, pair) {
-            self.agenda.plan(self.now + after, Event::Client(Box::new(Letter { client, node, attempt, ask })));
-        }
-        true
-    }
-
     /// Asks a node's replica for an object, without a coordinator.
     pub fn probe(&mut self, node: usize, place: &Place) -> RequestId {
         self.probes_count += 1;
@@ -54,119 +38,6 @@ impl World {
     /// Returns the answer to a probe; `None` if there is none yet.
     pub fn probed(&mut self, request: RequestId) -> Option<PeerResponse> {
         self.probes.remove(&request)
-    }
-
-    /// Plans the end of an attempt.
-    fn tell(&mut self, after: Duration, client: usize, attempt: u64, outcome: Outcome) {
-        let outcome = Box::new(outcome);
-        self.agenda.plan(self.now + after, Event::Outside(Outside::Answer { client, attempt, outcome }));
-    }
-
-    /// Tells a client that its connection has ended, after a random time.
-    pub(super) fn lose(&mut self, client: usize, attempt: u64) {
-        let after = self.dice.millis((1, 300));
-        self.tell(after, client, attempt, Outcome::Lost);
-    }
-
-    pub(super) fn deliver_letter(&mut self, letter: Letter) {
-        let Letter { client, node, attempt, ask } = letter;
-        let now = self.clock(node);
-        let Some(process) = &mut self.hosts[node].process else {
-            self.lose(client, attempt);
-            return;
-        };
-        let now = process.node.on_time(now);
-        let grant = match &ask {
-            ClientAsk::Hello => None,
-            ClientAsk::Call(grant, _) => Some(*grant),
-        };
-        let open = grant.and_then(|grant| process.door.connection(client, grant.actor));
-        let connection = if let Some(open) = open {
-            open
-        } else {
-            let hello = ClientHello {
-                versions: PROTOCOL_VERSIONS,
-                session: grant,
-                access_token: None,
-                software: "sim".into(),
-                features: Features::OWN,
-            };
-            match process.node.welcome(now, &hello, &Principal::operator()) {
-                Ok(welcome) if grant.is_none() => {
-                    return self.post(node, client, attempt, Outcome::Welcome(welcome));
-                }
-                Ok(welcome) => process.door.open(client, welcome.session.actor),
-                Err(error) => return self.post(node, client, attempt, Outcome::Answer(Err(error))),
-            }
-        };
-        if let ClientAsk::Call(grant, call) = ask {
-            self.deliver_call((client, node, attempt), (connection, grant), &call);
-        }
-    }
-
-    fn deliver_call(
-        &mut self,
-        (client, node, attempt): (usize, usize, u64),
-        (connection, session): (ConnectionId, SessionGrant),
-        call: &ClientCall,
-    ) {
-        let bytes = codec::encode(call);
-        self.trace.note(self.now, (node, "asked"), &bytes, || format!("by client {client} as {attempt}: {call:?}"));
-        let call: ClientCall = codec::decode(&bytes).expect("a call survives the codec");
-        let request = RequestId(attempt);
-        let due = self.now + Duration::from_millis(u64::from(call.deadline_ms)) + ANSWER_SLACK;
-        let boot = self.hosts[node].boot;
-        if let Some(process) = &mut self.hosts[node].process {
-            process.door.ask(connection, request, due);
-        }
-        if !self.calm && self.dice.permille(5) {
-            let at = self.now + self.dice.millis((0, 100));
-            self.agenda.plan(at, Event::Gone { node, boot, client, session });
-        }
-        if self.mutant == Some(Mutant::NeverAnswer) && self.dice.permille(20) {
-            return;
-        }
-        self.feed(node, Input::ClientCall { connection, request, caller: Caller::operator(session.actor), call });
-    }
-
-    /// Ends a client's connection. The client learns of it later.
-    pub(super) fn hang_up(&mut self, node: usize, boot: u32, (client, session): (usize, SessionGrant)) {
-        let Some(process) = self.process(node, boot) else { return };
-        let Some(connection) = process.door.connection(client, session.actor) else { return };
-        for request in process.door.close(connection) {
-            self.lose(client, request.0);
-        }
-        self.feed(node, Input::ClientGone { connection });
-    }
-
-    pub(super) fn answer_client(
-        &mut self,
-        node: usize,
-        (connection, request): (ConnectionId, RequestId),
-        result: Result<ClientResponse, RequestError>,
-    ) {
-        let bytes = codec::encode(&result);
-        self.trace.note(self.now, (node, "answers"), &bytes, || format!("{}: {result:?}", request.0));
-        let result = codec::decode(&bytes).expect("an answer survives the codec");
-        let Some(process) = &mut self.hosts[node].process else { return };
-        let mut answered = process.door.answer(connection, request);
-        if self.mutant == Some(Mutant::AnswerTwice) && request.0.is_multiple_of(50) {
-            answered = process.door.answer(connection, request);
-        }
-        match answered {
-            Ok(Some(client)) => self.post(node, client, request.0, Outcome::Answer(result)),
-            Ok(None) => {}
-            Err(()) => {
-                self.find("one answer by the deadline", format!("node {node} answers {} again", request.0));
-            }
-        }
-    }
-
-    /// Sends an outcome to a client.
-    fn post(&mut self, node: usize, client: usize, attempt: u64, outcome: Outcome) {
-        if let Some(after) = self.network.delay(&mut self.dice, (node, self.hosts.len() + client)) {
-            self.tell(after, client, attempt, outcome);
-        }
     }
 
     pub(super) fn plan_pulse(&mut self, pair: Pair) {
@@ -186,9 +57,9 @@ impl World {
         } else if self.network.connections.contains_key(&pair) {
             let running = self.hosts[to].running();
             let is_still = self.hosts[to].still_until > self.now;
-            if self.network.is_broken(self.now, pair, (running, is_still)) {
+            if self.network.is_broken(self.now, pair, running, is_still) {
                 self.network.connections.remove(&pair);
-                self.trace.note(self.now, (from, "peer down"), &to.to_le_bytes(), || to.to_string());
+                self.trace_event(from, "peer down", &to.to_le_bytes(), || to.to_string());
                 self.count("connections lost");
                 let node = self.hosts[to].config.node;
                 self.feed(from, Input::PeerDown { node });
@@ -198,7 +69,8 @@ impl World {
         }
     }
 
-    fn dial(&mut self, (from, to): Pair) {
+    fn dial(&mut self, pair: Pair) {
+        let (from, to) = pair;
         let Some(callee) = &self.hosts[to].process else { return };
         let id = callee.node.hello().member.node;
         let is_known =
@@ -217,7 +89,7 @@ impl World {
             return;
         }
         self.network.connect((from, to), boot);
-        self.trace.note(self.now, (from, "peer up"), &to.to_le_bytes(), || to.to_string());
+        self.trace_event(from, "peer up", &to.to_le_bytes(), || to.to_string());
         self.feed(from, Input::PeerUp { hello });
         self.find_seed(from, to);
     }
@@ -249,7 +121,7 @@ impl World {
         }
     }
 
-    pub(super) fn send_call(&mut self, from: usize, to: NodeId, (request, call): (RequestId, PeerCall)) {
+    pub(super) fn send_call(&mut self, from: usize, to: NodeId, request: RequestId, call: PeerCall) {
         let Some(to) = self.machine_of(from, to) else { return };
         let Some(connection) = self.network.connections.get(&(from, to)).copied() else { return };
         let (epoch, boot) = (connection.epoch, connection.boot);
@@ -279,7 +151,7 @@ impl World {
             )
         );
         let bytes = codec::encode(&call).freeze();
-        self.trace.note(self.now, (from, "calls"), &bytes, || format!("{to} {}: {:?}", request.0, call.request));
+        self.trace_event(from, "calls", &bytes, || format!("{to} {}: {:?}", request.0, call.request));
         if let Some(overheard) = &mut self.overheard {
             overheard.ask((epoch, request), (from, to), &call.request);
         }
@@ -294,7 +166,7 @@ impl World {
         }
     }
 
-    pub(super) fn send_answer(&mut self, node: usize, (link, request): (LinkId, RequestId), response: PeerResponse) {
+    pub(super) fn send_answer(&mut self, node: usize, link: LinkId, request: RequestId, response: PeerResponse) {
         if link == PROBE {
             self.probes.insert(request, response);
             return;
@@ -310,10 +182,11 @@ impl World {
         {
             return;
         }
-        let response = self.compared.answered((caller, node), (link.0, request), self.mutant, response);
+        let response =
+            self.compared.answered(ReceivedRequest { node, link: link.0, request }, caller, self.mutant, response);
         let admitted = self.mutant == Some(Mutant::AdmittedIsAck) && matches!(response, PeerResponse::Admitted);
         let bytes = codec::encode(&if admitted { applied() } else { response.clone() }).freeze();
-        self.trace.note(self.now, (node, "replies"), &bytes, || format!("{caller} {}: {response:?}", request.0));
+        self.trace_event(node, "replies", &bytes, || format!("{caller} {}: {response:?}", request.0));
         if let Some(overheard) = &mut self.overheard {
             overheard.answer((link.0, request), &response);
         }
@@ -339,7 +212,7 @@ impl World {
         if self.hosts[to].running() != Some(boot) || !self.network.passes((from, to)) {
             return;
         }
-        self.trace.note(self.now, (to, "hears"), &bytes, || format!("{from} {} {is_answer}", request.0));
+        self.trace_event(to, "hears", &bytes, || format!("{from} {} {is_answer}", request.0));
         let node = self.hosts[from].config.node;
         if is_answer {
             if self.network.connections.get(&(to, from)).is_none_or(|open| open.epoch != epoch) {
@@ -352,10 +225,10 @@ impl World {
             self.feed(to, Input::PeerAnswer { from: node, request, response });
         } else {
             let mut call: PeerCall = codec::decode(&bytes).expect("a call survives the codec");
-            self.compared.asked((to, epoch, request), self.mutant, &mut call.request);
+            self.compared.asked(ReceivedRequest { node: to, link: epoch, request }, self.mutant, &mut call.request);
             self.forge_view(to, &mut call);
             match self.mutated(to, &call.request) {
-                Some(answer) => self.send_answer(to, (LinkId(epoch), request), answer),
+                Some(answer) => self.send_answer(to, LinkId(epoch), request, answer),
                 None => self.feed(to, Input::PeerCall { link: LinkId(epoch), from: node, request, call }),
             }
         }
@@ -439,5 +312,3 @@ fn applied() -> PeerResponse {
 const PROBE: LinkId = LinkId(u64::MAX);
 /// Time between two checks of a connection, in ms.
 const PULSE_MS: (u64, u64) = (60, 240);
-/// Longest delay of an answer after its deadline, because ticks can be late.
-const ANSWER_SLACK: Duration = Duration::from_millis(5);

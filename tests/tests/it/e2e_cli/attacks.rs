@@ -44,7 +44,7 @@ fn say(servers: &Servers, bytes: &[u8]) -> Option<Answer> {
     Some(Answer { status, head: head.to_lowercase(), body: body.to_owned() })
 }
 
-fn ask(servers: &Servers, (method, path): (&str, &str), token: Option<&str>) -> Answer {
+fn ask(servers: &Servers, method: &str, path: &str, token: Option<&str>) -> Answer {
     let badge = token.map_or_else(String::new, |token| format!("Authorization: Bearer {token}\r\n"));
     let body = if (method, path) == ("PUT", "/v1/keyspaces/app") { r#"{"conflict":"lww"}"# } else { "{}" };
     let length = body.len();
@@ -54,7 +54,7 @@ fn ask(servers: &Servers, (method, path): (&str, &str), token: Option<&str>) -> 
 
 /// Lists all methods and paths in the server's own description, so that the test covers every endpoint.
 fn endpoints(servers: &Servers) -> Vec<(String, String)> {
-    let description = ask(servers, ("GET", "/v1/openapi.json"), None);
+    let description = ask(servers, "GET", "/v1/openapi.json", None);
     let description: Value = serde_json::from_str(&description.body).unwrap();
     let names = [("{keyspace}", "app"), ("{name}", "app"), ("{collection}", "c"), ("{key}", "k")];
     let mut endpoints = vec![("GET".to_owned(), "/metrics".to_owned())];
@@ -88,14 +88,14 @@ fn every_endpoint_refuses_missing_tokens_and_unrelated_grants() {
             continue;
         }
         for token in [None, Some("shoal_AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"), Some("a.b.c"), Some("")] {
-            let refused = ask(&servers, endpoint, token);
+            let refused = ask(&servers, method, path, token);
             assert_eq!((refused.status, &*refused.code()), (401, "unauthenticated"), "{endpoint:?} {token:?}");
         }
         // The items of a batch are refused one by one.
         if endpoint == ("POST", "/v1/batch") {
             continue;
         }
-        let answer = ask(&servers, endpoint, Some(other.trim()));
+        let answer = ask(&servers, method, path, Some(other.trim()));
         if to_all_known.contains(&endpoint) {
             assert!(answer.status < 300 && !answer.body.contains("\"app\""), "{endpoint:?}: {answer:?}");
         } else {
@@ -160,7 +160,7 @@ fn a_client_above_its_rate_limit_is_told_when_to_retry_and_does_so() {
     while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww"]).code != Some(0) {}
     let token = servers.run(0, &["token", "create", "busy", "--grant", "write:app"]).ok();
     let refused = loop {
-        let answer = ask(&servers, ("GET", "/v1/data/app/c/"), Some(token.trim()));
+        let answer = ask(&servers, "GET", "/v1/data/app/c/", Some(token.trim()));
         if answer.status != 200 {
             break answer;
         }
@@ -260,7 +260,7 @@ async fn thousands_of_idle_and_slow_connections_do_not_lock_out_other_clients() 
     let request = b"PUT /v1/data/app/c/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n1";
     for (round, bytes) in request.chunks(8).enumerate() {
         over_tcp.dribble(&servers, bytes);
-        assert_eq!(ask(&servers, ("GET", "/healthz"), None).status, 200);
+        assert_eq!(ask(&servers, "GET", "/healthz", None).status, 200);
         servers.run(0, &["put", "app/c/k", &round.to_string()]).ok();
         assert_eq!(servers.run(0, &["get", "app/c/k"]).ok(), format!("{round}\n"));
     }

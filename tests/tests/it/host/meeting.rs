@@ -21,7 +21,7 @@ pub(super) fn free_address() -> SocketAddr {
 }
 
 /// Configures one of two nodes that form a cluster together.
-fn one_of_two(data_dir: &Path, name: &str, (listen, seed): (SocketAddr, SocketAddr), secret_byte: u8) -> ServerConfig {
+fn one_of_two(data_dir: &Path, name: &str, listen: SocketAddr, seed: SocketAddr, secret_byte: u8) -> ServerConfig {
     ServerConfig {
         listen,
         seeds: vec![seed.to_string()],
@@ -51,8 +51,8 @@ pub(super) fn warns(status: &Status, of: &str) -> bool {
 async fn nodes_with_different_secrets_never_join_and_report_the_reason() {
     let data = tempfile::tempdir().unwrap();
     let (at_a, at_b) = (free_address(), free_address());
-    let a = Server::start(one_of_two(&data.path().join("a"), "a", (at_a, at_b), 1)).await.unwrap();
-    let b = Server::start(one_of_two(&data.path().join("b"), "b", (at_b, at_a), 2)).await.unwrap();
+    let a = Server::start(one_of_two(&data.path().join("a"), "a", at_a, at_b, 1)).await.unwrap();
+    let b = Server::start(one_of_two(&data.path().join("b"), "b", at_b, at_a, 2)).await.unwrap();
     for (server, other) in [(&a, at_b), (&b, at_a)] {
         let status = status_when(server, |status| warns(status, ANOTHER_SECRET)).await;
         assert!(warns(&status, &format!("seed {other}: ")), "{status:?}");
@@ -71,7 +71,7 @@ async fn nodes_with_different_secrets_never_join_and_report_the_reason() {
 async fn a_node_with_another_secret_does_not_join_a_running_cluster() {
     let data = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(3).await.unwrap();
-    let stranger = one_of_two(data.path(), "a", (free_address(), cluster.address(0)), 1);
+    let stranger = one_of_two(data.path(), "a", free_address(), cluster.address(0), 1);
     let stranger = Server::start(stranger).await.unwrap();
     status_when(&stranger, |status| warns(status, ANOTHER_SECRET)).await;
     for index in 0..3 {
@@ -83,8 +83,8 @@ async fn a_node_with_another_secret_does_not_join_a_running_cluster() {
 async fn a_node_with_the_same_secret_but_another_cluster_reports_the_reason() {
     let data = tempfile::tempdir().unwrap();
     let (at_a, at_b) = (free_address(), free_address());
-    let a = one_of_two(&data.path().join("a"), "a", (at_a, at_b), 1);
-    let b = one_of_two(&data.path().join("b"), "b", (at_b, at_a), 1);
+    let a = one_of_two(&data.path().join("a"), "a", at_a, at_b, 1);
+    let b = one_of_two(&data.path().join("b"), "b", at_b, at_a, 1);
     let a = Server::start(a).await.unwrap();
     let b = Server::start(ServerConfig { cluster: "another".to_owned(), ..b }).await.unwrap();
     for (server, other) in [(&a, &b), (&b, &a)] {
@@ -98,10 +98,10 @@ async fn a_node_with_the_same_secret_but_another_cluster_reports_the_reason() {
 async fn a_seed_that_starts_later_is_found() {
     let data = tempfile::tempdir().unwrap();
     let (at_a, at_b) = (free_address(), free_address());
-    let a = Server::start(one_of_two(&data.path().join("a"), "a", (at_a, at_b), 1)).await.unwrap();
+    let a = Server::start(one_of_two(&data.path().join("a"), "a", at_a, at_b, 1)).await.unwrap();
     status_when(&a, |status| warns(status, &format!("seed {at_b}: "))).await;
     // This node has only itself as a seed, so the other one must try again.
-    let b = Server::start(one_of_two(&data.path().join("b"), "b", (at_b, at_b), 1)).await.unwrap();
+    let b = Server::start(one_of_two(&data.path().join("b"), "b", at_b, at_b, 1)).await.unwrap();
     assert!(a.serves().await && b.serves().await);
     status_when(&a, |status| !warns(status, "seed ")).await;
 }
@@ -110,11 +110,11 @@ async fn a_seed_that_starts_later_is_found() {
 async fn a_seed_is_found_once_its_certificate_is_corrected() {
     let data = tempfile::tempdir().unwrap();
     let (at_a, at_b) = (free_address(), free_address());
-    let a = Server::start(one_of_two(&data.path().join("a"), "a", (at_a, at_b), 1)).await.unwrap();
-    let wrong = Server::start(one_of_two(&data.path().join("wrong"), "b", (at_b, at_b), 2)).await.unwrap();
+    let a = Server::start(one_of_two(&data.path().join("a"), "a", at_a, at_b, 1)).await.unwrap();
+    let wrong = Server::start(one_of_two(&data.path().join("wrong"), "b", at_b, at_b, 2)).await.unwrap();
     status_when(&a, |status| warns(status, ANOTHER_SECRET)).await;
     wrong.kill().await;
-    let b = Server::start(one_of_two(&data.path().join("b"), "b", (at_b, at_b), 1)).await.unwrap();
+    let b = Server::start(one_of_two(&data.path().join("b"), "b", at_b, at_b, 1)).await.unwrap();
     assert!(a.serves().await && b.serves().await);
     status_when(&a, |status| !warns(status, "seed ")).await;
 }
@@ -139,8 +139,8 @@ async fn any_two_nodes_find_each_other_again_in_any_order_without_the_third() {
 async fn weights_reach_the_first_layout() {
     let data = tempfile::tempdir().unwrap();
     let (at_a, at_b) = (free_address(), free_address());
-    let a = one_of_two(&data.path().join("a"), "a", (at_a, at_a), 1);
-    let b = one_of_two(&data.path().join("b"), "b", (at_b, at_a), 1);
+    let a = one_of_two(&data.path().join("a"), "a", at_a, at_a, 1);
+    let b = one_of_two(&data.path().join("b"), "b", at_b, at_a, 1);
     let a = Server::start(ServerConfig { weight: 30, ..a }).await.unwrap();
     let b_data = ServerConfig { weight: 70, ..b };
     let b = Server::start(b_data.clone()).await.unwrap();

@@ -46,7 +46,8 @@ pub(in super::super) struct Page {
 
 impl Page {
     /// Completes the handshake.
-    pub(in super::super) async fn welcomed(Open(stream, beside): Open) -> Self {
+    pub(in super::super) async fn welcomed(open: Open) -> Self {
+        let Open(stream, beside) = open;
         let frames = FrameReader::new(PEER_FRAME_BYTES_MAX);
         let mut page = Self { stream, beside, frames, asked_count: 0 };
         page.stream.write_all(&frame(FrameKind::Hello, 0, &client_hello(PROTOCOL_VERSIONS))).await.unwrap();
