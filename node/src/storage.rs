@@ -368,7 +368,8 @@ impl Store {
     /// They are dropped after each join, as flushes do: otherwise a loser could reappear until the next flush
     /// if the value that beat it is deleted by a later delta.
     fn with_memtables(&self, key: &RowKey, row: RowRead) -> (Cached, Context) {
-        let (entries, mut lost) = (self.memtables.entries(key), Context::default());
+        let entries = self.memtables.entries(key);
+        let mut lost = Context::default();
         let stored = match row {
             RowRead::Absent => None,
             RowRead::Found(stored) => Some(stored),

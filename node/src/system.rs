@@ -102,7 +102,8 @@ impl System {
     /// `stored` is damaged, or of a newer version.
     pub fn open(config: SystemConfig, stored: Option<&[u8]>) -> Result<Self, StateError> {
         let state = stored.map_or(Ok(SystemState::default()), SystemState::decode)?;
-        let (node, incarnation) = (config.node, config.incarnation);
+        let node = config.node;
+        let incarnation = config.incarnation;
         Ok(Self {
             was_newest: state.has_counted(node, incarnation),
             node,
@@ -433,7 +434,8 @@ impl System {
         out.extend(intended.into_iter().map(|(request, result)| SystemEffect::Intended { request, result }));
 
         if !self.copies.is_settled() && self.copies.persisting.is_none() {
-            let (version, state) = (self.copies.version, self.copies.working.clone());
+            let version = self.copies.version;
+            let state = self.copies.working.clone();
             out.push(SystemEffect::Persist { version, state: state.encode().into() });
             self.copies.persisting = Some((version, state));
         }
@@ -444,7 +446,8 @@ impl System {
     /// with one peer in turn.
     fn exchange(&mut self, now: Instant, out: &mut Vec<SystemEffect>) {
         self.peers.expire(now);
-        let (mine, round) = (self.copies.fingerprint, self.intents.round());
+        let mine = self.copies.fingerprint;
+        let round = self.intents.round();
         if self.copies.is_settled() && self.may_speak() {
             for to in self.peers.begin_push(mine, now) {
                 out.push(SystemEffect::Ask { to, round, ask: SystemAsk::Join(self.copies.bytes.clone()) });

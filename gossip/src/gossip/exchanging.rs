@@ -141,7 +141,8 @@ impl Gossip {
     /// Sends the requested descriptions that are known here, in as many messages as needed.
     pub(super) fn describe_to(&self, to: NodeId, nodes: &[NodeId], out: &mut Vec<Output>) {
         let new = || Draft::new(&self.own.claim(), &Body::Described, BYTES_MAX);
-        let (mut draft, mut is_empty) = (new(), true);
+        let mut draft = new();
+        let mut is_empty = true;
         for node in nodes {
             let (claim, description) = match self.roster.find(*node) {
                 Some(record) if record.is_described() => (record.claim, &record.description),

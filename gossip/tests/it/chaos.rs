@@ -49,7 +49,9 @@ impl Chaos {
 
     fn restart(&mut self, index: usize) {
         self.lives.push(index);
-        let (node, boot_nonce, now) = (NodeId(index as u64), self.lives.len() as u64, self.network.now());
+        let node = NodeId(index as u64);
+        let boot_nonce = self.lives.len() as u64;
+        let now = self.network.now();
         let list = simulation::gossip(&GossipConfig::default(), node, boot_nonce, now, boot_nonce);
         self.network.restart(index, list);
         // The member may be cut off now, so the messages that follow from meeting the seed may be lost.

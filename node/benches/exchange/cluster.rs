@@ -64,7 +64,9 @@ impl Keys {
         kinds: [(Kind, u32); K],
         end: impl Future<Output = T>,
     ) -> Outcome<([Measured; K], T)> {
-        let (is_over, start, cpu_before) = (Cell::new(false), Instant::now(), cpu().others);
+        let is_over = Cell::new(false);
+        let start = Instant::now();
+        let cpu_before = cpu().others;
         let all = join_all(kinds.map(|(kind, count)| join_all((0..count).map(|_| self.closed_loop(kind, &is_over)))));
         let end = async {
             let end = end.await;
@@ -72,7 +74,8 @@ impl Keys {
             end
         };
         let (done, end) = join(all, end).await;
-        let (time, cpu) = (start.elapsed(), cpu().others - cpu_before);
+        let time = start.elapsed();
+        let cpu = cpu().others - cpu_before;
 
         let mut measured = Vec::new();
         for loops in done {
@@ -92,7 +95,8 @@ impl Keys {
         let mut bytes = vec![0; self.value_bytes.max(8)];
         rng.fill_bytes(&mut bytes);
 
-        let (mut latencies, mut errors) = (Vec::new(), 0);
+        let mut latencies = Vec::new();
+        let mut errors = 0;
         while !is_over.get() {
             let key = &self.keys[rng.next_u64() as usize % self.keys.len()];
             let start = Instant::now();

@@ -138,7 +138,8 @@ impl Pair {
                     }
                 }
                 Todo::Stored(done) => {
-                    let (now, mut effects) = (self.clock(), Vec::new());
+                    let now = self.clock();
+                    let mut effects = Vec::new();
                     self.sides[index].replica.stored(now, done, &mut effects);
                     self.todo.extend(effects.into_iter().map(|effect| (index, Todo::Replica(effect))));
                 }
@@ -201,7 +202,8 @@ impl Pair {
             PeerRequest::Repair(ask) => ask,
             PeerRequest::Replica(request) => {
                 let partition = request.partition(CLASS);
-                let (now, mut effects) = (Now { instant: self.now, wall: WallTime(1_800_000_000_000) }, Vec::new());
+                let now = Now { instant: self.now, wall: WallTime(1_800_000_000_000) };
+                let mut effects = Vec::new();
                 side.replica.ask(now, Question { from, deadline, partition, request }, &mut effects);
                 return self.todo.extend(effects.into_iter().map(|effect| (at, Todo::Replica(effect))));
             }
@@ -233,7 +235,8 @@ impl Pair {
     }
 
     fn finish_flushes(&mut self, index: usize) {
-        let (side, mut effects) = (&mut self.sides[index], Vec::new());
+        let side = &mut self.sides[index];
+        let mut effects = Vec::new();
         let through = side.replica.store().flushed_through();
         let done: Vec<_> = side.flushes.extract_if(.., |_, lsn| *lsn <= through).collect();
         done.into_iter().for_each(|(question, _)| side.server.flushed(question, &mut effects));
@@ -261,7 +264,8 @@ impl Pair {
     }
 
     fn stored(&mut self, index: usize, event: RepairEvent) {
-        let (side, mut effects) = (&mut self.sides[index], Vec::new());
+        let side = &mut self.sides[index];
+        let mut effects = Vec::new();
         match event {
             RepairEvent::Digests { partition, digests } => side.server.digests_read(partition, &digests, &mut effects),
             RepairEvent::Partitions { partitions } => side.server.listed(CellId::HOME, partitions, &mut effects),

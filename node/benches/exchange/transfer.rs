@@ -79,19 +79,23 @@ pub(crate) async fn run(options: &Options) -> Outcome<()> {
 fn load(options: &Options) -> Outcome<Moved> {
     let rows = rows(options, options.cluster_keys)?;
     let mut pair = Pair::open()?;
-    let (start, cpu_before) = (Instant::now(), cpu().all);
+    let start = Instant::now();
+    let cpu_before = cpu().all;
     for chunk in rows.chunks(INGEST_ROWS) {
         pair.load(chunk)?;
     }
     let bytes = rows.iter().map(|(key, object)| (key.as_bytes().len() + object.len()) as u64).sum();
-    let (time, cpu) = (start.elapsed() / 2, (cpu().all - cpu_before) / 2);
+    let time = start.elapsed() / 2;
+    let cpu = (cpu().all - cpu_before) / 2;
     Ok(Moved { waited: Duration::ZERO, rows: rows.len() as u64, bytes, time, cpu })
 }
 
 /// Adds a node and waits until it has all of its data and the older layout is retired.
 async fn join(cluster: &mut Cluster, limits: ServerLimits) -> Outcome<Moved> {
     let newcomer = cluster.add(limits).await?;
-    let (joined, mut begun, mut now) = (Instant::now(), None, status(cluster, newcomer).await?);
+    let joined = Instant::now();
+    let mut begun = None;
+    let mut now = status(cluster, newcomer).await?;
     // The older layout can be retired earlier, because two of three new holders are enough for that.
     while figure(&now, "repair_keys_transfer")? == 0
         || figure(&now, "layouts")? > 1

@@ -71,10 +71,13 @@ pub(crate) fn puts(
     mut next: impl FnMut() -> Option<Outcome<Put>>,
 ) -> Outcome<Measured> {
     system.settle()?;
-    let (usage, written) = (Usage::now(), system.written());
+    let usage = Usage::now();
+    let written = system.written();
     let start = Instant::now();
     let (mut in_flight, mut held) = (VecDeque::<Waiting>::new(), BTreeMap::<(Instant, u64), Instant>::new());
-    let (mut idle, mut taken, mut done) = (writers as u64, 0, 0);
+    let mut idle = writers as u64;
+    let mut taken = 0;
+    let mut done = 0;
     let mut latency = Histogram::new_with_bounds(1, LATENCY_MICROS_MAX, 3)?;
     let mut is_over = false;
 
@@ -113,7 +116,8 @@ pub(crate) fn puts(
 
     let time = start.elapsed();
     system.settle()?;
-    let (usage, written) = (Usage::now().since(usage), system.written().since(written));
+    let usage = Usage::now().since(usage);
+    let written = system.written().since(written);
     Ok(Measured { count: done, time, latency, usage, written })
 }
 

@@ -62,7 +62,8 @@ impl RedbAlone {
     /// Reads random keys. This is the best case: many readers share a transaction, and the bytes are not
     /// decoded.
     pub(crate) fn reads(&self, keys: &mut Keys, readers: usize, time: Duration) -> Outcome<Reads> {
-        let (before, start) = (Usage::now(), Instant::now());
+        let before = Usage::now();
+        let start = Instant::now();
         let mut count = 0;
         while start.elapsed() < time {
             let table = self.database.begin_read()?.open_table(TABLE)?;
@@ -91,7 +92,8 @@ fn insert<'a>(database: &Database, pairs: impl Iterator<Item = (&'a [u8], &'a [u
 pub(crate) fn raw_log(disk: &CountedDisk) -> Outcome<GroupCommit> {
     let options = LogOptions::default();
     let (mut log, _) = Log::open(disk, 1, Lsn(0), options, &mut |_| {})?;
-    let (own, mut released) = (disk.clone(), 0);
+    let own = disk.clone();
+    let mut released = 0;
     let commit = move |group: &[LogRecord]| {
         log.append(&own, group)?;
         if log.position() - released >= options.segment_bytes {

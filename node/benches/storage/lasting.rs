@@ -97,16 +97,19 @@ pub(crate) fn run(directory: &Path, options: &Options) -> Outcome<Lasting> {
 fn load(directory: &Path, path: &Path, keys: &mut Keys, options: &Options) -> Outcome<Load> {
     let order = keys.in_row_order(0);
     let mut store = ShoalStore::open(&disk(path)?, Memory::of_a_node())?;
-    let (before, start) = (store.written(), Instant::now());
+    let before = store.written();
+    let start = Instant::now();
     store.load(keys, &order)?;
-    let (sorted_time, sorted_written) = (start.elapsed(), store.written().since(before));
+    let sorted_time = start.elapsed();
+    let sorted_written = store.written().since(before);
     drop(store);
 
     let random_path = directory.join("random");
     let mut random_keys = Keys::new(options.keys, options.value_bytes, 0);
     let mut order = random_keys.shuffled().into_iter();
     let mut store = ShoalStore::open(&disk(&random_path)?, Memory::of_a_node())?;
-    let (before, start) = (store.written(), Instant::now());
+    let before = store.written();
+    let start = Instant::now();
     puts(&mut store, BUSY_WRITERS, End::Count(options.keys as u64), || Some(random_keys.put(order.next()?)))?;
     store.flush()?;
     let random_time = start.elapsed();
@@ -139,7 +142,8 @@ fn overwrite(path: &Path, keys: &mut Keys, options: &Options) -> Outcome<Overwri
         Some(keys.put(index))
     })?;
     store.flush()?;
-    let (written, flushed) = (store.written().since(before), store.flushed);
+    let written = store.written().since(before);
+    let flushed = store.flushed;
     drop(store);
     let (file_bytes, allocated_bytes) = (rows_bytes(path)?, allocated_bytes(path)?);
     Ok(Overwrites { times: options.overwrites, measured, written, flushed, file_bytes, allocated_bytes })
@@ -157,9 +161,11 @@ fn restart(path: &Path, options: &Options) -> Outcome<Restart> {
 /// Opens a store after a kill, puts once, and flushes the log.
 fn open(path: &Path, options: &Options) -> Outcome<Opening> {
     let mut keys = Keys::new(options.keys, options.value_bytes, options.generation);
-    let (usage, start) = (Usage::now(), Instant::now());
+    let usage = Usage::now();
+    let start = Instant::now();
     let mut store = ShoalStore::open(&disk(path)?, Memory::of_a_node())?;
-    let (open, cpu) = (start.elapsed(), Duration::from_nanos(Usage::now().since(usage).cpu_ns));
+    let open = start.elapsed();
+    let cpu = Duration::from_nanos(Usage::now().since(usage).cpu_ns);
     let ticket = store.put(keys.random_put()?)?.ticket;
     store.submit();
     while store.durable(None)? < ticket {

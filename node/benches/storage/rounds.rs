@@ -98,7 +98,8 @@ pub(crate) fn run(directory: &Path, options: &Options) -> Outcome<Rounds> {
     }
 
     for (who, (store, _)) in [(Who::Shoal, &mut systems.shoal), (Who::ShoalSmall, &mut systems.small)] {
-        let (usage, written) = (Usage::now(), store.written());
+        let usage = Usage::now();
+        let written = store.written();
         store.flush()?;
         let totals = rounds.totals.entry(who).or_default();
         totals.rows_cpu_ns += Usage::now().since(usage).rows_cpu_ns;

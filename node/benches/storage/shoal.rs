@@ -95,7 +95,8 @@ impl ShoalStore {
         store.set_digest_key(DigestKey([7; 32]), &mut out);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
         let counters = disk.counters();
-        let (events, flushed) = (Vec::new(), WriteVolume::default());
+        let events = Vec::new();
+        let flushed = WriteVolume::default();
         Ok(Self { store, threads, done, runtime, counters, out, events, flushes_under_way: 0, flushed })
     }
 
@@ -136,8 +137,12 @@ impl ShoalStore {
     /// Reads random keys with this many readers.
     pub(crate) fn reads(&mut self, keys: &mut Keys, readers: usize, time: Duration) -> Outcome<Reads> {
         self.settle()?;
-        let (before, start) = (Usage::now(), Instant::now());
-        let (mut count, mut hits, mut asked, mut idle) = (0, 0, 0_u64, readers);
+        let before = Usage::now();
+        let start = Instant::now();
+        let mut count = 0;
+        let mut hits = 0;
+        let mut asked = 0_u64;
+        let mut idle = readers;
         let mut waiting: BTreeMap<RowKey, usize> = BTreeMap::new();
         let mut is_over = false;
 

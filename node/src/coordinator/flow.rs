@@ -173,7 +173,8 @@ mod tests {
 
     #[test]
     fn long_questions_wait_for_answers_and_hold_up_neither_short_ones_nor_other_nodes() {
-        let (mut flow, mut out) = (Flow::new(), Vec::new());
+        let mut flow = Flow::new();
+        let mut out = Vec::new();
         let late = Instant(60_000_000);
         (1..=4).for_each(|number| flow.send(Instant(0), scan(number, NODES[0], late), &mut out));
         flow.send(Instant(0), scan(5, NODES[1], late), &mut out);
@@ -190,7 +191,8 @@ mod tests {
 
     #[test]
     fn an_unanswered_question_counts_until_its_deadline_or_until_its_node_is_lost() {
-        let (mut flow, mut out) = (Flow::new(), Vec::new());
+        let mut flow = Flow::new();
+        let mut out = Vec::new();
         (1..=2).for_each(|number| flow.send(Instant(0), scan(number, NODES[0], Instant(1_000)), &mut out));
         flow.send(Instant(0), scan(3, NODES[0], Instant(900)), &mut out);
         flow.send(Instant(0), scan(4, NODES[0], Instant(1_000_000)), &mut out);

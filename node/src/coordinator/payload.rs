@@ -47,7 +47,9 @@ impl Payload {
                 })
             }
             Self::Unbound { operation, observed, expires_at } => {
-                let (operation, expires_at, observed) = (operation.clone(), *expires_at, observed.clone());
+                let operation = operation.clone();
+                let expires_at = *expires_at;
+                let observed = observed.clone();
                 Some(match role {
                     WriteRole::Bind => ReplicaRequest::Bind { place, operation, expires_at, observed },
                     WriteRole::Admit | WriteRole::Apply | WriteRole::Hold { .. } => {

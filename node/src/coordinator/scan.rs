@@ -306,7 +306,8 @@ impl ScanPages {
         let (collection, key) = position;
         let place = Place { keyspace: self.scan.keyspace, collection: collection.clone(), key: key.clone() };
         for (node, object) in shown.iter().filter(|(_, object)| object != merged) {
-            let (place, delta) = (place.clone(), merged.delta_for(object).encode());
+            let place = place.clone();
+            let delta = merged.delta_for(object).encode();
             cx.notify(*node, ReplicaRequest::Apply { place, delta, cause: ApplyCause::ReadRepair });
         }
     }

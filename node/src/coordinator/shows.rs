@@ -115,7 +115,8 @@ mod tests {
     fn a_question_without_an_answer_holds_up_no_later_one() {
         let place =
             |number: usize| Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: number.to_string().into() };
-        let (mut shows, late) = (Shows::default(), Instant(60_000_000));
+        let mut shows = Shows::default();
+        let late = Instant(60_000_000);
         let mut ask = |now, number| shows.is_first(Instant(now), &show(NodeId(1), RequestId(number), late), &place(0));
         assert!(ask(0, 1) && !ask(1, 2));
         assert!(ask(late.0, 3), "the first may never be answered");
@@ -123,7 +124,8 @@ mod tests {
         assert_eq!(shows.answered(RequestId(3)), [RequestId(2)]);
 
         for number in 0..10 * OPEN_COUNT_MIN {
-            let (now, ask) = (Instant(number as u64 * 1_000_000), RequestId(number as u64));
+            let now = Instant(number as u64 * 1_000_000);
+            let ask = RequestId(number as u64);
             assert!(shows.is_first(now, &show(NodeId(1), ask, now), &place(number)));
         }
         assert!(shows.open.len() <= OPEN_COUNT_MIN && shows.leading.len() <= OPEN_COUNT_MIN);

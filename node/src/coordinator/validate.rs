@@ -82,7 +82,8 @@ pub(crate) fn quorum(
     standard: impl Fn(Numbers) -> u8,
 ) -> Result<(Tally, bool), RequestError> {
     let count = if Rule::EveryQuorum.is_broken() { 1 } else { usize::MAX };
-    let (mut layouts, mut weak) = (Vec::with_capacity(1 + rings.older().len()), false);
+    let mut layouts = Vec::with_capacity(1 + rings.older().len());
+    let mut weak = false;
     for ring in rings.iter().take(count) {
         let numbers = ring.numbers(partition.class);
         let needed = match asked {

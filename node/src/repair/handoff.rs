@@ -366,7 +366,8 @@ impl Handoff {
     /// Continues a job after a page was delivered.
     fn go_on(&mut self, now: Instant, id: JobId, out: &mut Vec<HandoffEffect>) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
-        let (target, partition) = (job.target, job.partition);
+        let target = job.target;
+        let partition = job.partition;
         match &mut job.source {
             JobSource::Feed { from, through, finished } => {
                 let is_caught_up = self.missed_writes.advance((target, partition), *from, *through, *finished);
@@ -467,7 +468,8 @@ mod tests {
 
     #[test]
     fn a_hint_waits_for_its_target_until_its_holder_leaves_and_another_node_takes_it_over() {
-        let (mut handoff, mut now) = (Handoff::new(HandoffLimits::default()), Instant(1_000_000));
+        let mut handoff = Handoff::new(HandoffLimits::default());
+        let mut now = Instant(1_000_000);
         let (target, heir) = (NodeId(5), NodeId(8));
         let partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 7 };
         handoff.reach(now, BTreeSet::from([heir]));
@@ -480,7 +482,8 @@ mod tests {
 
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
         let rows = vec![HandoffRow { place, delta: Bytes::new() }];
-        let (receivers, hold_for) = (vec![heir], Some(target));
+        let receivers = vec![heir];
+        let hold_for = Some(target);
         let page = HintsPage { rows, receivers, hold_for, next: None, is_damaged: false, at: Lsn(9) };
         let mut effects = Vec::new();
         handoff.hints_read(now, job, page, &mut effects);
@@ -496,7 +499,9 @@ mod tests {
 
     #[test]
     fn a_refusal_does_not_count_as_a_quick_delivery() {
-        let (mut handoff, mut now, target) = (Handoff::new(HandoffLimits::default()), Instant(1_000_000), NodeId(5));
+        let mut handoff = Handoff::new(HandoffLimits::default());
+        let mut now = Instant(1_000_000);
+        let target = NodeId(5);
         let partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 7 };
         handoff.reach(now, BTreeSet::from([target]));
         handoff.note_missed_write(now, target, partition, Lsn(0));

@@ -118,8 +118,12 @@ mod tests {
         #[test]
         fn a_target_without_a_cursor_has_every_change_it_missed(steps in steps()) {
             // For each key: the lsn of its last write, as in a feed; all its writes; the writes that the target has.
-            let (mut feed, mut writes, mut has) = ([0u64; 4], vec![Vec::new(); 4], vec![Vec::<u64>::new(); 4]);
-            let (mut missed_writes, mut lsn, mut reading) = (MissedWrites::default(), 0, None);
+            let mut feed = [0u64; 4];
+            let mut writes = vec![Vec::new(); 4];
+            let mut has = vec![Vec::<u64>::new(); 4];
+            let mut missed_writes = MissedWrites::default();
+            let mut lsn = 0;
+            let mut reading = None;
 
             for step in steps {
                 match step {

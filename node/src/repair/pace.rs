@@ -70,7 +70,8 @@ mod tests {
 
     #[test]
     fn the_window_shrinks_while_clients_slow_the_peer_down_and_grows_again_afterwards() {
-        let (ms, quick) = (Duration::from_millis(1), Duration::from_micros(1));
+        let ms = Duration::from_millis(1);
+        let quick = Duration::from_micros(1);
         let mut pace = Pace::default();
         run(&mut pace, quick, 2 * ms, 4_000);
         assert_eq!(pace.window(), WINDOW_MAX);

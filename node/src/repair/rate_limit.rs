@@ -73,7 +73,9 @@ mod tests {
 
     #[test]
     fn no_more_is_moved_than_the_rate_allows_and_no_wait_is_longer_than_needed() {
-        let (mut budget, mut now, mut taken) = (RateLimit::new(1_000, u64::MAX), Instant(5_000_000), 0);
+        let mut budget = RateLimit::new(1_000, u64::MAX);
+        let mut now = Instant(5_000_000);
+        let mut taken = 0;
         while now < Instant(15_000_000) {
             let ready_at = budget.ready_at(now);
             if ready_at == now {

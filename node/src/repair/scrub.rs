@@ -101,7 +101,8 @@ mod tests {
         let mut scrub = Scrub::new(Duration::from_secs(100));
         assert_eq!(scrub.next(Instant(0), held.iter().copied()), None);
         scrub.begin(Instant(0), Some(held[6]));
-        let (mut now, mut seen) = (Instant(0), Vec::new());
+        let mut now = Instant(0);
+        let mut seen = Vec::new();
         for _ in 0..10 {
             let partition = scrub.next(now, held.iter().copied()).unwrap();
             assert_eq!(scrub.next(now, held.iter().copied()), None);

@@ -249,7 +249,8 @@ impl<T: Clone> RowServer<T> {
                 self.finish(id, out);
             }
             Some(About::Nodes { level, nodes, .. }) => {
-                let (level, nodes) = (*level, std::mem::take(nodes));
+                let level = *level;
+                let nodes = std::mem::take(nodes);
                 if let Some(OpenQuery { from, .. }) = self.questions.remove(&id) {
                     answer_nodes(from, &tree, level, &nodes, out);
                 }
@@ -512,7 +513,8 @@ mod tests {
     #[test]
     fn a_few_partitions_are_read_at_a_time_until_all_are_known() {
         let mut server: RowServer<u8> = RowServer::new(1);
-        let (mut out, all) = (Vec::new(), (0..50).map(partition));
+        let mut out = Vec::new();
+        let all = (0..50).map(partition);
         server.ask(1, roots_of(0..50), &shown(0..50), &mut out);
         server.flushed(1, &mut out);
         server.listed(
@@ -538,7 +540,8 @@ mod tests {
     #[test]
     fn sizes_are_of_the_partitions_asked_about_once_every_cell_has_listed_its_own() {
         let mut server: RowServer<u8> = RowServer::new(2);
-        let (mut out, size) = (Vec::new(), Amount { keys: 3, bytes: 500 });
+        let mut out = Vec::new();
+        let size = Amount { keys: 3, bytes: 500 };
         server.ask(1, RepairAsk::Sizes, &shown([1, 2, 4]), &mut out);
         server.flushed(1, &mut out);
         assert!(matches!(&out[..], [ServeEffect::Flush { .. }, ServeEffect::List(_), ServeEffect::List(_)]));

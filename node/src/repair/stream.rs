@@ -103,7 +103,8 @@ impl RowStream {
         let PeerResponse::Rows { rows, finished } = response else { return Paged::Refused };
         let Some(keyspace) = self.keyspaces.first().copied() else { return Paged::Malformed };
 
-        let (mut page, mut bytes) = (Vec::with_capacity(rows.len()), 0);
+        let mut page = Vec::with_capacity(rows.len());
+        let mut bytes = 0;
         let after = After { row: rows.last().map(|(collection, key, _)| (collection.clone(), key.clone())), finished };
         for (collection, key, object) in rows {
             let place = Place { keyspace, collection, key };

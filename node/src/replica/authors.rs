@@ -82,7 +82,8 @@ impl Authors {
         let Some(away) = self.away.get_mut(key) else { return false };
         let before = away.len();
         away.retain(|(dot, _)| !context.covers(*dot));
-        let (is_back, is_empty) = (away.len() < before, away.is_empty());
+        let is_back = away.len() < before;
+        let is_empty = away.is_empty();
         if is_empty {
             self.away.remove(key);
         }
@@ -139,7 +140,8 @@ mod tests {
 
     #[test]
     fn an_author_binds_nothing_more_on_a_key_before_its_delta_is_back() {
-        let (mut authors, now) = (Authors::new(1), Instant(0));
+        let mut authors = Authors::new(1);
+        let now = Instant(0);
         let first = bind(&mut authors, now, "a").unwrap();
         let second = bind(&mut authors, now, "a").unwrap();
         assert_ne!(first.actor, second.actor);
@@ -156,7 +158,8 @@ mod tests {
 
     #[test]
     fn a_key_gets_other_authors_if_a_delta_does_not_come_back_and_other_keys_keep_theirs() {
-        let (mut authors, now) = (Authors::new(1), Instant(0));
+        let mut authors = Authors::new(1);
+        let now = Instant(0);
         let first = bind(&mut authors, now, "a").unwrap();
         let later = now + ABANDONED_AFTER + Duration::from_secs(1);
         let second = bind(&mut authors, later, "a").unwrap();

@@ -162,7 +162,8 @@ mod tests {
     fn continuing_from_a_healed_object_would_remove_lost_content_at_other_replicas() {
         let first = add(1, 5, 0, &Object::default());
         let second = add(2, 9, 5, &first);
-        let (healed, third_replica) = (first.clone(), merge(&first, &second));
+        let healed = first.clone();
+        let third_replica = merge(&first, &second);
         let elements = |object: &Object| {
             let View::Set(elements) = object.view(Conflict::Siblings, WallTime(0)) else { panic!("{object:?}") };
             elements.len()

@@ -61,7 +61,8 @@ mod tests {
         let of = |rows: &[(u64, &'static str, u64)]| {
             let mut census = Census::default();
             for (keyspace, collection, bytes) in rows {
-                let (keyspace, collection) = (KeyspaceId(*keyspace), Bytes::from_static(collection.as_bytes()));
+                let keyspace = KeyspaceId(*keyspace);
+                let collection = Bytes::from_static(collection.as_bytes());
                 census.count(&Place { keyspace, collection, key: Bytes::new() }, *bytes);
             }
             census.largest().map(|one| (one.keyspace.0, one.collection.clone(), one.rows_count, one.bytes))

@@ -84,7 +84,8 @@ mod tests {
             _ => Vec::new(),
         };
 
-        let (mut loads, mut out) = (Loads::new(StoreBudget { bytes: OBJECT_BYTES, log_bytes: 1 }), Vec::new());
+        let mut loads = Loads::new(StoreBudget { bytes: OBJECT_BYTES, log_bytes: 1 });
+        let mut out = Vec::new();
         (1..=4).chain(1..=4).for_each(|number| loads.want(&key(number), &mut out));
         assert_eq!((read(&mut out), loads.count), (vec![key(1), key(2)], 4));
 

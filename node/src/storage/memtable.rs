@@ -295,7 +295,8 @@ mod tests {
 
     #[test]
     fn an_entry_is_the_join_of_its_deltas_in_both_forms() {
-        let (mut memtable, mut joined) = (Memtable::default(), Object::default());
+        let mut memtable = Memtable::default();
+        let mut joined = Object::default();
         for lsn in 1..=2 * u64::from(ENCODED_JOINS_MAX) {
             join(&mut memtable, 7, lsn);
             joined.merge_into(&delta(lsn));
@@ -308,7 +309,8 @@ mod tests {
 
     #[test]
     fn an_entry_of_an_lww_keyspace_keeps_the_winner_and_reports_the_losers() {
-        let (mut memtable, mut lost_before) = (Memtable::default(), Context::default());
+        let mut memtable = Memtable::default();
+        let mut lost_before = Context::default();
         for lsn in 1..=2 * u64::from(ENCODED_JOINS_MAX) {
             let dot = |number| Dot { actor: Actor(100 + number), n: 1 };
             let mint = Mint { dot: dot(lsn), prev: 0, hlc: Hlc(lsn), total: None };

@@ -166,7 +166,8 @@ impl Memtables {
     pub(super) fn pressure(&self) -> f32 {
         let log_from = self.frozen.as_ref().map_or(self.active_from, |frozen| frozen.log_from);
         let log = (self.log_end - log_from) as f32 / self.budget.log_bytes as f32;
-        let (begin, full) = (self.budget.memtable_bytes_max(), self.budget.memtables_bytes_max());
+        let begin = self.budget.memtable_bytes_max();
+        let full = self.budget.memtables_bytes_max();
         let memory = self.bytes().saturating_sub(begin) as f32 / (full - begin) as f32;
         (2.0 * log - 1.0).max(memory).clamp(0.0, 1.0)
     }
@@ -198,7 +199,8 @@ mod tests {
 
     #[test]
     fn a_flush_gives_way_to_new_deltas_piece_by_piece_and_ends_with_replay_from() {
-        let (mut memtables, mut lsns) = (Memtables::new(BUDGET, Memtable::default()), 1..);
+        let mut memtables = Memtables::new(BUDGET, Memtable::default());
+        let mut lsns = 1..;
         fill(&mut memtables, &mut lsns, BUDGET.memtable_bytes_max());
         assert!(memtables.is_big() && memtables.pressure() <= 0.01);
 
@@ -211,7 +213,8 @@ mod tests {
 
         let (mut rows_count, mut pieces_count) = (0, 0);
         while let Some(piece) = memtables.next_piece(last) {
-            let (before, rows) = (memtables.bytes(), piece.rows);
+            let before = memtables.bytes();
+            let rows = piece.rows;
             assert!(memtables.next_piece(last).is_none(), "only one piece at a time");
             assert_eq!(
                 (piece.is_first, piece.replay_from.is_some()),

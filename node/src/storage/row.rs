@@ -51,7 +51,8 @@ pub(super) struct Row<'a> {
 
 impl<'a> Row<'a> {
     pub(super) fn encode(&self, key: &[u8]) -> Vec<u8> {
-        let (lsn, digest) = (self.lsn.0.to_be_bytes(), self.digest.0.to_be_bytes());
+        let lsn = self.lsn.0.to_be_bytes();
+        let digest = self.digest.0.to_be_bytes();
         seal(SealedKind::Row, key, &[&[ROW_VERSION, u8::from(self.partial)], &lsn, &digest, self.object])
     }
 

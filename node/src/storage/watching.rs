@@ -136,7 +136,8 @@ impl Store {
         let id = WatchId { partition, number: self.watches.next };
         // Deltas that are joined but not synced yet would be missing in a page read now, so wait for them.
         let joined = self.progress.given();
-        let (key, is_collection) = (RowKey::new(partition, place), place.key.is_empty());
+        let key = RowKey::new(partition, place);
+        let is_collection = place.key.is_empty();
         let watch = FeedWatch { key, is_collection, through: after, joined, is_asleep: false };
         self.watches.by_partition.entry(partition).or_default().insert(id, watch);
         self.watches.due.insert((joined, id));
@@ -169,7 +170,9 @@ impl Store {
             self.watches.due.remove(&due);
             let (_, id) = due;
             let Some(after) = self.watches.get(id).map(|watch| watch.through) else { continue };
-            let (partition, rows_max, bytes_max) = (id.partition, KEYS_MAX, PAGE_BYTES);
+            let partition = id.partition;
+            let rows_max = KEYS_MAX;
+            let bytes_max = PAGE_BYTES;
             let request = FeedRequest { id: FeedId(0), partition, after, rows_max, bytes_max };
             let feed = self.feed(request, out);
             self.watches.reading.insert(feed, id);

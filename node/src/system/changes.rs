@@ -195,7 +195,9 @@ impl Changes {
             Err(error) => Some(Err(error)),
             Ok((info, None)) => Some(Ok(info)),
             Ok((info, Some(step))) => {
-                let (request, deadline, stored) = (change.request, change.deadline, BTreeMap::new());
+                let request = change.request;
+                let deadline = change.deadline;
+                let stored = BTreeMap::new();
                 self.pending.push(PendingChange { request, deadline, info, step, stored, is_answered: false });
                 None
             }

@@ -195,7 +195,8 @@ impl From<&KeyspaceRecord> for WireRecord {
 
 impl From<WireRecord> for KeyspaceRecord {
     fn from(wire: WireRecord) -> Self {
-        let (quorum, ttl_s) = (wire.quorum, wire.ttl_s);
+        let quorum = wire.quorum;
+        let ttl_s = wire.ttl_s;
         Self {
             name: wire.name,
             created_as: wire.created_as,

@@ -165,7 +165,8 @@ impl Formation {
     }
 
     fn first_layout(&self, peers: &SystemPeers) -> Layout {
-        let (mut intent, mut stores) = (Intent::default(), BTreeMap::new());
+        let mut intent = Intent::default();
+        let mut stores = BTreeMap::new();
         for (node, role, store) in self.members(peers) {
             intent.nodes.insert(node, role);
             stores.insert(node, StoreMark::first(store));

@@ -233,7 +233,8 @@ impl World {
 
     fn greet(&mut self, me: usize, other: usize) {
         if self.machines[other].system.is_some() {
-            let (node, incarnation) = (node_id(other), self.incarnation(other));
+            let node = node_id(other);
+            let incarnation = self.incarnation(other);
             self.handle(me, SystemInput::PeerUp { node, role: NodeRole::active("z"), incarnation });
             if other == self.setup.seed_node {
                 self.handle(me, SystemInput::SeedFound { seed: SEED.into(), node });
@@ -264,7 +265,8 @@ impl World {
 
     /// Proves the store's state after a delay, as members need time to answer whether they know more of it.
     fn prove(&mut self, node: usize) {
-        let (when, boot) = (Instant(self.now.0 + self.below(400_000)), self.machines[node].boot);
+        let when = Instant(self.now.0 + self.below(400_000));
+        let boot = self.machines[node].boot;
         self.at(when, Event::Input { to: node, boot, input: SystemInput::Proven });
     }
 
@@ -273,7 +275,8 @@ impl World {
             SystemEffect::Persist { version, state } => {
                 assert!(self.machines[node].writing.is_none(), "two writes are open");
                 self.machines[node].writing = Some(state.clone());
-                let (when, boot) = (Instant(self.now.0 + self.below(30_000)), self.machines[node].boot);
+                let when = Instant(self.now.0 + self.below(30_000));
+                let boot = self.machines[node].boot;
                 self.at(when, Event::Synced { node, boot, version, state });
             }
             SystemEffect::Ask { to, round, ask } => {

@@ -229,7 +229,8 @@ mod tests {
     }
 
     fn change(state: &mut SystemState, me: u64, step: u64, rng: &mut ChaCha8Rng) {
-        let (node, store) = (NodeId(me), Actor(me * 100 + rng.next_u64() % 2));
+        let node = NodeId(me);
+        let store = Actor(me * 100 + rng.next_u64() % 2);
         let marker = Marker(Hlc(step), Actor(me));
         let ids: Vec<KeyspaceId> = state.keyspaces.records.keys().copied().collect();
         let some_id = (!ids.is_empty()).then(|| ids[(rng.next_u64() % ids.len() as u64) as usize]);
@@ -262,7 +263,8 @@ mod tests {
                 state.keyspaces.records.get_mut(&id).unwrap().set(change, marker);
             }
             (8, _) => {
-                let (name, grants) = (format!("c{me}"), vec![Grant::everywhere(Right::Read)]);
+                let name = format!("c{me}");
+                let grants = vec![Grant::everywhere(Right::Read)];
                 let proof = Proof::Token([(rng.next_u64() % 3) as u8; 32]);
                 let _ = state.credentials.add(Credential { name, proof, grants, expires_at: None });
             }

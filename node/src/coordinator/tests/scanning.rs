@@ -7,8 +7,12 @@ use super::*;
 #[test]
 fn a_short_page_passes_many_deleted_rows_in_few_questions() {
     let mut scene = Scene::new();
-    let (scope, prefix) = (ScanScope::Collection("c".into()), Bytes::new());
-    let (cursor, reverse, limit, values) = (None, false, 1, false);
+    let scope = ScanScope::Collection("c".into());
+    let prefix = Bytes::new();
+    let cursor = None;
+    let reverse = false;
+    let limit = 1;
+    let values = false;
     scene.start(DataRequest::Scan(Scan {
         keyspace: KeyspaceId(7),
         scope,

@@ -37,8 +37,12 @@ impl Scene {
 }
 
 fn scan() -> DataRequest {
-    let (scope, prefix) = (ScanScope::Collection("c".into()), Bytes::new());
-    let (cursor, reverse, limit, values) = (None, false, 10, true);
+    let scope = ScanScope::Collection("c".into());
+    let prefix = Bytes::new();
+    let cursor = None;
+    let reverse = false;
+    let limit = 10;
+    let values = true;
     DataRequest::Scan(Scan { keyspace: KeyspaceId(7), scope, prefix, cursor, reverse, limit, values, r: None })
 }
 

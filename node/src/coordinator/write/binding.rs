@@ -56,7 +56,8 @@ impl Write {
             let mut dots = Context::default();
             let ranges = unused.context().ranges().filter(|(actor, _, _)| actor == author);
             ranges.for_each(|(actor, lo, hi)| dots.insert_range(actor, lo, hi));
-            let (place, delta) = (self.place.clone(), Object::of_context(dots).encode());
+            let place = self.place.clone();
+            let delta = Object::of_context(dots).encode();
             cx.notify(node, ReplicaRequest::Apply { place, delta, cause: ApplyCause::Write });
         }
         if !self.is_unbound() {

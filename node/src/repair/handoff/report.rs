@@ -45,7 +45,9 @@ mod tests {
     #[test]
     fn hints_and_missed_writes_are_reported_until_they_are_delivered() {
         let mut handoff = Handoff::new(HandoffLimits::default());
-        let (now, a, b) = (Instant(0), NodeId(1), NodeId(2));
+        let now = Instant(0);
+        let a = NodeId(1);
+        let b = NodeId(2);
         let partition = |n| Partition { class: Class { n, r: 0, w: 0 }, index: 7 };
         handoff.admit(now, a, partition(0x83), 100);
         handoff.admit(now, a, partition(0x84), 50);

@@ -68,7 +68,9 @@ impl Meta {
     pub(super) fn read(&self) -> Result<(StoreIdentity, StoreLeases, BTreeMap<String, Bytes>), StoreFailure> {
         let transaction = self.database.begin_read().map_err(failed)?;
         let table = transaction.open_table(META).map_err(failed)?;
-        let (mut identity, mut leases, mut blobs) = (None, None, BTreeMap::new());
+        let mut identity = None;
+        let mut leases = None;
+        let mut blobs = BTreeMap::new();
         for item in table.iter().map_err(failed)? {
             let (name, value) = item.map_err(failed)?;
             let name = name.value();

@@ -61,7 +61,8 @@ impl Memtable {
         let entries = self.entries.range(partition_bounds(partition));
         let mut changes: Vec<_> = entries.map(|(key, entry)| (entry.lsn, key.clone())).collect();
         changes.sort_unstable_by_key(|(lsn, _)| *lsn);
-        let (len_max, bytes) = (2 * changes.len() + SPARE_MIN, changes.iter().map(|(_, key)| change_bytes(key)).sum());
+        let len_max = 2 * changes.len() + SPARE_MIN;
+        let bytes = changes.iter().map(|(_, key)| change_bytes(key)).sum();
         self.orders.bytes += bytes;
         self.orders.by_partition.insert(partition, Order { changes, len_max, bytes });
     }

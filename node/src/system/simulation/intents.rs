@@ -51,7 +51,8 @@ fn every_reachable_node_accepts_a_new_token_and_refuses_a_revoked_one() {
 fn a_new_token_does_not_wait_for_unreachable_nodes() {
     let mut world = formed_world(1, 3);
     world.crash(2);
-    let (token, began) = (credential(1), world.now);
+    let token = credential(1);
+    let began = world.now;
     assert_eq!(world.intend(0, IntentCommand::Register(token.clone())), Ok(()));
     assert!(world.now < began + Duration::from_secs(1), "the deadline is five seconds away");
     assert!(world.knows(1, &token));

@@ -13,7 +13,9 @@ fn name(text: &str) -> KeyspaceName {
 
 fn create(text: &str) -> KeyspaceCommand {
     let class = Class { n: 3, r: 0, w: 0 };
-    let (layout, conflict, quorum) = (KeyspaceLayout::Collection, Conflict::Siblings, QuorumMode::Strict);
+    let layout = KeyspaceLayout::Collection;
+    let conflict = Conflict::Siblings;
+    let quorum = QuorumMode::Strict;
     KeyspaceCommand::Create { name: name(text), spec: KeyspaceSpec { class, layout, conflict, quorum, ttl_s: None } }
 }
 

@@ -101,7 +101,9 @@ pub(super) fn read<D: Disk>(
     let next_epoch = candidates.last().map_or(1, |newest| newest.segment.epoch + 1);
 
     let mut replay = Replay { store_id, replay_from, visit, replayed: Replayed::default(), end: None };
-    let (mut full, mut free, mut tail) = (Vec::new(), Vec::new(), None);
+    let mut full = Vec::new();
+    let mut free = Vec::new();
+    let mut tail = None;
     for (index, Candidate { mut segment, header }) in candidates.clone().into_iter().enumerate() {
         if segment.bytes < 2 * BLOCK_BYTES as u64 {
             replay.report(&segment.name, segment.bytes, Damaged::Length);
@@ -196,7 +198,9 @@ impl Replay<'_> {
         }
 
         let content = content(&disk.open_log(&segment.name)?, segment.bytes)?;
-        let (epoch, mut end, mut last) = (segment.epoch, BLOCK_BYTES, None);
+        let epoch = segment.epoch;
+        let mut end = BLOCK_BYTES;
+        let mut last = None;
         self.end = Some((segment.name.clone(), end as u64));
         for (offset, group) in groups(&content, self.store_id).filter(|(_, group)| group.epoch == epoch) {
             self.group(segment, &group, offset > end);

@@ -94,7 +94,8 @@ impl BucketSums {
         table: &impl ReadableTable<&'static [u8], &'static [u8]>,
         partition: Partition,
     ) -> Result<(Self, Vec<u8>), StoreFailure> {
-        let (mut sums, mut damaged) = (Self::default(), Vec::new());
+        let mut sums = Self::default();
+        let mut damaged = Vec::new();
         for (group, buckets) in (0u8..).zip(sums.0.chunks_exact_mut(GROUP_BUCKETS)) {
             let key = group_key(partition, group);
             if let Some(sealed) = table.get(key.as_slice()).map_err(failed)? {

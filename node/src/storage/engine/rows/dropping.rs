@@ -32,10 +32,12 @@ impl RowsWriter {
         work: &DropRows,
         throttle: &mut dyn FnMut(CommittedChunk),
     ) -> Result<WriteVolume, StoreFailure> {
-        let (mut written, mut from) = (WriteVolume::default(), Some(work.extent.prefix()));
+        let mut written = WriteVolume::default();
+        let mut from = Some(work.extent.prefix());
         let drops = self.reader().at().drops + 1;
         while let Some(start) = from {
-            let (rows_max, is_first) = (self.bounds.rows_max, written.chunks == 0);
+            let rows_max = self.bounds.rows_max;
+            let is_first = written.chunks == 0;
             let (next, chunk) = self.commit(|transaction| {
                 if is_first {
                     mark_dropped(transaction, &work.extent, work.through)?;
@@ -65,7 +67,8 @@ fn drop_chunk(
 ) -> Result<(Option<Vec<u8>>, WriteVolume), StoreFailure> {
     let mut tables = RowTables::open(transaction)?;
     let mut written = WriteVolume { chunks: 1, ..WriteVolume::default() };
-    let (mut gone, mut gone_bytes) = (Vec::new(), 0);
+    let mut gone = Vec::new();
+    let mut gone_bytes = 0;
     let next = extract(&mut tables, work, start, rows_max, |key, value| {
         written.rows += 1;
         written.rows_bytes += key.len() as u64;
@@ -85,7 +88,8 @@ fn drop_chunk(
 
     match counted(&tables, partition)? {
         Some(counts) if counts.rows >= gone.len() as u64 && counts.bytes >= gone_bytes => {
-            let (rows, bytes) = (counts.rows - gone.len() as u64, counts.bytes - gone_bytes);
+            let rows = counts.rows - gone.len() as u64;
+            let bytes = counts.bytes - gone_bytes;
             let counts = RowCounts { rows, bytes, ..counts };
             cut(&mut tables, work, Some(counts), &mut written)?;
         }
@@ -111,7 +115,8 @@ fn extract(
     let end = successor(work.extent.prefix());
     let range = (Bound::Included(start), end.as_deref().map_or(Bound::Unbounded, Bound::Excluded));
     let is_unwanted = |key: &[u8], value: &[u8]| Row::decode(key, value).is_none_or(|row| row.lsn <= work.through);
-    let (mut count, mut last) = (0, Vec::new());
+    let mut count = 0;
+    let mut last = Vec::new();
     // Calling `remove` for each row would write the same page many times.
     let mut rows = tables.rows.extract_from_if::<&[u8], _>(range, is_unwanted).map_err(failed)?;
     for row in rows.by_ref().take(rows_max) {

@@ -139,7 +139,8 @@ impl Snapshot {
         let mut page = self.empty_page(partition, after)?;
         let (from, to) = (feed_key(partition, after), feed_key(partition, Lsn(u64::MAX)));
         let range = (Bound::Excluded(from.as_slice()), Bound::Included(to.as_slice()));
-        let (mut bytes, mut damaged) = (0, BTreeSet::new());
+        let mut bytes = 0;
+        let mut damaged = BTreeSet::new();
         for (examined, entry) in self.feed.range::<&[u8]>(range).map_err(failed)?.enumerate() {
             if page.rows.len() >= rows_max || bytes >= bytes_max || examined >= EXAMINED_MAX {
                 page.finished = false;

@@ -156,7 +156,8 @@ fn write_chunk<T: JoinSource>(
     bounds: Bounds,
 ) -> Result<(usize, WriteVolume), StoreFailure> {
     let mut tables = RowTables::open(transaction)?;
-    let (mut written, mut changes) = (WriteVolume::default(), Vec::new());
+    let mut written = WriteVolume::default();
+    let mut changes = Vec::new();
     let done = write_sorted(&mut tables.rows, rows, bounds.bytes_max, |row, beneath| {
         Ok(row.join(&rules, beneath)?.map(|joined| {
             written.rows += 1;

@@ -119,7 +119,8 @@ struct Beneath<'a> {
 
 impl<'a> Beneath<'a> {
     fn read(key: &RowKey, value: Option<&'a [u8]>) -> Self {
-        let (object, lsn) = (Object::default(), Lsn::default());
+        let object = Object::default();
+        let lsn = Lsn::default();
         let absent = Self { before: Before::Absent, bytes: 0, stored: None, object, lsn, partial: false };
         let Some(value) = value else { return absent };
         let bytes = key.as_bytes().len() + value.len();
@@ -139,7 +140,8 @@ impl<'a> Beneath<'a> {
 
     fn replaced_by<'k>(&self, key: &'k RowKey, object: &[u8], lsn: Lsn, rules: &RowRules<'_>) -> JoinedRow<'k> {
         let place = key.place();
-        let (lsn, digest) = (self.lsn.max(lsn), Digest::of_encoded(rules.digest_key, &place, object));
+        let lsn = self.lsn.max(lsn);
+        let digest = Digest::of_encoded(rules.digest_key, &place, object);
         let value = Row { lsn, digest, object, partial: self.partial }.encode(key.as_bytes());
         let bucket = super::digests::bucket_of(&place);
         let grown = (key.as_bytes().len() + value.len()) as i64 - self.bytes as i64;

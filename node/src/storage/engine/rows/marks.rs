@@ -25,7 +25,8 @@ pub(in crate::storage::engine) struct Marks(BTreeMap<String, Lsn>);
 impl Marks {
     /// Returns whether the record's row was dropped since.
     pub(in crate::storage::engine) fn is_dropped(&self, key: &RowKey, lsn: Lsn) -> bool {
-        let (partition, keyspace) = (key.partition(), key.keyspace());
+        let partition = key.partition();
+        let keyspace = key.keyspace();
         let extents = [None, Some(keyspace)].map(|keyspace| Extent { partition, keyspace });
         extents.iter().any(|extent| self.covers(|| dropped(extent), lsn))
     }

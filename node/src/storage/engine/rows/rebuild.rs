@@ -40,7 +40,9 @@ pub(super) fn rebuild(
     written: &mut WriteVolume,
 ) -> Result<(), StoreFailure> {
     let prefix = encode_partition(partition);
-    let (mut sums, mut bytes, mut by_lsn) = (BucketSums::default(), 0, BTreeMap::new());
+    let mut sums = BucketSums::default();
+    let mut bytes = 0;
+    let mut by_lsn = BTreeMap::new();
     for row in with_range(&prefix, |range| tables.rows.range::<&[u8]>(range)).map_err(failed)? {
         let (key, value) = row.map_err(failed)?;
         let Some(key) = RowKey::decode(key.value()) else { continue };

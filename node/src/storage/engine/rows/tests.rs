@@ -107,7 +107,9 @@ impl World {
         begin(&database, 1).unwrap();
         let mut writer = RowsWriter::open(database, 1, 0).unwrap();
         writer.bounds = BOUNDS;
-        let (model, damaged, spoiled) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
+        let model = BTreeMap::new();
+        let damaged = BTreeSet::new();
+        let spoiled = BTreeSet::new();
         Self { writer, model, damaged, spoiled, last_flush: None, dots: 0, lsn: 0 }
     }
 
@@ -174,9 +176,11 @@ impl World {
 
     /// Returns what a replay of the log restores of a memtable after a crash.
     fn replayed(&self, frozen: &Memtable) -> Memtable {
-        let (marks, mut replayed) = (self.writer.marks().unwrap(), Memtable::default());
+        let marks = self.writer.marks().unwrap();
+        let mut replayed = Memtable::default();
         for (key, entry) in frozen.iter() {
-            let (object, lsn) = (entry.object(), entry.lsn);
+            let object = entry.object();
+            let lsn = entry.lsn;
             let heals = entry.heals && marks.is_whole(key, lsn);
             replayed.join(key, Delta { object: &object, bytes: &object.encode(), lsn, heals });
         }
@@ -235,7 +239,8 @@ impl World {
     fn heal(&mut self, rows: &BTreeSet<usize>) {
         let mut frozen = Memtable::default();
         for row in rows {
-            let (key, lsn) = (row_key(*row), self.next_lsn());
+            let key = row_key(*row);
+            let lsn = self.next_lsn();
             let whole = self.model.entry(key.clone()).or_default();
             frozen.join(&key, Delta { object: whole, bytes: &whole.encode(), lsn, heals: true });
             self.damaged.remove(&key);
@@ -279,7 +284,8 @@ impl World {
     fn write(&mut self, row: usize, operation: u8) -> (RowKey, Object) {
         let key = row_key(row);
         let text = format!("\"{}\"", "x".repeat(usize::from(operation) * 3));
-        let (value, element) = (Value::json(text), Element::Int(i64::from(operation % 7)));
+        let value = Value::json(text);
+        let element = Element::Int(i64::from(operation % 7));
         let operation = match operation % 5 {
             0 => Operation::Delete,
             1 => Operation::AddSibling { value },

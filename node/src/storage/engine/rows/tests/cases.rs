@@ -100,7 +100,8 @@ fn the_feed_of_a_busy_row_is_trimmed_and_its_floor_rises() {
         world.step(Step::Flush(vec![(0, 2)]));
     }
     let partition = row_key(0).partition();
-    let (page, entries) = (world.feed(partition, 10), world.pairs(FEED).len() as u64);
+    let page = world.feed(partition, 10);
+    let entries = world.pairs(FEED).len() as u64;
     assert_eq!(entries, 2 + BOUNDS.feed_slack);
     assert_eq!((page.rows.len(), page.finished), (1, true));
     assert_eq!(page.floor, Lsn(page.rows[0].lsn.0 - entries));

@@ -28,7 +28,8 @@ impl World {
     /// Compares digests and feed with the table of rows.
     pub(super) fn check_rows(&self) {
         let mut sums: BTreeMap<(Partition, u16), Option<BucketDigest>> = BTreeMap::new();
-        let (mut listed, mut unlisted) = (BTreeMap::new(), BTreeSet::new());
+        let mut listed = BTreeMap::new();
+        let mut unlisted = BTreeSet::new();
         for (key, value) in self.pairs(ROWS) {
             let key = RowKey::decode(&key).unwrap();
             let bucket = u16::try_from(key.place().row_hash() >> 54).unwrap();
@@ -101,7 +102,9 @@ impl World {
         listed: &BTreeMap<(Partition, Lsn), (RowKey, Bytes)>,
         unlisted: &BTreeSet<RowKey>,
     ) {
-        let (mut after, mut floor, mut found) = (Lsn(0), Lsn(0), Vec::new());
+        let mut after = Lsn(0);
+        let mut floor = Lsn(0);
+        let mut found = Vec::new();
         loop {
             let page = self.reader().feed(partition, after, 2, 300).unwrap();
             assert!(page.damaged.iter().all(|key| unlisted.contains(key)));
