@@ -78,7 +78,6 @@ pub(crate) enum Malformed {
 }
 
 impl Message {
-    /// Decodes a message from `from`.
     pub(crate) fn decode(from: NodeId, bytes: &Bytes) -> Result<Self, Malformed> {
         if bytes.len() > BYTES_MAX {
             return Err(Malformed::TooLong { bytes: bytes.len() });

@@ -9,9 +9,15 @@ use shoal_protocol::id::NodeId;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Send this datagram. It may be lost; the list does not wait for an answer.
-    Packet { to: NodeId, bytes: Bytes },
+    Packet {
+        to: NodeId,
+        bytes: Bytes,
+    },
     /// Send this message on a stream of its own. It may be lost too; the list does not wait for an answer.
-    Message { to: NodeId, bytes: Bytes },
+    Message {
+        to: NodeId,
+        bytes: Bytes,
+    },
     /// A member is new or has a new description, which `member` returns. Comes before `Up`.
     Changed(NodeId),
     /// The member became alive.
@@ -20,7 +26,6 @@ pub enum Output {
     Suspect(NodeId),
     /// The member became down.
     Down(NodeId),
-    /// The member left.
     Left(NodeId),
     /// The member was removed from the list.
     Forgotten(NodeId),

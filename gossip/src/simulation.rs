@@ -42,7 +42,6 @@ pub trait Protocol {
 /// What a member does.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Sends bytes.
     Send {
         to: NodeId,
         bytes: Bytes,

@@ -55,7 +55,6 @@ pub const fn admits(pool_max: usize, taken: usize, own: usize, more: usize) -> b
 }
 
 impl Budget {
-    /// Creates a budget of `bytes_max`.
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
         Self(Arc::new(BudgetCounters { bytes_max, held: AtomicUsize::new(0), accounts: Mutex::default() }))

@@ -48,7 +48,6 @@ use crate::storage::{
 /// Output of a replica. `T` is the caller's name for a request.
 #[derive(Debug)]
 pub enum ReplicaEffect<T> {
-    /// Send an answer.
     Answer {
         to: T,
         response: PeerResponse,

@@ -58,7 +58,6 @@ use self::intents::Intents;
 use self::joining::Joining;
 use self::peers::SystemPeers;
 
-/// Configuration of the system state.
 #[derive(Clone, Debug)]
 pub struct SystemConfig {
     pub node: NodeId,

@@ -225,7 +225,6 @@ impl<P: Protocol> Network<P> {
         arrivals.into_iter().for_each(|(from, bytes)| self.arrive(from, index, bytes));
     }
 
-    /// Kills a member.
     pub fn kill(&mut self, index: usize) {
         self.seats[index].mode = Mode::Dead;
     }

@@ -48,7 +48,6 @@ impl Child {
         }
     }
 
-    /// Kills the child.
     pub(crate) fn kill(mut self) -> Outcome<()> {
         self.process.kill()?;
         self.process.wait()?;

@@ -47,7 +47,6 @@ pub(crate) enum End {
     Count(u64),
 }
 
-/// The measurements of one loop.
 pub(crate) struct Measured {
     pub(crate) count: u64,
     pub(crate) time: Duration,

@@ -33,7 +33,6 @@ pub enum Effect<T> {
 pub struct Ask<T> {
     /// The node to ask; can be this node.
     pub to: NodeId,
-    /// Identifies the question.
     pub ask: RequestId,
     /// When the answer becomes useless.
     pub deadline: Instant,

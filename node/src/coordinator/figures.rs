@@ -13,7 +13,6 @@ use shoal_protocol::peer::PeerResponse;
 
 use super::op::Op;
 
-/// The counts of a coordinator.
 #[derive(Clone, Debug, Default)]
 pub struct CoordinatorFigures {
     /// From the start of a read to its quorum.

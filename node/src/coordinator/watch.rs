@@ -67,7 +67,6 @@ impl ReplicaProgress {
 #[derive(Debug, Serialize, Deserialize)]
 struct Cursor {
     version: u8,
-    /// Hash of the watched place.
     place_hash: u64,
     marks: Marks,
 }

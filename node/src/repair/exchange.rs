@@ -51,7 +51,6 @@ struct Roots {
     pair: AnswerPair<Vec<Option<Root>>>,
 }
 
-/// The result for one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PartitionVerdict {
     /// Both sides are equal, or were made equal.

@@ -250,7 +250,6 @@ impl Handoff {
         self.give(now, id, out);
     }
 
-    /// Handles a page of hints.
     pub fn hints_read(&mut self, now: Instant, id: JobId, page: HintsPage, out: &mut Vec<HandoffEffect>) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
         let JobSource::Hints { through, next, .. } = &mut job.source else { return };

@@ -5,7 +5,6 @@ use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::id::{Lsn, NodeId, Partition};
 
-/// Limits of handoff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HandoffLimits {
     /// Most bytes of hints for one target.
@@ -113,7 +112,6 @@ pub enum DeliveryOutcome {
     Failed,
 }
 
-/// Statistics of handoff.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HandoffFigures {
     /// Hints that are not delivered yet.

@@ -12,7 +12,6 @@ use super::heal::Holding;
 use super::rate_limit::Moved;
 use crate::storage::{RowKey, VerifyReport};
 
-/// Settings of repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RepairConfig {
     /// Each partition is compared with every other holder once in this time. Milliseconds.
@@ -44,7 +43,6 @@ pub struct HeldData {
     pub keyspaces: BTreeMap<Class, BTreeSet<KeyspaceId>>,
 }
 
-/// Input of `Repair`.
 #[derive(Debug)]
 pub enum RepairInput {
     /// Time has passed `next_deadline`.
@@ -112,7 +110,6 @@ pub enum RepairEffect {
     NotPulled { partition: Partition, from: NodeId },
 }
 
-/// Progress of the wanted pulls.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PullProgress {
     pub wanted_count: usize,

@@ -77,7 +77,6 @@ impl Objects {
         (self.todo.is_empty() && self.cases.is_empty()).then_some(!self.has_failed)
     }
 
-    /// Returns the next question.
     pub(super) fn next(&mut self) -> Option<DescentStep> {
         if self.asks.is_empty() && self.cases.len() < CASES_MAX {
             let (key, found) = self.todo.pop_front()?;

@@ -14,7 +14,6 @@ use shoal_protocol::time::Instant;
 pub struct Moved {
     /// Bytes of objects, keys and hashes.
     pub bytes: u64,
-    /// Objects.
     pub objects: u64,
 }
 

@@ -26,10 +26,15 @@ pub type QuestionId = u64;
 /// Work that `RowServer` requests. Each variant names the function that takes the result.
 #[derive(Debug)]
 pub enum ServeEffect<T> {
-    /// Send an answer.
-    Answer { to: T, response: PeerResponse },
+    Answer {
+        to: T,
+        response: PeerResponse,
+    },
     /// Write what memtables hold of these partitions to the rows. Result: `flushed`.
-    Flush { question: QuestionId, partitions: Vec<Partition> },
+    Flush {
+        question: QuestionId,
+        partitions: Vec<Partition>,
+    },
     /// List the partitions of a cell that have rows. Result: `listed`.
     List(CellId),
     /// Read the digests of a partition. Result: `digests_read`.

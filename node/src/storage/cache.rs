@@ -107,7 +107,6 @@ impl<'a> ObjectRef<'a> {
         self.visible.held.object()
     }
 
-    /// Returns the canonical bytes.
     pub fn bytes(&mut self) -> Bytes {
         self.visible.held.bytes()
     }

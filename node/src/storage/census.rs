@@ -18,14 +18,12 @@ pub struct Census {
     run: Option<SizedCollection>,
 }
 
-/// Size of a collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SizedCollection {
     pub keyspace: KeyspaceId,
     pub collection: Bytes,
     /// Rows, including tombstones.
     pub rows_count: u64,
-    /// Bytes of the rows.
     pub bytes: u64,
 }
 

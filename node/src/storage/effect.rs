@@ -349,7 +349,6 @@ pub enum DiskSpace {
     None,
 }
 
-/// A page of a scan.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScanPage {
     /// In scan order, including vacant objects.
@@ -402,9 +401,7 @@ pub struct Recovered {
     pub memtable: Memtable,
     /// The room left on the disk.
     pub room: DiskSpace,
-    /// The state of the rows.
     pub rows: RowsAt,
-    /// The named blobs.
     pub blobs: BTreeMap<String, Bytes>,
     /// Log records that are missing or unreadable: acknowledged writes are lost here. The caller must begin a
     /// new incarnation and catch up before it serves requests.

@@ -7,7 +7,6 @@ use super::Store;
 pub struct Memory {
     /// Bytes of deltas that are not in the rows yet.
     pub memtables_bytes: u64,
-    /// Bytes of cached objects.
     pub cache_bytes: u64,
     /// Number of objects read from the rows because they were not cached.
     pub loads_count: u64,

@@ -62,7 +62,6 @@ enum EntryForm {
 }
 
 impl Memtable {
-    /// Joins `delta`.
     pub fn join(&mut self, key: &RowKey, delta: Delta<'_>) {
         self.join_and_drop(key, delta, None);
     }

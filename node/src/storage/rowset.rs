@@ -19,7 +19,6 @@ pub struct LoadedRow {
     pub row: RowRead,
 }
 
-/// Result of reading a row.
 #[derive(Clone, Debug)]
 pub enum RowRead {
     /// There is no row.
@@ -33,7 +32,6 @@ pub enum RowRead {
     },
 }
 
-/// Content of a row.
 #[derive(Clone, Debug)]
 pub struct StoredRow {
     /// Canonical bytes, which decode.
@@ -84,7 +82,6 @@ pub struct FeedRows {
     pub at: RowsAt,
 }
 
-/// One row of the feed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FeedRow {
     pub key: RowKey,
@@ -109,7 +106,6 @@ pub struct PartitionDigests {
     pub at: RowsAt,
 }
 
-/// Digest of one bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BucketDigest {
     /// Sum of the digests of its readable rows, modulo 2^128.
@@ -171,9 +167,7 @@ impl VerifyReport {
 pub struct WriteVolume {
     pub chunks: u64,
     pub rows: u64,
-    /// Bytes of rows.
     pub rows_bytes: u64,
-    /// Bytes of bucket digests.
     pub digests_bytes: u64,
     /// Bytes of the change feed and its counts.
     pub feed_bytes: u64,

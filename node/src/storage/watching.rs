@@ -16,7 +16,6 @@ use super::Store;
 use super::effect::{FeedId, FeedPage, FeedRequest, StoreEffect, StoreEvent};
 use super::key::RowKey;
 
-/// Identifies a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WatchId {
     partition: Partition,

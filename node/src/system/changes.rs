@@ -27,12 +27,19 @@ use super::state::SystemState;
 /// A client's command about a keyspace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyspaceCommand {
-    /// Create the keyspace.
-    Create { name: KeyspaceName, spec: KeyspaceSpec },
+    Create {
+        name: KeyspaceName,
+        spec: KeyspaceSpec,
+    },
     /// Change the settings that can be changed.
-    Set { name: KeyspaceName, change: KeyspaceChange },
+    Set {
+        name: KeyspaceName,
+        change: KeyspaceChange,
+    },
     /// Drop the keyspace, and every unfinished creation of that name, also those of nodes that are gone.
-    Drop { name: KeyspaceName },
+    Drop {
+        name: KeyspaceName,
+    },
 }
 
 /// Result of a change: the keyspace after the change (before it, for a drop), or the error.

@@ -22,7 +22,6 @@ use super::keys::ClusterKeys;
 use super::peers::SystemPeers;
 use super::state::SystemState;
 
-/// Configuration of forming a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FormationConfig {
     /// Number of members, this node included, that must be reachable before a layout is proposed.

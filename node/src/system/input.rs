@@ -137,7 +137,6 @@ pub enum SystemAsk {
     Join(Bytes),
 }
 
-/// Answer to a `SystemAsk`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SystemAnswer {
     /// The fingerprints are equal.

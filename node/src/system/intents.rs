@@ -37,10 +37,10 @@ pub enum IntentCommand {
     /// Publish all staged changes.
     Commit,
     /// Reassign the data of nodes whose stores are lost. No step waits for these stores any more.
-    GiveUp { nodes: Vec<NodeId> },
-    /// Register a credential.
+    GiveUp {
+        nodes: Vec<NodeId>,
+    },
     Register(Credential),
-    /// Revoke a credential.
     Revoke(CredentialId),
 }
 

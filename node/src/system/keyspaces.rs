@@ -21,7 +21,6 @@ use shoal_protocol::time::Hlc;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Marker(pub(super) Hlc, pub(super) Actor);
 
-/// One keyspace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct KeyspaceRecord {
     pub(super) name: KeyspaceName,

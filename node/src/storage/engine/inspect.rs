@@ -32,7 +32,6 @@ pub struct StoppedStore<'a, D: Disk> {
     pub blobs: BTreeMap<String, Bytes>,
 }
 
-/// Identity of a store.
 #[derive(Clone, Copy, Debug)]
 pub struct IdentityReport {
     /// Version of the data directory's format.
@@ -57,7 +56,6 @@ pub struct Inspection {
     pub segments: Vec<SegmentInfo>,
     /// Log records that are not in the rows.
     pub log_records_count: u64,
-    /// State of the rows.
     pub at: RowsAt,
     /// Partitions that have rows.
     pub partitions_count: u64,
@@ -76,7 +74,6 @@ pub struct Verification {
     pub rows: VerifyReport,
     /// Log records read.
     pub log_records_count: u64,
-    /// Damage in the log.
     pub log_damage: Vec<Damage>,
     /// Log records that do not contain a valid object.
     pub log_records_wrong: u64,

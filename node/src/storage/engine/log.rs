@@ -37,7 +37,6 @@ use segment::{Segment, SegmentHeader, Unfinished};
 pub use block::{BLOCK_BYTES, Blocks};
 pub use replay::{Damage, Damaged, Replayed};
 
-/// Settings of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogOptions {
     /// Length of a segment in bytes: whole blocks, at least two.
@@ -50,7 +49,6 @@ impl Default for LogOptions {
     }
 }
 
-/// Use of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SegmentState {
     /// No data in it is needed.

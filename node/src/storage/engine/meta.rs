@@ -24,7 +24,6 @@ const IDENTITY: &str = "identity";
 const LEASES: &str = "leases";
 const BLOB: &str = "blob/";
 
-/// Identity of the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct StoreIdentity {
     pub(super) format: u32,

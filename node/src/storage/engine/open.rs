@@ -29,7 +29,6 @@ use super::{Engine, guarded};
 /// Format version of the data directory that this version reads and writes.
 pub(super) const FORMAT: u32 = 2;
 
-/// Options for opening a store.
 #[derive(Clone, Copy, Debug)]
 pub struct OpenOptions {
     pub node: NodeId,
@@ -255,7 +254,6 @@ fn check_identity(meta: &Meta, identity: StoreIdentity, options: &OpenOptions) -
     }
 }
 
-/// Result of replaying the log.
 struct ReplayedLog {
     memtable: Memtable,
     damaged_records: usize,

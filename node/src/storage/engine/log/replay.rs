@@ -40,7 +40,6 @@ pub struct Damage {
     pub what: Damaged,
 }
 
-/// Kinds of damage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Damaged {
     /// A segment's header. Its groups were read without it.

@@ -30,7 +30,6 @@ pub(super) struct Segment {
     pub(super) records: Option<(Lsn, Lsn)>,
 }
 
-/// Header of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentHeader {
     pub(super) store_id: u64,

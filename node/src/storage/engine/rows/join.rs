@@ -31,7 +31,6 @@ pub(super) struct JoinedRow<'a> {
     pub(super) change: RowChange<'a>,
 }
 
-/// Change of one row.
 #[derive(Clone, Debug)]
 pub(super) struct RowChange<'a> {
     pub(super) key: &'a RowKey,

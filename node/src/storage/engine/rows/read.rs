@@ -20,7 +20,6 @@ use super::snapshot::Snapshot;
 use super::with_range;
 
 impl Snapshot {
-    /// Performs a `Load`.
     pub(in crate::storage) fn load(&self, keys: Vec<RowKey>) -> Result<StoreDone, StoreFailure> {
         let mut rows = Vec::with_capacity(keys.len());
         for key in keys {
@@ -31,7 +30,6 @@ impl Snapshot {
         Ok(StoreDone::Loaded { rows, at: self.at })
     }
 
-    /// Performs a `Scan`.
     pub(in crate::storage) fn scan(&self, request: &ScanRequest) -> Result<ScannedRows, StoreFailure> {
         let mut page = ScannedRows { id: request.id, rows: Vec::new(), nameless_count: 0, finished: true, at: self.at };
         if request.range.is_empty() {

@@ -20,11 +20,9 @@ pub(in crate::storage) struct Snapshot {
     pub(super) feed: ReadBytes,
     pub(super) counts: ReadBytes,
     pub(super) store_id: u64,
-    /// State of the rows.
     pub(in crate::storage) at: RowsAt,
 }
 
-/// A readable table of bytes.
 pub(super) type ReadBytes = ReadOnlyTable<&'static [u8], &'static [u8]>;
 
 impl Snapshot {
