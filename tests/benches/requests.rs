@@ -14,6 +14,7 @@ async fn run() -> Outcome<()> {
     let mut requests = Requests::start(KEYS_COUNT).await?;
     println!("{KEYS_COUNT} keys, {ROUNDS_COUNT} rounds");
     println!("{:<20}{:>8}{:>10}{:>10}{:>14}{:>16}", "", "CLIENTS", "OPS/S", "CPU us", "RATIO OF OPS", "CPU OF AN ECHO");
+
     for in_flight in [64, 256] {
         let mut rounds = Vec::new();
         for _ in 0..ROUNDS_COUNT {
@@ -23,6 +24,7 @@ async fn run() -> Outcome<()> {
             }
             rounds.push(round);
         }
+
         let lines = [
             (ECHO, "echo", ECHO),
             (GET, "get / echo", ECHO),

@@ -91,7 +91,8 @@ impl Requests {
     /// # Errors
     /// An operation failed.
     pub async fn take(&mut self, turn: Turn, in_flight: u64, count: u64) -> Outcome<Spent> {
-        let (start, cpu) = (Instant::now(), process_cpu());
+        let start = Instant::now();
+        let cpu = process_cpu();
         match turn {
             Turn::Put | Turn::Get => self.ask(turn, in_flight, count).await?,
             Turn::Echo => self.echo.run(in_flight, count).await?,

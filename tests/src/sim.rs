@@ -133,7 +133,9 @@ impl Sim {
         let share = scenario.steps / scenario.clients;
         let clients = (0..scenario.clients).map(|index| Client::new(index, world.skew(), share)).collect();
         let admin = Admin::new(scenario.clients);
-        let (history, watchers, watches) = (History::default(), Vec::new(), options.watches);
+        let history = History::default();
+        let watchers = Vec::new();
+        let watches = options.watches;
         Self { scenario, world, history, clients, admin, watchers, watches, is_stormy: false }
     }
 
@@ -148,6 +150,7 @@ impl Sim {
                 return;
             }
         }
+
         if self.watches {
             self.begin_watches();
         }
@@ -161,6 +164,7 @@ impl Sim {
         if let Some(story) = story {
             self.tell(story);
         }
+
         self.work();
         self.end();
     }
@@ -208,7 +212,8 @@ impl Sim {
     }
 
     fn happen(&mut self, outside: Outside) {
-        let (world, history) = (&mut self.world, &mut self.history);
+        let world = &mut self.world;
+        let history = &mut self.history;
         match outside {
             Outside::Answer { client, attempt, outcome } if client > self.clients.len() => {
                 self.watchers[client - self.clients.len() - 1].answered(world, attempt, *outcome);

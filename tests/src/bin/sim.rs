@@ -71,13 +71,15 @@ fn play(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
     let Arguments { seed, count, jobs, steps, trace, mutant, mix, watches, story } = *arguments;
     let options = Options { steps, trace, mutant, mix, watches, story };
     let jobs = jobs.or_else(|| thread::available_parallelism().ok().map(Into::into)).unwrap_or(1);
+
     let next = AtomicU64::new(0);
     let (sender, reports) = mpsc::sync_channel(jobs);
     let mut broken = Vec::new();
     let mut sum: BTreeMap<&str, u64> = BTreeMap::new();
     thread::scope(|scope| {
         for _ in 0..jobs {
-            let (next, sender) = (&next, sender.clone());
+            let next = &next;
+            let sender = sender.clone();
             scope.spawn(move || {
                 let turns = || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|turn| *turn < count);
                 // Sending fails when the output was closed. Then the thread ends.
@@ -99,6 +101,7 @@ fn play(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
         }
         io::Result::Ok(())
     })?;
+
     if count > 1 {
         print_figures(&sum, out)?;
     }

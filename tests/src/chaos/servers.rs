@@ -145,7 +145,8 @@ fn command(program: &Path, directory: &TempDir) -> Command {
 
 /// Returns the configuration of a node: with small files, and with frequent comparisons of replicas.
 fn config(node: usize, addresses: &[SocketAddr], links: &Links) -> String {
-    let (listen, relay) = (addresses[node], links.relays[node]);
+    let listen = addresses[node];
+    let relay = links.relays[node];
     let seeds: Vec<_> = links.relays.iter().map(ToString::to_string).collect();
     format!(
         "data_dir = \"node{node}\"\nname = \"node{node}\"\nlisten = \"{listen}\"\nadvertise_client = [\"{listen}\"]\n\

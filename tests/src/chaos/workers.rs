@@ -181,7 +181,8 @@ pub(super) async fn read(keyspace: &Keyspace, place: Place, work: &Work, reader:
             Shown::Elements(all.set(KEY)?.read().await?.into_iter().map(number).collect())
         }
         Kind::Collection => {
-            let (mut rows, mut keys) = (all.scan().keys_only().rows(), BTreeSet::new());
+            let mut rows = all.scan().keys_only().rows();
+            let mut keys = BTreeSet::new();
             while let Some(row) = rows.next().await {
                 keys.insert(String::from_utf8_lossy(&row?.key).parse().expect("clients write numbers"));
             }
@@ -192,6 +193,7 @@ pub(super) async fn read(keyspace: &Keyspace, place: Place, work: &Work, reader:
         }
         Kind::Counter => Shown::Sum(all.counter(KEY)?.read().await?),
     };
+
     work.history().note_read(place, began, shown, reader);
     Ok(true)
 }

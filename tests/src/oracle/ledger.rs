@@ -124,13 +124,15 @@ impl Ledger {
 
     /// Returns the effect of `op` on earlier operations, if its actor has seen `history`.
     pub(super) fn reach(&self, op: usize, history: History) -> Reach {
-        let (fact, own) = (&self.facts[op], Marks::one(op));
+        let fact = &self.facts[op];
+        let own = Marks::one(op);
         let (known, visible, counted) =
             (self.known(history) - own, self.visible(history) - own, self.counted(history) - own);
         let (place, leaf) = split(&fact.operation);
         let here =
             |of: Marks, wanted: &dyn Fn(&Fact) -> bool| self.those(of, |fact| fact.place == place && wanted(fact));
         let below = |root: &Path| self.those(known | counted, |fact| fact.place.starts_with(root));
+
         let adds = |replaces: Marks| Reach { covers: Marks::default(), replaces, states: replaces };
         let removes = |replaces: Marks| Reach { covers: Marks::default(), replaces, states: known };
         match leaf {
@@ -242,7 +244,10 @@ fn views(facts: &[&Fact], depth: usize, conflict: Conflict) -> Vec<View> {
     let here: Vec<&&Fact> = facts.iter().filter(|fact| fact.place.len() == depth).collect();
     let mut views = Vec::new();
     let mut written: Vec<(Hlc, Dot, &Value)> = Vec::new();
-    let (mut on, mut elements, mut sum, mut counted) = (false, BTreeSet::new(), 0, false);
+    let mut on = false;
+    let mut elements = BTreeSet::new();
+    let mut sum = 0;
+    let mut counted = false;
     for fact in here {
         match &fact.effect {
             Effect::Value(value) => written.push((fact.hlc, fact.dot, value)),
@@ -257,6 +262,7 @@ fn views(facts: &[&Fact], depth: usize, conflict: Conflict) -> Vec<View> {
             Effect::Nothing => {}
         }
     }
+
     match conflict {
         Conflict::Siblings => written.sort_by_key(|(_, dot, _)| *dot),
         Conflict::Lww => {
@@ -276,6 +282,7 @@ fn views(facts: &[&Fact], depth: usize, conflict: Conflict) -> Vec<View> {
     if counted {
         views.push(View::Counter(sum));
     }
+
     let fields: BTreeSet<&String> = facts.iter().filter_map(|fact| fact.place.get(depth)).collect();
     let inside = fields.into_iter().map(|field| {
         let facts: Vec<&Fact> = facts.iter().copied().filter(|fact| fact.place.get(depth) == Some(field)).collect();
@@ -290,7 +297,8 @@ fn views(facts: &[&Fact], depth: usize, conflict: Conflict) -> Vec<View> {
 
 /// Splits a nested operation into the path of map fields and the innermost operation.
 fn split(operation: &Operation) -> (Path, &Operation) {
-    let (mut place, mut leaf) = (Path::new(), operation);
+    let mut place = Path::new();
+    let mut leaf = operation;
     while let Operation::MapUpdate { field, operation } = leaf {
         place.push(field.clone());
         leaf = operation;

@@ -57,6 +57,7 @@ impl World {
         let replicas_count = if dice.chance(25) { 4 } else { 3 };
         let sessions_count = 2 + dice.below(2);
         let refusing = mutant == Some(Mutant::EagerTotal) || dice.chance(50);
+
         Self {
             profile,
             mutant,
@@ -89,7 +90,8 @@ impl World {
     }
 
     fn advance(&mut self) {
-        let (replica, session) = (self.dice.below(self.replicas.len()), *self.dice.pick(&self.active));
+        let replica = self.dice.below(self.replicas.len());
+        let session = *self.dice.pick(&self.active);
         match self.dice.below(100) {
             0..=11 if !self.ledger.is_full() => self.issue(session),
             12..=17 if !self.ledger.is_full() => self.mint(replica),
@@ -186,6 +188,7 @@ impl World {
         if self.courses[op].verdict == Verdict::Refused {
             self.find(Fault::RefusedCounted, format!("op{op} is admitted after it was reported refused"));
         }
+
         self.courses[op].admitted = true;
         let is_put = matches!(self.ledger.facts[op].operation, Operation::Put { .. });
         let live = &self.replicas[at].live.object;
@@ -194,6 +197,7 @@ impl World {
             state.object.merge_into(&Object::of_context(live.context().clone()));
             widened = Some(Box::new(state.object.clone()));
         }
+
         let attempt = self.attempt(op);
         self.say(|_| format!("r{at} coordinates op{op}"));
         self.take_bound(at, &state, attempt);

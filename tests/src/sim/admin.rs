@@ -169,6 +169,7 @@ impl Sim {
     pub(super) fn let_leave(&mut self, asked: usize, node: usize) -> bool {
         let role = RoleChange { leaving: Some(true), ..RoleChange::default() };
         let change = LayoutChange::Set { node: self.world.id(node), role, staged: false };
+
         // Clients need three replicas, so at least three nodes must stay.
         let Some(Ok(ClientResponse::Layouts(now))) =
             self.ask(asked, ClientRequest::Cluster(ClusterRequest::Layouts), Duration::from_secs(2))
@@ -182,6 +183,7 @@ impl Sim {
         if now.nodes.iter().filter(stays).count() < 3 {
             return false;
         }
+
         self.admin.leaving.insert(node);
         match self.ask(asked, ClientRequest::Cluster(ClusterRequest::ChangeLayout(change)), Duration::from_secs(2)) {
             Some(Ok(ClientResponse::Layouts(_))) => {
@@ -211,9 +213,11 @@ impl Sim {
             deadline_ms: 3_000,
             request: ClientRequest::Keyspace(KeyspaceRequest::Create { name: name.clone(), spec }),
         };
+
         let nodes = self.world.nodes();
         let attempts = [0, 1].map(|node| self.send(node % nodes, ClientAsk::Call(grant, Box::new(call(&name)))));
         self.run_for(Duration::from_millis(3_200));
+
         let mut made = Vec::new();
         for attempt in attempts {
             if let Some(Outcome::Answer(Ok(ClientResponse::Keyspace(info)))) = self.admin.inbox.remove(&attempt) {
@@ -232,6 +236,7 @@ impl Sim {
         let spec = self.scenario.keyspaces[0].1;
         let node = self.world.dice.index(self.world.nodes());
         let Some(first) = self.make(&name, spec) else { return };
+
         let place = |id| Place { keyspace: id, collection: COLLECTION.into(), key: Bytes::from_static(b"key") };
         let operation = Operation::AddSibling { value: Value::json("1") };
         let operate = Operate { place: place(first.id), operation, context: None, w: None, quorum: None };
@@ -243,6 +248,7 @@ impl Sim {
                 self.world.find("honest answers", format!("node {other} of a keyspace just made: {error}"));
             }
         }
+
         let dropped = self.ask(
             node,
             ClientRequest::Keyspace(KeyspaceRequest::Drop { name: name.clone() }),
@@ -250,6 +256,7 @@ impl Sim {
         );
         let Some(Ok(ClientResponse::Keyspace(info))) = dropped else { return };
         self.admin.dropped.push(info.id);
+
         // A node that has not heard of the drop yet still shows the first one.
         let Some(second) = self.make(&name, spec).filter(|second| second.id != first.id) else { return };
         let get = Get { place: place(second.id), r: None, min_ctx: None };
@@ -275,6 +282,7 @@ impl Sim {
         if lists.windows(2).any(|pair| pair[0] != pair[1]) {
             self.world.find("keyspaces", format!("nodes know different ones: {lists:?}"));
         }
+
         let first = lists.into_iter().next().unwrap_or_default();
         let missing = self.history.spaces.iter().filter(|space| first.iter().all(|info| info.id != space.id));
         let missing: Vec<String> = missing.map(|space| space.name.to_string()).collect();
@@ -283,6 +291,7 @@ impl Sim {
         if !missing.is_empty() || !back.is_empty() {
             self.world.find("keyspaces", format!("missing {missing:?}, dropped and back {back:?}"));
         }
+
         let names: Vec<&str> = first.iter().map(|info| info.name.as_str()).collect();
         if (1..names.len()).any(|at| names[..at].contains(&names[at])) {
             self.world.find("keyspaces", format!("two of one name: {names:?}"));

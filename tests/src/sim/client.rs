@@ -193,6 +193,7 @@ impl Client {
             let Some(running) = self.running.get_mut(&op) else { return };
             let left = running.open.values().filter(|left| **left).count();
             running.attempts.note_left(u32::try_from(left).unwrap_or(u32::MAX));
+
             match running.attempts.step(world.now, &mut self.budget) {
                 Step::Start => {
                     running.turn += 1;
@@ -237,8 +238,10 @@ impl Client {
             self.intents.push(intent);
             return None;
         };
+
         let Intent { key, operation, observed, w } = &intent;
-        let (place, spec) = (&history.keys[*key].place, &history.space_of(*key).spec);
+        let place = &history.keys[*key].place;
+        let spec = &history.space_of(*key).spec;
         match session.bind(now, &session::Intent { place, spec, operation, observed, w: *w, quorum: None }) {
             Ok(bound) => {
                 let delta = Object::decode(&bound.delta).expect("a session binds canonical deltas");
@@ -272,7 +275,9 @@ impl Client {
             let record = &history.keys[write.key].writes[write.write];
             let observed = Observed { object: record.observed.clone(), contexts: write.bound.contexts.clone() };
             let spec = &history.space_of(write.key).spec;
-            let (place, operation, w) = (&write.bound.place, &record.operation, write.bound.w);
+            let place = &write.bound.place;
+            let operation = &record.operation;
+            let w = write.bound.w;
             let intent = session::Intent { place, spec, operation, observed: &observed, w, quorum: None };
             if let Some(session) = self.sessions.get_mut(&write.bound.grant.actor)
                 && let Ok(fresh) = session.bind(now, &intent)

@@ -30,13 +30,16 @@ pub fn table(allocations: fn() -> u64) -> String {
     let mut bench = Bench::begin(allocations);
     let value = |n: u64| Value::json(format!("\"{n:0>254}\""));
     let element = |n: u64| Element::Int((n % SET_ELEMENTS).cast_signed());
+
     let mut out = format!("{:<20}", "");
     HEAD.iter().for_each(|name| _ = write!(out, "{name:>15}"));
+
     for n in 0..KEYS {
         bench.write("key", n, Operation::Put { value: value(n) });
         bench.write("counter", n, Operation::CounterAdd { by: 1 });
     }
     (0..SET_ELEMENTS).for_each(|n| bench.write("set", 0, Operation::SetAdd { element: element(n) }));
+
     for (name, operate) in [
         ("put of 256 B", &|bench: &mut Bench, n| bench.write("key", n % KEYS, Operation::Put { value: value(n) })),
         ("get", &|bench: &mut Bench, n| bench.read("key", n % KEYS)),
@@ -84,8 +87,10 @@ impl Bench {
     }
 
     fn write(&mut self, kind: &str, n: u64, operation: Operation) {
-        let (place, observed) = (self.place(kind, n), Observed::default());
-        let (spec, operation) = (&self.keyspace.spec, &operation);
+        let place = self.place(kind, n);
+        let observed = Observed::default();
+        let spec = &self.keyspace.spec;
+        let operation = &operation;
         let intent = Intent { place: &place, spec, operation, observed: &observed, w: None, quorum: None };
         let bound = self.session.bind(client_clock(self.sim.world.now, 0), &intent).expect("it can be bound");
         self.ask(ClientRequest::Data(DataRequest::Write(bound.request())));

@@ -31,6 +31,7 @@ impl Sim {
         if all.map(|status| figure(&status, "hints_refused")).sum::<u64>() > 0 {
             self.world.count("hints refused");
         }
+
         if self.scenario.lasting_fault && self.scenario.nodes == 3 {
             self.demand_progress_of_two();
         }
@@ -38,6 +39,7 @@ impl Sim {
         if self.scenario.nodes == 5 && self.scenario.newcomers == 0 && self.scenario.loser.is_none() && keeps_hints {
             self.demand_handoff();
         }
+
         self.calm();
         if !self.see_leavers_off() || !self.wait_until_serving() {
             return;
@@ -52,6 +54,7 @@ impl Sim {
             return;
         }
         self.become_equal_unasked();
+
         let Some(objects) = self.read_everything() else { return };
         self.run_for(Duration::from_secs(3));
         let held = self.compare_replicas();
@@ -61,6 +64,7 @@ impl Sim {
                 self.world.find("convergence", format!("{:?}: reads show other content", self.history.keys[key].place));
             }
         }
+
         self.scan_everything(&objects);
         self.check_watches(&objects);
         if self.scenario.rots {
@@ -153,6 +157,7 @@ impl Sim {
             let nodes = sim.world.nodes();
             (0..nodes).all(|node| sim.world.status(node).is_some_and(|status| is_well(status, nodes)))
         };
+
         let until = self.world.now + SERVE_MAX;
         // Computing a status takes time, so it is not done after every event.
         while !all_serve(self) {
@@ -261,6 +266,7 @@ impl Sim {
             let class = self.history.spaces[space].spec.class;
             let live = |key: &usize| objects[*key].view(conflict, WallTime(0)) != View::Absent;
             let mut expected: Vec<_> = keys.iter().filter(|key| live(key)).copied().collect();
+
             let mut indexes: Vec<u16> =
                 keys.iter().map(|key| self.history.keys[*key].place.partition(class).index).collect();
             indexes.sort_unstable();
@@ -285,6 +291,7 @@ impl Sim {
                     }
                 }
             }
+
             if !expected.is_empty() {
                 self.world.find("scan", format!("rows missing at the end: {expected:?}"));
             }
@@ -303,6 +310,7 @@ impl Sim {
             values: true,
             r: None,
         };
+
         let mut rows = Vec::new();
         for _ in 0..30 {
             let node = self.world.dice.index(self.world.nodes());

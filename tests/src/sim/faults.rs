@@ -92,6 +92,7 @@ fn steps(dice: &mut Dice, scenario: &Scenario, kind: FaultKind, lasts: Duration)
     let node = dice.index(scenario.machines());
     let cut = |pairs: Vec<Pair>| vec![(zero, Act::Stop(pairs.clone())), (lasts, Act::Free(pairs))];
     let disk = |act: DiskAct| (zero, Act::Disk(node, act));
+
     match kind {
         FaultKind::Split => cut(split(&sides(dice, scenario), None)),
         FaultKind::Bridge => cut(split(&sides(dice, scenario), Some(node))),
@@ -155,7 +156,8 @@ fn node_pairs(scenario: &Scenario) -> Vec<Pair> {
 fn flap(dice: &mut Dice, scenario: &Scenario, lasts: Duration) -> Vec<(Duration, Act)> {
     let (a, b) = dice.pick(&node_pairs(scenario));
     let pairs = vec![(a, b), (b, a)];
-    let (mut at, mut steps) = (Duration::ZERO, Vec::new());
+    let mut at = Duration::ZERO;
+    let mut steps = Vec::new();
     while at < lasts {
         steps.push((at, Act::Stop(pairs.clone())));
         at += dice.millis((20, 400));

@@ -134,7 +134,8 @@ impl History {
                 KeyspaceLayout::Key => bytes::Bytes::new(),
             };
             let place = Place { keyspace: id, collection, key: kind.key() };
-            let (acked, shown) = (BTreeMap::new(), Context::default());
+            let acked = BTreeMap::new();
+            let shown = Context::default();
             self.keys.push(Key { place, space, kind, writes: Vec::new(), acked, shown });
         }
     }
@@ -177,7 +178,8 @@ impl History {
         let SentWrite { key, write, w } = sent;
         world.count("acks");
         let space = self.space_of(key);
-        let (needed, weak) = (w.unwrap_or(space.w), w.is_some_and(|w| w < space.w));
+        let needed = w.unwrap_or(space.w);
+        let weak = w.is_some_and(|w| w < space.w);
         if written.acks < needed || written.weak != weak {
             world.find("honest acks", format!("{} acks of {needed}, weak {}", written.acks, written.weak));
         }
@@ -187,6 +189,7 @@ impl History {
                 world.find("honest acks", format!("{} fallbacks count in a strict keyspace", written.fallbacks));
             }
         }
+
         let context = opened(&written.context);
         let key = &mut self.keys[key];
         let record = &mut key.writes[write];
@@ -197,6 +200,7 @@ impl History {
         {
             world.find("honest acks", "the context of an ack is not its delta's");
         }
+
         // An ack of a fallback does not ensure that reads show the write, only that the write is not lost.
         key.acked.entry(written.acks.saturating_sub(written.fallbacks)).or_default().join(&context);
     }
@@ -206,7 +210,8 @@ impl History {
         let key = read.key;
         world.count("reads");
         let space = self.space_of(key);
-        let (needed, weak) = (get.r.unwrap_or(space.r), get.r.is_some_and(|r| r < space.r));
+        let needed = get.r.unwrap_or(space.r);
+        let weak = get.r.is_some_and(|r| r < space.r);
         if got.replies < needed || got.weak != weak {
             world.find("honest reads", format!("{} replies of {needed}, weak {}", got.replies, got.weak));
         }

@@ -29,8 +29,10 @@ impl Sim {
         if self.world.dice.percent(50) {
             self.run_for(Duration::from_millis(500));
         }
+
         let is_gone = self.take_away(third);
         self.run_for(TOGETHER_MAX);
+
         let well = [(third + 1) % 3, (third + 2) % 3];
         for node in well {
             self.admin.forget_session();
@@ -44,6 +46,7 @@ impl Sim {
                 node,
                 &ClientRequest::Data(DataRequest::Get(Get { place: place.clone(), r: None, min_ctx: None })),
             );
+
             if is_gone {
                 self.demand_honesty(
                     node,

@@ -24,6 +24,7 @@ impl Scenario {
         // take most of the time.
         let (n, r, w) = dice.pick(&[(3, 0, 0), (3, 0, 0), (3, 2, 2), (3, 1, 3), with_one_write]);
         self.keyspaces.iter_mut().for_each(|(_, spec)| spec.class = Class { n, r, w });
+
         if grows {
             self.grow(dice);
         }
@@ -37,11 +38,13 @@ impl Scenario {
             self.faults.kinds.push(FaultKind::Freeze);
         }
         self.lasting_fault &= !grows && !loses;
+
         // In some of the histories with sloppy keyspaces, the space for hints is full after a few writes.
         if self.seed % 6 == 3 {
             self.handoff =
                 HandoffLimits { hint_bytes_per_target_max: 200, hint_bytes_max: 300, ..HandoffLimits::default() };
         }
+
         // Use another generator, so that seeds without doubles give the same histories as before.
         let mut apart = Dice::new(!self.seed);
         if loses {

@@ -24,6 +24,7 @@ pub(super) fn judge(world: &mut World, history: &History, key: usize, object: &O
     let conflict = history.space_of(key).spec.conflict;
     let record = &history.keys[key];
     let mut wrong = Vec::new();
+
     for (acks, context) in &record.acked {
         if !object.context().covers_all(context) {
             wrong.push(format!(
@@ -36,6 +37,7 @@ pub(super) fn judge(world: &mut World, history: &History, key: usize, object: &O
     if !lost.is_empty() {
         wrong.push(format!("lost events that a read had shown: {lost:?} is not in {:?}", object.context()));
     }
+
     let view = object.view(conflict, WallTime(0));
     match record.kind {
         KeyKind::LooseSet => wrong.extend(loose_set(record, &view)),
@@ -50,6 +52,7 @@ pub(super) fn judge(world: &mut World, history: &History, key: usize, object: &O
     if view_is_over(&view, world) {
         world.count("keys over a limit");
     }
+
     for what in wrong {
         world.find("oracle", format!("{:?}: {what}", record.place));
     }
@@ -118,7 +121,8 @@ enum Leaf<'a> {
 }
 
 fn meaning(operation: &Operation) -> Meaning<'_> {
-    let (mut path, mut operation) = (Vec::new(), operation);
+    let mut path = Vec::new();
+    let mut operation = operation;
     while let Operation::MapUpdate { field, operation: inner } = operation {
         path.push(field.clone());
         operation = inner;
@@ -186,6 +190,7 @@ fn items(standing: &[&Write], conflict: Conflict, view: &View) -> Option<String>
             !own && write.has_seen(dot) && meaning(&write.operation).removes(located)
         })
     };
+
     let mut expected = BTreeSet::new();
     let mut candidates = Vec::new();
     for write in standing {
@@ -198,6 +203,7 @@ fn items(standing: &[&Write], conflict: Conflict, view: &View) -> Option<String>
             expected.insert(located);
         }
     }
+
     let mut shown = BTreeSet::new();
     flatten(view, &[], &mut shown);
     let values = |(_, item): &Located| matches!(item, Item::Value(_));
@@ -235,6 +241,7 @@ fn losers(standing: &[&Write], shown: &BTreeSet<Located>, candidates: &[((Hlc, D
             return Some(format!("shows {shown:?}, not the last write {winner:?}"));
         }
     }
+
     let unknown = shown.iter().find(|value| candidates.iter().all(|(_, written)| written != *value));
     unknown.map(|value| format!("shows {value:?}, which no client wrote"))
 }
@@ -271,6 +278,7 @@ fn counters(writes: &[Write], standing: &[&Write], view: &View) -> Option<String
             && later.into_iter().any(|(p, _, d)| p == path && d.actor == dot.actor && d.n > dot.n)
     };
     let counts = |write: &&Write| standing.iter().any(|other| std::ptr::eq(*other, *write)) || carried(write);
+
     let mut sums: BTreeMap<(Vec<String>, Actor), (u64, u64)> = BTreeMap::new();
     for write in writes.iter().filter(counts) {
         if let Some((path, by, dot)) = addition(write) {
@@ -278,6 +286,7 @@ fn counters(writes: &[Write], standing: &[&Write], view: &View) -> Option<String
             if by > 0 { sum.0 += by.unsigned_abs() } else { sum.1 += by.unsigned_abs() }
         }
     }
+
     let mut expected: BTreeMap<Vec<String>, i64> = BTreeMap::new();
     for ((path, actor), (p, n)) in &sums {
         let resets = standing.iter().filter(|write| meaning(&write.operation).resets(path));
@@ -286,6 +295,7 @@ fn counters(writes: &[Write], standing: &[&Write], view: &View) -> Option<String
         let left = |total: u64, floor: u64| i64::try_from(total.saturating_sub(floor)).unwrap_or(i64::MAX);
         *expected.entry(path.clone()).or_default() += left(*p, pr) - left(*n, nr);
     }
+
     let wrong = expected.iter().find(|(path, sum)| counted(view, path) != **sum);
     wrong.map(|(path, sum)| format!("counts {} at {path:?}, the operations sum up to {sum}", counted(view, path)))
 }

@@ -162,6 +162,7 @@ impl Tale {
         let nodes = 0..self.cast.len();
         let asked: Vec<_> = nodes.map(|node| (node, self.sim.world.probe(node, &self.key))).collect();
         self.sim.run_for(MOMENT);
+
         let mut held: Vec<(Vec<&str>, String)> = Vec::new();
         for (node, request) in asked {
             let hints = self.sim.world.status(node).map_or(0, |status| figure(&status, "hints_pending"));
@@ -176,6 +177,7 @@ impl Tale {
                 None => held.push((vec![self.cast[node]], what)),
             }
         }
+
         for (names, what) in held {
             let verb = if names.len() == 1 { "has" } else { "have" };
             self.text.push_str(&format!("  {} {verb} {what}\n", names.join(", ")));
@@ -225,9 +227,12 @@ pub(super) fn quiet(nodes: usize, newcomers: usize) -> Sim {
         skew_ms: 0,
         ..drawn
     };
+
     let mut world = World::new(&scenario, Dice::new(SEED), Trace::new(false));
     world.calm = true;
-    let (history, admin) = (History::default(), Admin::new(0));
+
+    let history = History::default();
+    let admin = Admin::new(0);
     let (clients, watchers) = (Vec::new(), Vec::new());
     Sim { scenario, world, history, clients, admin, watchers, watches: false, is_stormy: false }
 }

@@ -21,12 +21,14 @@ impl Sim {
         let leavers = &self.scenario.leavers;
         let stay: Vec<usize> = (0..self.world.nodes()).filter(|node| !leavers.contains(node)).collect();
         let node = self.world.dice.pick(&stay);
+
         self.world.act(Act::Halt(node));
         let rotten: usize = objects.iter().filter(|object| self.world.rot(node, object)).count();
         self.world.act(Act::Boot(node));
         if !self.wait_until_serving() {
             return;
         }
+
         for (key, object) in objects.iter().enumerate() {
             let get = Get { place: self.history.keys[key].place.clone(), r: None, min_ctx: None };
             let Some((get, got)) = self.read_patiently(get) else { return };
@@ -41,6 +43,7 @@ impl Sim {
                 self.world.find("rot", format!("{:?} was not restored", self.history.keys[key].place));
             }
         }
+
         let Some(status) = self.world.status(node) else { return };
         // The scrub restores rows, and so does any write to them before the scrub arrives.
         let damaged = figure(&status, "damaged_rows");

@@ -178,6 +178,7 @@ impl Scenario {
         if seed.is_multiple_of(3) {
             keyspaces.iter_mut().for_each(|(_, spec)| spec.quorum = QuorumMode::Sloppy);
         }
+
         Self {
             seed,
             nodes,
@@ -333,6 +334,7 @@ impl fmt::Display for Scenario {
         if *newcomers > 0 {
             writeln!(f, "  {newcomers} nodes come later, {leavers:?} leave")?;
         }
+
         for (name, spec) in &self.keyspaces {
             let Class { n, r, w } = spec.class;
             writeln!(f, "  keyspace {name}: n {n}, r {r}, w {w}, {:?}, {:?}", spec.layout, spec.conflict)?;
@@ -341,6 +343,7 @@ impl fmt::Display for Scenario {
         writeln!(f, "  {:?}", self.storage)?;
         writeln!(f, "  {:?}", self.faults)?;
         writeln!(f, "  {:?}", self.kinds)?;
+
         if let Some(loser) = self.loser {
             writeln!(f, "  node {loser} loses its disk: {:?}", self.script)?;
         }

@@ -42,6 +42,7 @@ pub struct Adds {
 pub fn add_past_silent_replicas() -> Adds {
     let mut sim = quiet(NODES, 0);
     rest(&mut sim);
+
     let create = ClientRequest::Keyspace(KeyspaceRequest::Create {
         name: KeyspaceName::new("app").expect("a name"),
         spec: SPEC,
@@ -49,6 +50,7 @@ pub fn add_past_silent_replicas() -> Adds {
     let answer = sim.insist(ASKED, &create);
     let Some(Ok(ClientResponse::Keyspace(made))) = answer else { panic!("no keyspace: {answer:?}") };
     sim.run_for(Duration::from_secs(5));
+
     let (place, holders) = foreign_key(&mut sim, |key| Place { keyspace: made.id, collection: Bytes::new(), key });
     let mut adds = Adds { count: 0, failures: Vec::new(), longest: Duration::ZERO, shown: View::Absent };
     for silent in holders {
@@ -65,6 +67,7 @@ pub fn add_past_silent_replicas() -> Adds {
             rest(&mut sim);
         }
     }
+
     let answer = sim.insist(ASKED, &ClientRequest::Data(DataRequest::Get(Get { place, r: Some(3), min_ctx: None })));
     let Some(Ok(ClientResponse::Got(got))) = answer else { panic!("no counter: {answer:?}") };
     let object = Object::decode(&got.object).expect("nodes send canonical objects");

@@ -23,6 +23,7 @@ impl Sim {
         if !self.wait_until_serving() {
             return;
         }
+
         self.admin.forget_session();
         let Some(info) = self.demand_keyspace(0) else { return };
         let place = Place { keyspace: info.id, collection: COLLECTION.into(), key: "key".into() };
@@ -32,13 +33,16 @@ impl Sim {
         if !self.await_handoff() {
             return;
         }
+
         let held = self.held(&place);
         let [(alive, _), dead @ ..] = &held[..] else { return };
-        let (alive, primaries_count) = (*alive, held.len());
+        let alive = *alive;
+        let primaries_count = held.len();
         for (node, _) in dead {
             self.world.act(Act::Lose(*node));
         }
         self.run_for(TOGETHER_MAX);
+
         self.admin.forget_session();
         let operation = Operation::CounterAdd { by: 1 };
         let quorum = Some(QuorumMode::Sloppy);
@@ -52,6 +56,7 @@ impl Sim {
                 self.world.find("handoff", text);
             }
         }
+
         self.calm();
         if self.wait_until_serving() && self.await_handoff() {
             self.compare_held(&place, primaries_count);

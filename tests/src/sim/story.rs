@@ -154,14 +154,17 @@ impl Sim {
         let place = Place { keyspace: info.id, collection: COLLECTION.into(), key: "story".into() };
         // Until then all nodes have heard of the keyspace.
         self.run_for(Duration::from_secs(5));
+
         let mut cast: Vec<usize> = self.held(&place).into_iter().map(|(node, _)| node).collect();
         let holders_count = cast.len();
         let others = (0..self.world.nodes()).filter(|node| !cast.contains(node));
         cast.extend(others.collect::<Vec<_>>());
+
         let mut telling = Telling { place, cast, cut: Vec::new() };
         for step in story.steps {
             self.step(&mut telling, *step);
         }
+
         self.calm();
         if !self.see_leavers_off() || !self.wait_until_serving() || !self.await_handoff() {
             return;

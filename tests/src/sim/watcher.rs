@@ -77,6 +77,7 @@ impl Watcher {
             let pause = world.dice.millis((1, 200));
             return self.wake(world, pause);
         };
+
         for event in events {
             match event {
                 WatchEvent::Changed(row) => {

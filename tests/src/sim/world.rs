@@ -193,10 +193,12 @@ impl World {
             work: Work::default(),
             stale: Stale::default(),
         };
+
         for index in 0..scenario.hosts() {
             let skew_ms = world.skew();
             let is_double = index >= scenario.machines();
-            let (config, disk) = (config(scenario, scenario.name_of(index)), SimDisk::default());
+            let config = config(scenario, scenario.name_of(index));
+            let disk = SimDisk::default();
             let doubt = vec![Doubt::Nothing; usize::from(scenario.stores)];
             world.hosts.push(Host {
                 config,
@@ -215,6 +217,7 @@ impl World {
                 world.agenda.plan(start, Event::Boot { node: index });
             }
         }
+
         for from in 0..scenario.hosts() {
             for to in 0..scenario.hosts() {
                 world.plan_pulse((from, to));
@@ -302,7 +305,8 @@ impl World {
     #[must_use]
     pub fn standing(&self, node: usize) -> String {
         let Some(process) = &self.hosts[node].process else { return "does not run".into() };
-        let (status, layouts) = (process.node.status(self.now), process.node.layouts_report());
+        let status = process.node.status(self.now);
+        let layouts = process.node.layouts_report();
         let member = |member: &MemberStatus| {
             let MemberStatus { endpoint, liveness, linked, in_layout, catching_up, .. } = member;
             format!("{} {liveness:?} linked {linked}, listed {in_layout}, catching up {catching_up}; ", endpoint.name)

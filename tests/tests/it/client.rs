@@ -149,6 +149,7 @@ async fn a_batch_returns_one_result_per_operation() {
     let users = app(&client).await.collection("users").unwrap();
     let (hits, name) = (users.key("hits").unwrap(), users.key("name").unwrap());
     name.register().add_sibling("Ada").await.unwrap();
+
     let mut batch = client.batch();
     batch.operate(&hits, Operation::CounterAdd { by: 1 });
     batch.operate(&hits, Operation::CounterAdd { by: 2 });
@@ -156,6 +157,7 @@ async fn a_batch_returns_one_result_per_operation() {
     batch.operate(&name, Operation::Delete);
     batch.read(&name);
     let verdicts = batch.send().await.unwrap();
+
     assert!(matches!(&verdicts[..2], [Ok(BatchAnswer::Written(_)), Ok(BatchAnswer::Written(_))]), "{verdicts:?}");
     assert_eq!(verdicts[2].as_ref().unwrap_err().code(), "wrong_type");
     assert!(matches!(&verdicts[3], Ok(BatchAnswer::Written(_))));
@@ -263,12 +265,14 @@ async fn a_watch_continues_at_another_node_and_delivers_every_last_state() {
     for key in ["a", "b", "gone"] {
         scores.counter(key).unwrap().add(1).await.unwrap();
     }
+
     let mut all = scores.watch(WatchFrom::Current).await.unwrap();
     let mut one = scores.key("b").unwrap().watch(WatchFrom::Now).await.unwrap();
     let values =
         |values: &[(&str, Option<i64>)]| values.iter().map(|(key, value)| ((*key).to_owned(), *value)).collect();
     watch_until(&mut all, &values(&[("a", Some(1)), ("b", Some(1)), ("gone", Some(1))])).await;
     let cursor = all.cursor().to_string();
+
     for round in 0..3 {
         cluster.kill(round).await;
         for _ in 0..5 {
@@ -281,6 +285,7 @@ async fn a_watch_continues_at_another_node_and_delivers_every_last_state() {
     scores.key("gone").unwrap().delete().await.unwrap();
     let changed = [("b", Some(16)), ("gone", None), ("new-0", Some(1)), ("new-1", Some(1)), ("new-2", Some(1))];
     watch_until(&mut one, &values(&changed[..1])).await;
+
     // Another client continues with the cursor from before these changes.
     let other = cluster.client_of(1).await.unwrap();
     let same = app(&other).await.collection("scores").unwrap();

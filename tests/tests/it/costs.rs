@@ -46,7 +46,9 @@ fn allocations_of_operations_differ_from_the_table_by_at_most_a_tenth() {
 async fn requests_use_no_more_cpu_relative_to_an_echo_than_the_table_allows() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("cpu.txt");
     let mut requests = Requests::start(1_000).await.unwrap();
-    let (mut table, mut rounds) = (format!("{:<20}{:>15}\n", "", "echoes"), Vec::new());
+
+    let mut table = format!("{:<20}{:>15}\n", "", "echoes");
+    let mut rounds = Vec::new();
     for _ in 0..ROUNDS_COUNT {
         let mut cpu_us = Vec::new();
         for (turn, count) in [(Turn::Echo, 1_500), (Turn::Put, 150), (Turn::Get, 400)] {
@@ -58,6 +60,7 @@ async fn requests_use_no_more_cpu_relative_to_an_echo_than_the_table_allows() {
         let echoes = median(rounds.iter().map(|round| round[at] / round[0]));
         let _ = writeln!(table, "{name:<20}{echoes:>15.1}");
     }
+
     if std::env::var_os("ACCEPT_COSTS").is_some() {
         std::fs::write(&path, &table).unwrap();
     }

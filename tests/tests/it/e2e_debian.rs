@@ -66,7 +66,8 @@ impl Dev {
     /// Exports a keyspace through one node.
     fn export(&self, keyspace: &str, node: usize, r: &str) -> Records {
         let file = self.path(&format!("{keyspace}-{node}-{r}.ndjson"));
-        let (via, path) = (self.node(node), file.to_str().unwrap());
+        let via = self.node(node);
+        let path = file.to_str().unwrap();
         self.run(&["--via", &via, "export", keyspace, "--r", r, "--output", path]);
         records(&file)
     }
@@ -143,7 +144,8 @@ fn debians_package_list_survives_imports_and_a_killed_node() {
     while arrived() < rows.len() / 4 {
         assert!(import.try_wait().unwrap().is_none(), "the import ended before the node was killed");
     }
-    let (victim, listen) = (dev.pid(2), dev.node(2));
+    let victim = dev.pid(2);
+    let listen = dev.node(2);
     assert!(Command::new("kill").args(["-9", &victim.to_string()]).status().unwrap().success());
     assert!(import.wait().unwrap().success(), "every record of the import is acknowledged");
     assert!(dev.export("again", 0, "2") == rows, "all acknowledged records are found");

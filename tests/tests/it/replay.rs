@@ -21,7 +21,8 @@ fn check(name: &str) {
     let text = std::fs::read_to_string(cases().join(name)).unwrap();
     let file: Value = serde_json::from_str(&text).unwrap();
     let outcome = replay(&text).unwrap_or_else(|error| panic!("{name}: {error}"));
-    let (cases, results) = (file["cases"].as_array().unwrap(), outcome.as_array().unwrap());
+    let cases = file["cases"].as_array().unwrap();
+    let results = outcome.as_array().unwrap();
     assert_eq!(cases.len(), results.len());
     for (case, result) in cases.iter().zip(results) {
         let id = &case["id"];

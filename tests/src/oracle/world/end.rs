@@ -27,6 +27,7 @@ impl World {
                 }
             }
         }
+
         let last = self.replicas[0].live.clone();
         if self.replicas.iter().any(|replica| replica.live.object != last.object) {
             self.find(Fault::Diverged, "after all replicas exchanged their states".into());
@@ -45,12 +46,14 @@ impl World {
         if Object::decode(&bytes).as_ref() != Ok(&last.object) {
             self.find(Fault::NotCanonical, "the final object changes when it is encoded and decoded".into());
         }
+
         let mut bindings: Vec<usize> = last.history.iter().collect();
         if bindings.iter().any(|binding| self.ledger.bindings[*binding].op.is_none()) {
             return;
         }
         self.dice.shuffle(&mut bindings);
         let (left, right) = bindings.split_at(bindings.len() / 2);
+
         let joined = |part: &[usize]| {
             let mut object = Object::default();
             for binding in part {
@@ -66,7 +69,8 @@ impl World {
     }
 
     fn check_verdicts(&mut self, last: &State) {
-        let (present, replaced) = (self.ledger.present(last.history), self.ledger.replaced(last.history));
+        let present = self.ledger.present(last.history);
+        let replaced = self.ledger.replaced(last.history);
         for op in 0..self.courses.len() {
             let replaces = self.ledger.bindings[self.courses[op].binding].reach.replaces;
             match self.courses[op].verdict {

@@ -27,8 +27,10 @@ impl World {
         if waits && operation.binds_counters() && self.mutant != Some(Mutant::EagerTotal) {
             return;
         }
+
         let local = self.sessions[session].local(&self.ledger, &self.courses);
         self.check("a session", &local);
+
         let skip = self.dice.below(3) as u64;
         let forgot = self.dice.chance(5);
         let prev = self.previous(session);
@@ -36,6 +38,7 @@ impl World {
         mint.minted += 1 + skip;
         let dot = Dot { actor: mint.actor, n: mint.minted };
         let prev = if forgot { dot.n - 1 } else { prev };
+
         let op = self.note(operation, dot, &local);
         let operation = &self.ledger.facts[op].operation;
         let counted = operation.counter_path().zip(operation.counter_by());
@@ -46,6 +49,7 @@ impl World {
             implies: counted.map(|(_, ops)| ops).unwrap_or_default(),
         };
         let binding = self.bind(op, &local, &means);
+
         self.courses.push(Course { session: Some(session), ..self.course(binding) });
         self.sessions[session].outbox.push(op);
         self.say(|world| format!("s{session} {}", world.told(op, prev)));
@@ -59,6 +63,7 @@ impl World {
     pub(super) fn mint(&mut self, at: usize) {
         let blind = self.replicas[at].catching_up;
         let operation = self.profile.draw(&mut self.dice, self.ledger.facts.len(), blind);
+
         let skip = self.dice.below(3) as u64;
         let forgot = self.dice.chance(5);
         let live = self.replicas[at].live.clone();
@@ -67,6 +72,7 @@ impl World {
         let known = live.object.context().max(dot.actor);
         let dense = forgot || (self.mutant == Some(Mutant::OldIncarnationAfterLostRow) && known == 0);
         let prev = if dense && self.mutant != Some(Mutant::PrevZeroAfterLostRow) { dot.n - 1 } else { known };
+
         let op = self.note(operation, dot, &live);
         let fact = &self.ledger.facts[op];
         let means = match fact.operation.counter_path().zip(fact.operation.counter_by()) {
@@ -80,11 +86,13 @@ impl World {
         let binding = self.bind(op, &live, &means);
         self.courses.push(Course { admitted: true, ..self.course(binding) });
         self.say(|world| format!("r{at} mints {}", world.told(op, prev)));
+
         let attempt = self.attempt(op);
         let bound = self.ledger.alone(binding);
         self.replicas[at].live.merge(&bound);
         self.check_replica(at);
         self.replicas[at].unsynced_attempts.push(attempt);
+
         let others = (0..self.replicas.len()).filter(|to| *to != at);
         let messages = others.map(|to| Message::Delta { to, binding, object: None, attempt });
         if self.mutant == Some(Mutant::EarlyDelta) {
@@ -131,10 +139,12 @@ impl World {
             Some(Mutant::ShownRemove) if partial => &shown(&seen.object),
             Some(_) | None => &seen.object,
         };
+
         let mut delta = bind(&fact.operation, &mint, observed).expect("every operation of a profile can be bound");
         if self.mutant == Some(Mutant::WholeContextRemove) && partial {
             delta.merge_into(&Object::of_context(seen.object.context().clone()));
         }
+
         let reach = self.ledger.reach(op, seen.history);
         self.ledger.bound(Binding { op: Some(op), delta, reach, implies: means.implies })
     }

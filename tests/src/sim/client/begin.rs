@@ -20,6 +20,7 @@ impl Client {
         if self.left == 0 {
             return;
         }
+
         self.left -= 1;
         let key = world.dice.index(history.keys.len());
         match world.dice.index(100) {
@@ -62,6 +63,7 @@ impl Client {
             let task = self.operate(history, key, operation, w);
             return self.begin(world, history, task);
         }
+
         let blind = look == workload::Look::Blind;
         let loose = history.keys[key].kind.is_loose();
         match self.memory.get(&key).cloned() {
@@ -128,6 +130,7 @@ impl Client {
                 }
             }
         }
+
         if !tasks.is_empty() {
             self.begin(world, history, Task::Batch(tasks));
         }

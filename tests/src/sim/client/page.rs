@@ -60,6 +60,7 @@ impl Floors {
         if !page.rows.windows(2).all(in_order) || page.rows.len() > scan.limit as usize {
             world.find("scan", "rows are out of order, repeated, or too many");
         }
+
         let mut seen = Vec::new();
         for row in &page.rows {
             let place = |key: &crate::sim::history::Key| {
@@ -79,6 +80,7 @@ impl Floors {
                 history.shown(world, BegunRead { key, floor }, "scan", &object);
             }
         }
+
         if page.cursor.is_none() && page.complete && page.rows.len() < scan.limit as usize {
             self.check_missing(world, history, scan, &seen);
         }

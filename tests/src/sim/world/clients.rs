@@ -57,6 +57,7 @@ impl World {
             return;
         };
         let now = process.node.on_time(now);
+
         let grant = match &ask {
             ClientAsk::Hello => None,
             ClientAsk::Call(grant, _) => Some(*grant),
@@ -80,6 +81,7 @@ impl World {
                 Err(error) => return self.post(node, client, attempt, Outcome::Answer(Err(error))),
             }
         };
+
         if let ClientAsk::Call(grant, call) = ask {
             self.deliver_call(ClientLink { client, node, connection, session: grant }, attempt, &call);
         }

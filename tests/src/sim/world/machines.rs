@@ -110,16 +110,18 @@ impl World {
         let seed = self.dice.seed();
         let zero = self.dice.below(1 << 40);
         let nonce = self.dice.number();
+
         let host = &mut self.hosts[node];
         host.boot += 1;
         host.config.boot_nonce = nonce;
         let mut now = host.clock(self.now);
         now.instant = Instant(self.now.0 + zero);
+
         let mut effects = Vec::new();
         match Node::new(host.config.clone(), recovered, seed, now, &mut effects) {
             Ok(started) => {
-                let (storage, clients) =
-                    (engines.into_iter().map(Storage::new).collect(), ClientConnections::default());
+                let storage = engines.into_iter().map(Storage::new).collect();
+                let clients = ClientConnections::default();
                 host.process =
                     Some(Process { node: started, storage, zero, tick_at: None, vain_ticks_count: 0, clients });
                 let text = format!("boot {}", host.boot);
@@ -199,7 +201,8 @@ impl World {
     /// Cuts a machine's power.
     pub(super) fn crash(&mut self, node: usize) {
         self.count("crashes");
-        let (survival, seed) = (self.survival(), self.dice.number());
+        let survival = self.survival();
+        let seed = self.dice.number();
         let disk = self.hosts[node].disk.crash(survival, seed);
         self.end(node);
         self.hosts[node].disk = disk;
@@ -274,6 +277,7 @@ impl World {
             let applied = Object::decode(&record.delta).expect("nodes log canonical deltas");
             self.shadows.entry((node, record.key.place())).or_default().merge_into(&applied);
         }
+
         let Some(lane) = Lane::of(&effect) else {
             self.plan_storage(node, cell, REOPEN_US, StorageStep::Reopen);
             return;
@@ -283,6 +287,7 @@ impl World {
         if storage.engine.is_none() {
             return;
         }
+
         // If reads have no thread of their own, the log's thread does them.
         let lane = if lane == Lane::Reads && !self.profile.storage.has_reader { Lane::Log } else { lane };
         let queue = storage.lane(lane);

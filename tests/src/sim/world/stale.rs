@@ -103,7 +103,8 @@ impl World {
     pub(super) fn check_originals(&mut self) {
         for (node, incarnation) in std::mem::take(&mut self.stale.originals) {
             let Some(process) = &self.hosts[node].process else { continue };
-            let (is_same, serving) = (process.node.incarnation() == incarnation, process.node.status(self.now).serving);
+            let is_same = process.node.incarnation() == incarnation;
+            let serving = process.node.status(self.now).serving;
             if self.profile.loser.is_none() && !(is_same && serving.is_ok()) {
                 self.find("doubles", format!("node {node} has yielded: the same store {is_same}, serves {serving:?}"));
             }
@@ -122,6 +123,7 @@ impl World {
         if process.node.status(self.now).serving.is_err() {
             return;
         }
+
         let incarnation = process.node.incarnation();
         if is_copy {
             if self.stale.copied == Some(incarnation) {

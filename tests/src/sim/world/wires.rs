@@ -52,6 +52,7 @@ impl World {
         if !self.is_running(from) {
             return;
         }
+
         if from == to {
             self.find_seed(from, from);
         } else if self.network.connections.contains_key(&pair) {
@@ -78,7 +79,9 @@ impl World {
         if is_known || id == self.hosts[from].config.node || self.hosts[to].still_until > self.now {
             return;
         }
-        let (hello, boot) = (callee.node.hello(), self.hosts[to].boot);
+
+        let hello = callee.node.hello();
+        let boot = self.hosts[to].boot;
         let Some(own) = self.hosts[from].process.as_ref().map(|caller| caller.node.hello()) else { return };
         match self.greet(to, &own) {
             Ok(()) => {}
@@ -88,6 +91,7 @@ impl World {
         if self.greet(from, &hello).is_err() {
             return;
         }
+
         self.network.connect((from, to), boot);
         self.trace_event(from, "peer up", &to.to_le_bytes(), || to.to_string());
         self.feed(from, Input::PeerUp { hello });
@@ -124,7 +128,9 @@ impl World {
     pub(super) fn send_call(&mut self, from: usize, to: NodeId, request: RequestId, call: PeerCall) {
         let Some(to) = self.machine_of(from, to) else { return };
         let Some(connection) = self.network.connections.get(&(from, to)).copied() else { return };
-        let (epoch, boot) = (connection.epoch, connection.boot);
+        let epoch = connection.epoch;
+        let boot = connection.boot;
+
         let talk = match call.request {
             PeerRequest::Node(NodeRequest::CompareSystem { .. } | NodeRequest::JoinSystem { .. }) => Some(Talk::System),
             _ if is_repair(&call.request) => Some(Talk::Repair),
@@ -150,6 +156,7 @@ impl World {
                 ReplicaRequest::Mint { .. } | ReplicaRequest::Admit { .. } | ReplicaRequest::Hold { .. }
             )
         );
+
         let bytes = codec::encode(&call).freeze();
         self.trace_event(from, "calls", &bytes, || format!("{to} {}: {:?}", request.0, call.request));
         if let Some(overheard) = &mut self.overheard {
@@ -176,6 +183,7 @@ impl World {
             self.find("progress", format!("node {node} answers on a link of {callee}"));
             return;
         }
+
         if self.mutant == Some(Mutant::WaitForAll)
             && matches!(response, PeerResponse::Applied(_))
             && !(self.network.is_whole() && self.hosts.iter().all(|host| host.process.is_some()))
@@ -185,6 +193,7 @@ impl World {
         let response =
             self.compared.answered(ReceivedRequest { node, link: link.0, request }, caller, self.mutant, response);
         let admitted = self.mutant == Some(Mutant::AdmittedIsAck) && matches!(response, PeerResponse::Admitted);
+
         let bytes = codec::encode(&if admitted { applied() } else { response.clone() }).freeze();
         self.trace_event(node, "replies", &bytes, || format!("{caller} {}: {response:?}", request.0));
         if let Some(overheard) = &mut self.overheard {
@@ -212,6 +221,7 @@ impl World {
         if self.hosts[to].running() != Some(boot) || !self.network.passes((from, to)) {
             return;
         }
+
         self.trace_event(to, "hears", &bytes, || format!("{from} {} {is_answer}", request.0));
         let node = self.hosts[from].config.node;
         if is_answer {
@@ -260,6 +270,7 @@ impl World {
                 return (is_deaf && is_repair(request)).then_some(refused);
             }
         };
+
         let held = || self.shadows.get(&(node, place.clone()));
         let delta = || Object::decode(delta).expect("nodes send canonical deltas");
         match self.mutant? {

@@ -89,7 +89,8 @@ fn events(servers: &Servers, token: &str, path: &str) -> impl BufRead {
     let mut stream = TcpStream::connect(servers.address(0)).unwrap();
     let head = "Host: localhost\r\nConnection: close\r\nAccept: text/event-stream";
     write!(stream, "GET {path} HTTP/1.1\r\n{head}\r\nAuthorization: Bearer {token}\r\n\r\n").unwrap();
-    let (mut stream, mut line) = (BufReader::new(stream), String::new());
+    let mut stream = BufReader::new(stream);
+    let mut line = String::new();
     while !line.contains("caught_up") {
         line.clear();
         assert_ne!(stream.read_line(&mut line).unwrap(), 0, "the stream ended");

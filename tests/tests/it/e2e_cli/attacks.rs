@@ -82,6 +82,7 @@ fn every_endpoint_refuses_missing_tokens_and_unrelated_grants() {
     let to_strangers = BTreeSet::from([("GET", "/v1/openapi.json")]);
     // Endpoints that every client needs.
     let to_all_known = BTreeSet::from([("GET", "/v1/keyspaces"), ("GET", "/v1/status"), ("POST", "/v1/sessions")]);
+
     for (method, path) in &endpoints(&servers) {
         let endpoint = (method.as_str(), path.as_str());
         if to_strangers.contains(&endpoint) {
@@ -116,6 +117,7 @@ fn malformed_and_oversized_requests_are_refused_with_a_fitting_error() {
     let get = |target: &str| format!("GET {target} HTTP/1.1\r\n{badge}\r\n");
     let long = "x".repeat(3 << 20);
     let stranger = "PUT /v1/data/app/c/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2000000\r\n\r\n";
+
     // Errors of the API have a code; errors of the HTTP protocol have none.
     let cases: Vec<(&str, String, u16, &str)> = vec![
         ("another protocol", "SSH-2.0-client\r\n\r\n".into(), 400, ""),
@@ -144,12 +146,14 @@ fn malformed_and_oversized_requests_are_refused_with_a_fitting_error() {
             assert_eq!(answer.code(), code, "{what}");
         }
     }
+
     // The server does not answer UDP packets that are not QUIC.
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     for length in 0..1_400_usize {
         let noise: Vec<u8> = (0..length).map(|at| (at * length + length) as u8 | 0xc0).collect();
         socket.send_to(&noise, servers.address(0)).unwrap();
     }
+
     servers.run(0, &["put", "app/c/k", "1"]).ok();
     assert_eq!(servers.run(0, &["get", "app/c/k"]).ok(), "1\n");
 }
@@ -213,6 +217,7 @@ async fn quic_crowd(servers: &Servers) -> (Endpoint, Vec<(Connection, Option<Sen
     endpoint.set_default_client_config(quinn::ClientConfig::new(tls));
     let address = servers.address(0).parse().unwrap();
     let dialer = &endpoint;
+
     let come = |number: usize| async move {
         // The server refuses some connections of such a crowd, so try again.
         let connection = loop {
@@ -228,6 +233,7 @@ async fn quic_crowd(servers: &Servers) -> (Endpoint, Vec<(Connection, Option<Sen
         }
         (connection, stream)
     };
+
     let crowd = stream::iter(0..2 * CROWD_COUNT).map(come).buffer_unordered(64).collect().await;
     (endpoint, crowd)
 }

@@ -20,7 +20,8 @@ struct Load {
 
 impl Load {
     fn begin(servers: &Servers) -> Self {
-        let (url, stop) = (servers.url(0).to_owned(), Arc::new(AtomicBool::new(false)));
+        let url = servers.url(0).to_owned();
+        let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let client = servers.place_of_operator();
         let thread = thread::spawn(move || {

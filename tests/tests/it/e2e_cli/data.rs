@@ -16,6 +16,7 @@ fn values_written_through_one_node_can_be_read_scanned_counted_and_deleted_throu
         let put = dev.run(&["--via", via, "put", &format!("app/users/{key}"), &format!("{{\"n\": {n}}}")]);
         assert_eq!((put.code, put.out.as_str(), put.err.as_str()), (Some(0), "", ""), "nothing was replaced");
     }
+
     for n in 0..3 {
         let run = |arguments: &[&str]| dev.run(&[&["--via", dev.address(n)], arguments].concat()).ok();
         assert_eq!(run(&["get", "app/users/b"]), "{\"n\":1}\n");
@@ -26,6 +27,7 @@ fn values_written_through_one_node_can_be_read_scanned_counted_and_deleted_throu
         assert_eq!(json_of(&run(&["count", "app/users", "--r", "1", "--json"]))["complete"], false);
         assert_eq!(run(&["count", "app"]), "3\n");
     }
+
     let deleted = dev.run(&["del", "app/users/b"]);
     assert_eq!(deleted.err, "note: deletes {\"n\":1}\n");
     dev.run(&["--via", dev.address(2), "get", "app/users/b"]).fails("not_found", 3);
@@ -60,25 +62,30 @@ fn a_put_prints_the_replaced_value_and_a_blind_put_adds_a_sibling() {
 fn the_operations_of_every_type_work() {
     let dev = Dev::start();
     let ok = |arguments: &[&str]| dev.run(arguments).ok();
+
     ok(&["counter", "add", "app/t/visits", "5"]);
     ok(&["counter", "add", "app/t/visits", "-2"]);
     assert_eq!(ok(&["counter", "get", "app/t/visits"]), "3\n");
     ok(&["counter", "reset", "app/t/visits"]);
     assert_eq!(ok(&["counter", "get", "app/t/visits"]), "0\n");
+
     ok(&["set", "add", "app/t/list", "milk", "bread"]);
     ok(&["set", "add", "app/t/list", "-7", "--int"]);
     ok(&["set", "remove", "app/t/list", "milk"]);
     assert_eq!(ok(&["set", "get", "app/t/list"]), "\"bread\"\n-7\n");
+
     ok(&["flag", "enable", "app/t/on"]);
     assert_eq!(ok(&["flag", "get", "app/t/on"]), "true\n");
     ok(&["flag", "disable", "app/t/on"]);
     assert_eq!(ok(&["flag", "get", "app/t/on"]), "false\n");
+
     ok(&["map", "set-field", "app/t/ada", "name", "\"Ada\""]);
     ok(&["counter", "add", "app/t/ada", "--field", "visits"]);
     ok(&["set", "add", "app/t/ada", "x", "--field", "tags", "--field", "deep"]);
     assert_eq!(ok(&["map", "get", "app/t/ada"]), "{\"name\":\"Ada\",\"tags\":{\"deep\":[\"x\"]},\"visits\":1}\n");
     ok(&["map", "remove-field", "app/t/ada", "name"]);
     assert_eq!(ok(&["map", "fields", "app/t/ada"]), "tags\nvisits\n");
+
     ok(&["register", "add-sibling", "app/t/r", "1"]);
     ok(&["register", "add-sibling", "app/t/r", "2"]);
     assert_eq!(ok(&["register", "get", "app/t/r"]), "1\n2\n");
@@ -123,10 +130,12 @@ fn commands_print_the_nodes_of_a_key_and_of_a_keyspace() {
     let located = json_of(&dev.run(&["locate", "app/users/ada", "--json"]).ok());
     let roles: Vec<_> = located["preference"].as_array().unwrap().iter().map(|node| &node["role"]).collect();
     assert_eq!(roles, ["primary"; 3]);
+
     let ring = json_of(&dev.run(&["ring", "app", "--json"]).ok());
     let held: Vec<_> = ring["nodes"].as_array().unwrap().iter().map(|node| &node["partitions"]).collect();
     assert_eq!(held, [256; 3]);
     assert!(ring["nodes"].as_array().unwrap().iter().all(|node| node["weight"] == 100), "{ring}");
+
     for n in 0..3 {
         let status = json_of(&dev.run(&["--via", dev.address(n), "status", "--json"]).ok());
         assert_eq!(status["name"], format!("n{}", n + 1), "the requested node must answer");

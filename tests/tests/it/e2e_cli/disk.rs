@@ -27,13 +27,15 @@ struct Small {
 
 impl Small {
     fn start() -> Self {
-        let (place, ports) = (Place::new(), Ports::reserve());
+        let place = Place::new();
+        let ports = Ports::reserve();
         let listen = format!("127.0.0.1:{}", ports.base);
         let mount = place.path("disk");
         fs::create_dir(&mount).unwrap();
         let data = mount.join("data");
         let settings = ["--data-dir", data.to_str().unwrap(), "--name", "a", "--listen", &listen];
         let url = place.run(&[&["connect-info"], &settings[..]].concat()).ok().trim().to_owned();
+
         let mut command = place.command_of("unshare".into());
         command.args(["--map-root-user", "--mount", "sh", "-c"]);
         command.arg("mount -t tmpfs -o size=48m tmpfs \"$0\" && echo mounted && exec \"$@\"").arg(&mount);
@@ -47,10 +49,12 @@ impl Small {
         ] {
             command.args([flag, &(mib * MIB).to_string()]);
         }
+
         let mut server = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let mut line = String::new();
         BufReader::new(server.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
         assert_eq!(line, "mounted\n", "`unshare` must mount a tmpfs");
+
         let disk = PathBuf::from(format!("/proc/{}/root", server.id())).join(mount.strip_prefix("/").unwrap());
         let small = Self { place, server, url, disk, _ports: ports };
         while small.run(&["healthcheck"]).code != Some(0) {
@@ -78,6 +82,7 @@ fn a_full_disk_refuses_writes_but_serves_reads_and_deletes_until_there_is_space_
     let small = Small::start();
     let value = format!("\"{}\"", "x".repeat(100_000));
     small.run(&["put", "app/files/first", &value]).ok();
+
     // Another program fills the disk, except for a part of the node's reserve.
     let filler = small.disk.join("filler");
     fs::write(&filler, vec![1; 28 << 20]).unwrap();
@@ -92,13 +97,16 @@ fn a_full_disk_refuses_writes_but_serves_reads_and_deletes_until_there_is_space_
         assert!(written.len() < 1_000, "the disk does not fill up");
     };
     refused.fails("disk_full", 4);
+
     let status = small.run(&["status"]);
     assert!(format!("{status:?}").contains("disk is"), "{status:?}");
+
     for key in &written {
         assert_eq!(small.run(&["get", &format!("app/files/{key}")]).ok(), format!("{value}\n"));
     }
     small.run(&["del", "app/files/first"]).ok();
     small.run(&["get", "app/files/first"]).fails("not_found", 3);
+
     fs::remove_file(&filler).unwrap();
     while small.run(&["put", "app/files/again", "1"]).code != Some(0) {
         std::thread::yield_now();

@@ -6,7 +6,8 @@ use super::program::{Dev, runs, signal};
 fn ctrl_c_stops_all_nodes_and_the_directory_can_be_started_again() {
     let dev = Dev::start();
     dev.run(&["put", "app/users/ada", "1"]).ok();
-    let (url, pids) = (dev.url().to_owned(), dev.pids());
+    let url = dev.url().to_owned();
+    let pids = dev.pids();
     let (code, place, ports) = dev.interrupt();
     assert_eq!(code, Some(0));
     assert!(!pids.iter().any(|pid| runs(*pid)), "a node is still running");

@@ -74,7 +74,8 @@ fn an_absent_cluster_and_a_different_cluster_give_different_errors() {
 
 #[test]
 fn a_node_does_not_start_if_its_port_is_in_use() {
-    let (place, ports) = (Place::new(), Ports::reserve());
+    let place = Place::new();
+    let ports = Ports::reserve();
     let base = ports.base;
     let _taken = UdpSocket::bind(("127.0.0.1", base + 1)).unwrap();
     let done = place.run(&["dev", "--port-base", &base.to_string()]);

@@ -20,8 +20,10 @@ struct Supervised {
 
 impl Supervised {
     fn start() -> Self {
-        let (place, ports) = (Place::new(), Ports::reserve());
-        let (address, path) = (format!("127.0.0.1:{}", ports.base), place.path("supervisor"));
+        let place = Place::new();
+        let ports = Ports::reserve();
+        let address = format!("127.0.0.1:{}", ports.base);
+        let path = place.path("supervisor");
         let supervisor = UnixDatagram::bind(&path).unwrap();
         let mut command = place.command(&["server", "--until-stdin-closes", "--found-alone", "--expect", "1"]);
         command

@@ -215,6 +215,7 @@ async fn unsupported_parameters_and_headers_are_refused_by_name() {
     let api = Api::start().await;
     let settings = r#"{"conflict": "lww"}"#;
     assert_eq!(api.send("PUT /v1/keyspaces/lists", &[], settings).await.status, 201);
+
     for (line, name) in [
         ("DELETE /v1/keyspaces/kv?dry_run=true", "dry_run"),
         ("PUT /v1/keyspaces/new?ttl=60", "ttl"),
@@ -232,6 +233,7 @@ async fn unsupported_parameters_and_headers_are_refused_by_name() {
     ] {
         assert_eq!(refusal(&api.send(line, &[(header, "none")], "1").await, header), (400, true), "{line}");
     }
+
     let events = [("accept", "text/event-stream")];
     for parameter in ["prefix=a", "limit=1", "keys=true", "reverse=true", "cursor=", "r=1"] {
         let name = parameter.split('=').next().unwrap();

@@ -126,7 +126,8 @@ async fn a_client_of_an_earlier_version_gets_the_answers_that_it_knows() {
     for (file, lines) in recordings() {
         let pair = script::Pair::start(None).await;
         let mut caller = Caller::stranger(pair.a.facts().local_address).await;
-        let (mut learned, mut answers) = (Learned::default(), BTreeMap::new());
+        let mut learned = Learned::default();
+        let mut answers = BTreeMap::new();
         for Line { frame, .. } in lines.iter().filter(|line| line.is_client) {
             if matches!(frame.kind, FrameKind::Hello | FrameKind::Request) {
                 caller.say_body(frame.kind, frame.request.0, &learned.translate(&frame.body)).await;

@@ -22,6 +22,7 @@ async fn a_client_that_stops_reading_loses_its_connection_and_does_not_delay_oth
     let node = Lone::start_with(LinkLimits { outbox_bytes_max, ..LinkLimits::default() }).await;
     let mut bystander = Caller::client(node.address()).await;
     let mut caller = Caller::client(node.address()).await;
+
     // The client sends requests and reads nothing, until the answers exceed the buffers of the transport and
     // the node.
     let close = loop {
@@ -36,6 +37,7 @@ async fn a_client_that_stops_reading_loses_its_connection_and_does_not_delay_oth
     // The answers waiting at the end: the limit, plus the answer that exceeded it.
     let waiting: usize = reason.split(' ').find_map(|word| word.parse().ok()).unwrap();
     assert!((outbox_bytes_max..outbox_bytes_max + (64 << 10)).contains(&waiting), "{reason}");
+
     bystander.status().await;
     node.goes_on().await;
 }
@@ -81,7 +83,8 @@ async fn alone_of_three(limits: ServerLimits) -> (RunningServer, tempfile::TempD
 
 fn creation() -> ClientRequest {
     let class = Class { n: 3, r: 0, w: 0 };
-    let (layout, conflict) = (KeyspaceLayout::Key, Conflict::Lww);
+    let layout = KeyspaceLayout::Key;
+    let conflict = Conflict::Lww;
     let spec = KeyspaceSpec { class, layout, conflict, quorum: QuorumMode::Strict, ttl_s: None };
     ClientRequest::Keyspace(KeyspaceRequest::Create { name: KeyspaceName::new("k").unwrap(), spec })
 }
@@ -93,18 +96,21 @@ async fn above_the_memory_limit_requests_are_overloaded_but_the_status_is_availa
     let (node, _data) = alone_of_three(limits).await;
     let address = node.facts().local_address;
     let (mut one, mut other) = (Caller::client(address).await, Caller::client(address).await);
+
     // With no other request in progress, a request of any size is accepted.
     let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
     let items = vec![BatchItem::Get(Get { place, r: None, min_ctx: None }); BATCH_COUNT_MAX + 1];
     let large = ClientCall { deadline_ms: 60_000, request: ClientRequest::Batch(items) };
     one.say(FrameKind::Request, 1, &large).await;
     assert!(matches!(one.answer().await, (1, Err(RequestError::Limit { .. }))));
+
     // This request stays unfinished and takes memory from all others.
     one.say(FrameKind::Request, 2, &ClientCall { deadline_ms: 60_000, request: creation() }).await;
     one.status().await;
     other.say(FrameKind::Request, 1, &large).await;
     assert!(matches!(other.answer().await, (1, Err(RequestError::Overloaded { retry_after_ms: 1.. }))));
     assert_eq!(other.status().await.node, node.facts().node);
+
     // When its client disconnects, the memory is released.
     drop(one);
     loop {

@@ -152,7 +152,8 @@ async fn a_copy_without_the_latest_acknowledged_writes_is_detected() {
     let mut two = Two::start().await;
     two.mint(&two.a).await;
     let before = two.b.as_ref().unwrap().status().await.unwrap().incarnation;
-    let (data, snapshot) = (two.config_of_b.data_dir.clone(), tempfile::tempdir().unwrap());
+    let data = two.config_of_b.data_dir.clone();
+    let snapshot = tempfile::tempdir().unwrap();
     copy(&data, snapshot.path());
     two.mint(&two.a).await;
     two.kill_b().await;

@@ -16,12 +16,17 @@ use super::caller::{Caller, Lone};
 const OWN: &str = "user:ada";
 
 fn scan(keyspace: KeyspaceId, scope: ScanScope, cursor: Option<Bytes>, reverse: bool) -> ClientRequest {
-    let (prefix, limit, values, r) = (Bytes::new(), 1_000, true, None);
+    let prefix = Bytes::new();
+    let limit = 1_000;
+    let values = true;
+    let r = None;
     ClientRequest::Data(DataRequest::Scan(Scan { keyspace, scope, prefix, cursor, reverse, limit, values, r }))
 }
 
 async fn keyspace(caller: &mut Caller) -> KeyspaceId {
-    let (layout, conflict, quorum) = (KeyspaceLayout::Collection, Conflict::Siblings, QuorumMode::Strict);
+    let layout = KeyspaceLayout::Collection;
+    let conflict = Conflict::Siblings;
+    let quorum = QuorumMode::Strict;
     let spec = KeyspaceSpec { class: Class { n: 1, r: 0, w: 0 }, layout, conflict, quorum, ttl_s: None };
     let creation = ClientRequest::Keyspace(KeyspaceRequest::Create { name: KeyspaceName::new("app").unwrap(), spec });
     let Ok(ClientResponse::Keyspace(keyspace)) = ask(caller, creation).await else { panic!("no keyspace") };

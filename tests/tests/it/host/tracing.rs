@@ -32,7 +32,8 @@ impl Collector {
     /// Receives one message and stores its spans together with the node's name.
     async fn receive(&mut self) {
         let mut stream = BufStream::new(self.listener.accept().await.unwrap().0);
-        let (mut head, mut length) = (String::new(), 0);
+        let mut head = String::new();
+        let mut length = 0;
         while stream.read_line(&mut head).await.unwrap() > 2 {
             let line = head.lines().last().unwrap().to_lowercase();
             length = line.strip_prefix("content-length: ").map_or(length, |length| length.parse().unwrap());
@@ -104,7 +105,8 @@ async fn a_request_and_all_replicas_that_it_asks_share_one_trace() {
     let facts = servers[0].facts();
     let client = Client::connect(&format!("shoal://{}/?ca={}", facts.local_address, facts.ca_pin)).await.unwrap();
     let class = Class { n: 3, r: 0, w: 0 };
-    let (layout, conflict) = (KeyspaceLayout::Collection, Conflict::Siblings);
+    let layout = KeyspaceLayout::Collection;
+    let conflict = Conflict::Siblings;
     let spec = KeyspaceSpec { class, layout, conflict, quorum: QuorumMode::Strict, ttl_s: None };
     client.create_keyspace("app", spec).await.unwrap();
     let people = client.keyspace("app").await.unwrap().collection("people").unwrap();

@@ -133,6 +133,7 @@ async fn only_pages_of_the_node_and_of_listed_origins_are_allowed() {
     let web = WebConfig { origins: vec!["https://app.example".to_owned()], ..WebConfig::default() };
     let server = serving(ServerConfig { web, ..config(data.path(), "a") }).await;
     let address = server.facts().local_address;
+
     for (origin, status) in
         [("https://app.example", 200), (&*format!("http://{address}"), 200), ("https://evil.example", 403)]
     {
@@ -143,6 +144,7 @@ async fn only_pages_of_the_node_and_of_listed_origins_are_allowed() {
         let readable_by = answer.header("access-control-allow-origin");
         assert_eq!(readable_by, is_allowed.then_some(origin));
     }
+
     // A page that was loaded from this node under a foreign name sends no origin.
     let telling = ["/v1/keyspaces", "/v1/openapi.json", "/metrics", "/shoal.json", "/console/"];
     for (host, is_known) in

@@ -8,7 +8,8 @@ const TURNS: usize = 20;
 
 #[test]
 fn a_crash_at_any_point_loses_nothing_synced() {
-    let (mut images, wanted) = (0, images_wanted(5_000));
+    let mut images = 0;
+    let wanted = images_wanted(5_000);
     for seed in 0.. {
         if images >= wanted {
             break;
@@ -19,6 +20,7 @@ fn a_crash_at_any_point_loses_nothing_synced() {
         if history.synced_count <= 40 || history.blobs_persisted == 0 {
             continue;
         }
+
         for point in 1..=whole.operations() {
             for survival in Survival::ALL {
                 let disk = SimDisk::default();
@@ -34,18 +36,21 @@ fn a_crash_at_any_point_loses_nothing_synced() {
 
 #[test]
 fn a_second_crash_during_recovery_loses_nothing_synced() {
-    let (mut images, wanted) = (0, images_wanted(2_500));
+    let mut images = 0;
+    let wanted = images_wanted(2_500);
     for seed in 0.. {
         if images >= wanted {
             break;
         }
         let whole = SimDisk::default();
         workload(&whole, seed, TURNS);
+
         for point in (1..=whole.operations()).step_by(11) {
             let disk = SimDisk::default();
             disk.crash_at(point);
             let history = workload(&disk, seed, TURNS);
             let first = disk.crash(Survival::SomeSectors, seed + point);
+
             // Recovery opens the store, replays the log and flushes the replayed records.
             let recover = |disk: &SimDisk| {
                 if let Ok(mut rig) = Rig::open(disk) {

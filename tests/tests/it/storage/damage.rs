@@ -81,6 +81,7 @@ fn look(disk: &SimDisk, objects: &BTreeMap<RowKey, Object>, doubt: Doubt) -> Out
     if rig.recovered.damaged_records > 0 {
         return Outcome::Refused;
     }
+
     let mut outcome = Outcome::Harmless;
     for number in 0..KEYS_COUNT {
         let key = key(number);
@@ -101,6 +102,7 @@ fn look(disk: &SimDisk, objects: &BTreeMap<RowKey, Object>, doubt: Doubt) -> Out
             None => outcome = outcome.min(Outcome::Named),
         }
     }
+
     for keyspace in [SIBLINGS, LWW] {
         for row in &rig.scan_all(keyspace).rows {
             let whole = objects.get(&row.key).expect("the store returned a key that was never written");

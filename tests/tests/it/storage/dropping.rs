@@ -56,6 +56,7 @@ fn check(image: &SimDisk, done: &Done, what: &str) {
         let what = format!("{what}, opened {round} times before");
         let mut rig = Rig::open(image).unwrap_or_else(|error| panic!("{what}: does not open: {error}"));
         rig.settle();
+
         let objects = done.history.objects(done.history.applied.len());
         for key in (0..KEYS_COUNT).map(key) {
             let found = rig.read(&key).unwrap_or_else(|| panic!("{what}: {key:?} cannot be read"));
@@ -68,6 +69,7 @@ fn check(image: &SimDisk, done: &Done, what: &str) {
                 assert!(found == Object::default(), "{what}: {key:?} is back: {found:?}");
             }
         }
+
         rig.store.flush(&mut rig.out);
         rig.settle();
         drop(rig);
@@ -125,12 +127,14 @@ fn a_drop_includes_memtables_and_raises_the_floor_of_the_feed() {
     }
     rig.settle();
     assert!(!rig.read(&key(0)).unwrap().is_vacant());
+
     let through = rig.store.synced();
     let drop = rig.store.drop_rows(Extent { keyspace: None, ..EXTENT }, through, &mut rig.out).unwrap();
     rig.settle();
     assert!(is_dropped(&rig, drop));
     assert_eq!(rig.read(&key(0)), Some(Object::default()));
     assert!(rig.scan_all(SIBLINGS).rows.is_empty());
+
     let request = shoal_node::storage::FeedRequest {
         id: shoal_node::storage::FeedId(0),
         partition: partition(),

@@ -67,8 +67,9 @@ fn ingest(rig: &mut Rig, rows: BTreeMap<RowKey, Object>) -> IngestId {
 fn a_follower_of_the_feed_has_the_current_state_of_every_object() {
     let (mut pages, mut ingested) = (0, 0);
     for seed in 0..40 {
-        let (mut rig, mut history, mut random) =
-            (Rig::open(&SimDisk::default()).unwrap(), History::default(), random(seed));
+        let mut rig = Rig::open(&SimDisk::default()).unwrap();
+        let mut history = History::default();
+        let mut random = random(seed);
         let mut follower = Follower::default();
         for _ in 0..200 {
             match below(&mut random, 10) {
@@ -85,8 +86,8 @@ fn a_follower_of_the_feed_has_the_current_state_of_every_object() {
                     ingested += 1;
                 }
                 2 | 3 => {
-                    let (rows_max, bytes_max) =
-                        (1 + below(&mut random, 4) as usize, [1, 1 << 20][below(&mut random, 2) as usize]);
+                    let rows_max = 1 + below(&mut random, 4) as usize;
+                    let bytes_max = [1, 1 << 20][below(&mut random, 2) as usize];
                     follower.read(&mut rig, rows_max, bytes_max);
                     pages += 1;
                 }
@@ -97,6 +98,7 @@ fn a_follower_of_the_feed_has_the_current_state_of_every_object() {
                 }
             }
         }
+
         rig.settle();
         while !follower.read(&mut rig, 3, 1 << 20) {}
         for key in (0..KEYS_COUNT).map(key) {
@@ -110,12 +112,14 @@ fn a_follower_of_the_feed_has_the_current_state_of_every_object() {
             assert_eq!(history.objects(history.applied.len()).remove(&key).unwrap_or_default(), visible);
         }
     }
+
     assert!(pages > 1_000 && ingested > 500, "{pages} pages, {ingested} loads");
 }
 
 /// Returns the rows of a partition with their digests: all, or those that the feed lists after an lsn.
 fn list(rig: &mut Rig, after: Option<Lsn>) -> BTreeMap<RowKey, Digest> {
-    let (id, buckets) = (KeysId(7), (0..BUCKETS_COUNT).collect());
+    let id = KeysId(7);
+    let buckets = (0..BUCKETS_COUNT).collect();
     rig.store
         .list_keys(KeysRequest { id, partition: partition(), buckets, after, bytes_max: usize::MAX }, &mut rig.out);
     rig.settle();
@@ -130,9 +134,11 @@ fn list(rig: &mut Rig, after: Option<Lsn>) -> BTreeMap<RowKey, Digest> {
 fn a_list_of_changes_contains_every_row_that_changed_since_earlier_digests() {
     let (mut lists, mut short) = (0, 0);
     for seed in 0..60 {
-        let (mut rig, mut history, mut random) =
-            (Rig::open(&SimDisk::default()).unwrap(), History::default(), random(seed));
+        let mut rig = Rig::open(&SimDisk::default()).unwrap();
+        let mut history = History::default();
+        let mut random = random(seed);
         let mut before: Option<(Lsn, BTreeMap<RowKey, Digest>)> = None;
+
         for _ in 0..120 {
             match below(&mut random, 12) {
                 0 | 1 => rig.store.flush(&mut rig.out),
@@ -173,6 +179,7 @@ fn a_list_of_changes_contains_every_row_that_changed_since_earlier_digests() {
             }
         }
     }
+
     assert!(lists > 300 && short > 50, "{lists} lists, {short} of them shorter than all rows");
 }
 
@@ -180,16 +187,20 @@ fn a_list_of_changes_contains_every_row_that_changed_since_earlier_digests() {
 fn loaded_rows_are_readable_survive_a_crash_and_are_in_digests_and_feed() {
     let disk = SimDisk::default();
     let mut rig = Rig::open(&disk).unwrap();
-    let (mut history, mut random) = (History::default(), random(1));
+    let mut history = History::default();
+    let mut random = random(1);
     let (first, delta) = history.next_delta(&mut random);
     assert_eq!(rig.read(&first).as_ref(), Some(&Object::default()), "the row is absent before the load");
+
     ingest(&mut rig, BTreeMap::from([(first.clone(), delta.clone())]));
     assert_eq!(rig.read(&first).as_ref(), Some(&delta), "the row is there after the load");
+
     drop(rig);
     let image = disk.crash(Survival::Nothing, 1);
     verify(&image, "after a crash");
     let mut rig = Rig::open(&image).unwrap();
     assert_eq!(rig.read(&first).as_ref(), Some(&delta));
+
     rig.store.read_digests(partition(), &mut rig.out);
     rig.settle();
     let digests = rig.events.iter().find_map(|event| match event {
@@ -199,6 +210,7 @@ fn loaded_rows_are_readable_survive_a_crash_and_are_in_digests_and_feed() {
     let digests = digests.expect("the store answers each digest request");
     let sums: Vec<u128> = digests.buckets.iter().map(|(_, bucket)| bucket.sum).collect();
     assert_eq!((digests.rows_count, sums), (1, vec![delta.digest(&DIGEST_KEY, &first.place()).0]));
+
     let mut follower = Follower::default();
     assert!(follower.read(&mut rig, 10, 1 << 20));
     assert_eq!(follower.objects, BTreeMap::from([(first, delta)]));
@@ -207,7 +219,9 @@ fn loaded_rows_are_readable_survive_a_crash_and_are_in_digests_and_feed() {
 #[test]
 fn repeating_an_interrupted_load_has_the_same_result() {
     let rows = || {
-        let (mut history, mut random, mut rows) = (History::default(), random(3), BTreeMap::new());
+        let mut history = History::default();
+        let mut random = random(3);
+        let mut rows = BTreeMap::new();
         for _ in 0..30 {
             let (key, delta) = history.next_delta(&mut random);
             history.note_applied(key.clone(), delta.clone(), Lsn(0));
@@ -215,6 +229,7 @@ fn repeating_an_interrupted_load_has_the_same_result() {
         }
         rows
     };
+
     let whole = SimDisk::default();
     let mut rig = Rig::open(&whole).unwrap();
     rig.settle();
@@ -223,6 +238,7 @@ fn repeating_an_interrupted_load_has_the_same_result() {
     let expected: Vec<_> = rows().keys().map(|key| rig.read(key).unwrap()).collect();
     let operations = whole.operations() - before;
     assert!(operations > 3, "{operations} operations");
+
     for point in 1..=operations {
         for survival in Survival::ALL {
             let what = format!("crash at {point} of {operations}, {survival:?}");
@@ -233,6 +249,7 @@ fn repeating_an_interrupted_load_has_the_same_result() {
             let encoded = rows().into_iter().map(|(key, object)| (key, object.encode())).collect();
             rig.store.ingest(encoded, &mut rig.out);
             rig.settle();
+
             let image = disk.crash(survival, point);
             verify(&image, &what);
             let mut rig = Rig::open(&image).unwrap();
@@ -249,7 +266,8 @@ fn repeating_an_interrupted_load_has_the_same_result() {
 fn a_verification_finds_wrong_digests_and_rebuilds_them() {
     let disk = SimDisk::default();
     let mut rig = Rig::open(&disk).unwrap();
-    let (mut history, mut random) = (History::default(), random(5));
+    let mut history = History::default();
+    let mut random = random(5);
     for _ in 0..10 {
         let (key, delta) = history.next_delta(&mut random);
         history.apply(&mut rig, key, delta);
@@ -258,6 +276,7 @@ fn a_verification_finds_wrong_digests_and_rebuilds_them() {
     rig.store.flush(&mut rig.out);
     rig.settle();
     drop(rig);
+
     // Remove a group of digests: the file stays valid, but its digests no longer match the rows.
     let file = redb::Database::builder();
     let digests: redb::TableDefinition<'_, &[u8], &[u8]> = redb::TableDefinition::new("digests");
@@ -273,6 +292,7 @@ fn a_verification_finds_wrong_digests_and_rebuilds_them() {
         }
         transaction.commit().unwrap();
     }
+
     let mut rig = Rig::open(&disk).unwrap();
     for is_wrong in [true, false] {
         rig.events.clear();

@@ -28,6 +28,7 @@ fn an_io_error_at_any_point_loses_nothing_synced() {
 fn after_an_io_error_the_store_does_not_rely_on_writes_that_were_not_synced() {
     let whole = SimDisk::default();
     workload(&whole, 1, TURNS);
+
     let mut failed = 0;
     for point in 1..=whole.operations() {
         let disk = SimDisk::default();
@@ -45,6 +46,7 @@ fn after_an_io_error_the_store_does_not_rely_on_writes_that_were_not_synced() {
         drop(rig);
         check(&disk.crash(Survival::Nothing, point), &history, &what);
     }
+
     assert!(failed > 100, "{failed} errors were met");
 }
 
@@ -53,6 +55,7 @@ fn a_failed_sync_is_never_acknowledged() {
     let mut failed = 0;
     let whole = SimDisk::default();
     workload(&whole, 2, TURNS);
+
     for point in 1..=whole.operations() {
         let disk = SimDisk::default();
         let Ok(mut rig) = Rig::open(&disk) else { panic!("a healthy disk") };
@@ -70,6 +73,7 @@ fn a_failed_sync_is_never_acknowledged() {
             assert!(rig.store.synced() >= lsn);
         }
     }
+
     assert!(failed > 20, "{failed} errors hit a commit");
 }
 
@@ -77,6 +81,7 @@ fn a_failed_sync_is_never_acknowledged() {
 fn a_read_error_stops_the_store_until_it_is_reopened() {
     let disk = SimDisk::default();
     let history = workload(&disk, 3, TURNS);
+
     let mut failures = 0;
     for point in 1..40 {
         let copy = disk.copy();
@@ -94,6 +99,7 @@ fn a_read_error_stops_the_store_until_it_is_reopened() {
         copy.calm();
         check(&copy, &history, &format!("read error {point}"));
     }
+
     assert!(failures > 5, "{failures} of the errors were met");
 }
 
@@ -104,6 +110,7 @@ fn a_full_disk_stops_writes_and_loses_nothing_synced() {
         drop(Rig::open(&whole).unwrap());
         whole.files().iter().map(|(_, bytes)| *bytes as u64).sum()
     };
+
     let mut full = 0;
     for step in 0..40 {
         for space in [Space::Reserve(empty + step * 4_096), Space::Write(step * 4_096)] {
@@ -122,5 +129,6 @@ fn a_full_disk_stops_writes_and_loses_nothing_synced() {
             check(&disk, &history, &format!("{space:?}"));
         }
     }
+
     assert!(full > 10, "{full} runs met a full disk");
 }

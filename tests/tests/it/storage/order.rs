@@ -95,6 +95,7 @@ impl World {
         }
         self.take_events();
         self.sort_effects();
+
         let synced = self.rig.store.synced();
         assert!(self.refused.iter().all(|lsn| *lsn > synced), "a delta that was never stored is reported as synced");
         assert!(synced <= self.logged, "a record is reported as synced before it is durable");
@@ -175,6 +176,7 @@ impl World {
             assert!(versions.any(|version| version == row.object), "{:?} never had this content", row.key);
             walk.rows.push(row.key);
         }
+
         let in_order = |pair: &[RowKey]| if walk.scan.reverse { pair[0] > pair[1] } else { pair[0] < pair[1] };
         assert!(walk.rows.windows(2).all(in_order));
         if page.finished {
@@ -220,6 +222,7 @@ impl World {
             if let StoreDone::Synced { through, .. } = &done {
                 self.logged = *through;
             }
+
             let kind = match &done {
                 StoreDone::Synced { .. } => 0,
                 StoreDone::Loaded { .. } => 1,
@@ -257,6 +260,7 @@ impl World {
         assert!(matches!(self.rig.store.visible(&key(0), &mut self.rig.out), Visible::Failed));
         let nothing = Object::default();
         self.refused.push(self.rig.store.apply(&key(0), &nothing, nothing.encode(), &mut self.rig.out));
+
         self.disk = self.disk.crash(Survival::Nothing, 0);
         let (engine, recovered) = Engine::open(&self.disk, &options()).unwrap();
         self.rig.engine = engine;
@@ -267,6 +271,7 @@ impl World {
         self.reads.clear();
         self.done.retain(|kind, _| *kind == 1 || *kind == 2);
         self.walks.clear();
+
         let survived = self.history.applied.iter().take_while(|applied| applied.lsn <= self.logged).count();
         assert!(survived >= self.history.synced_count);
         self.history.applied.truncate(survived);

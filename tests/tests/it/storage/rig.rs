@@ -243,6 +243,7 @@ impl History {
                 }
                 _ => {}
             }
+
             rig.turn();
             self.note(rig);
         }
@@ -287,16 +288,19 @@ pub(super) fn workload(disk: &SimDisk, seed: u64, turns: usize) -> History {
 pub(super) fn check(image: &SimDisk, history: &History, what: &str) {
     let mut rig = Rig::open(image).unwrap_or_else(|error| panic!("{what}: does not open: {error}"));
     assert_eq!(rig.recovered.damaged_records, 0, "{what}");
+
     // Verify the files as the crash left them, before the first flush.
     drop(rig);
     verify(image, what);
     rig = Rig::open(image).unwrap_or_else(|error| panic!("{what}: does not open twice: {error}"));
     rig.settle();
     check_objects(&mut rig, history, what);
+
     let minted = rig.store.mint(&mut rig.out).unwrap_or_else(|| panic!("{what}: cannot mint"));
     assert!(history.dots.iter().all(|dot| *dot < minted), "{what}: dot {minted} may be minted a second time");
     let blob = rig.recovered.blobs.get("state").map_or(0, |bytes| u64::from_be_bytes(bytes[..].try_into().unwrap()));
     assert!((history.blobs_persisted..=history.blobs_asked).contains(&blob), "{what}: blob {blob}");
+
     // The store must continue to work: flush everything, so that the log is empty, and find it all again.
     rig.store.flush(&mut rig.out);
     rig.settle();
@@ -335,7 +339,8 @@ fn check_objects(rig: &mut Rig, history: &History, what: &str) -> usize {
         let objects = history.objects(*count);
         found.iter().all(|(key, object)| *object == objects.get(key).cloned().unwrap_or_default())
     };
-    let (synced, applied) = (history.synced_count, history.applied.len());
+    let synced = history.synced_count;
+    let applied = history.applied.len();
     let prefix = (synced..=applied).find(matches);
     prefix.unwrap_or_else(|| panic!("{what}: no prefix of {synced}..={applied} deltas"))
 }

@@ -62,6 +62,7 @@ fn a_directory_keeps_synced_data_and_admits_one_process() {
         }
     }
     assert!(matches!(DirectoryDisk::open(directory.path()).err(), Some(OpenError::Locked)));
+
     drop(running);
     let mut running = Running::start(DirectoryDisk::open(directory.path()).unwrap()).unwrap();
     for (key, object) in history.objects(history.applied.len()) {
@@ -84,6 +85,7 @@ fn a_failed_store_reopens_and_continues() {
     let mut running = Running::start(disk.clone()).unwrap();
     let mut history = History::default();
     let mut random = random(2);
+
     for round in 0..6 {
         while !running.has_seen(|event| matches!(event, StoreEvent::Failed(_))) {
             // Plan the error again each time: the threads may be past the last one, and redb can sometimes
@@ -102,12 +104,14 @@ fn a_failed_store_reopens_and_continues() {
             }
             running.turn();
         }
+
         let synced = running.store.synced();
         let kept = history.applied.iter().take_while(|applied| applied.lsn <= synced).count();
         assert!(kept >= history.synced_count, "an acknowledged delta is gone");
         history.applied.truncate(kept);
         running.events.clear();
     }
+
     history.note_synced(running.store.synced());
     drop(running);
     check(&disk.crash(Survival::Nothing, 1), &history, "after six failures");

@@ -69,10 +69,12 @@ impl Watcher {
 fn a_watcher_receives_the_last_state_of_every_key() {
     let mut told = 0;
     for seed in 0..40 {
-        let (mut rig, mut history, mut random) =
-            (Rig::open(&SimDisk::default()).unwrap(), History::default(), random(seed));
+        let mut rig = Rig::open(&SimDisk::default()).unwrap();
+        let mut history = History::default();
+        let mut random = random(seed);
         let (room, one) = (key(1).place(), key(3).place());
         let mut watchers = [Watcher::new(Place { key: Bytes::new(), ..room }), Watcher::new(one)];
+
         for _ in 0..200 {
             match below(&mut random, 8) {
                 0 => rig.store.flush(&mut rig.out),
@@ -100,6 +102,7 @@ fn a_watcher_receives_the_last_state_of_every_key() {
                 }
             }
         }
+
         for watcher in &mut watchers {
             loop {
                 rig.settle();
@@ -117,12 +120,14 @@ fn a_watcher_receives_the_last_state_of_every_key() {
             }
         }
     }
+
     assert!(told > 500, "only {told} changes were delivered");
 }
 
 #[test]
 fn a_watch_is_not_woken_by_changes_to_other_keys() {
-    let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
+    let mut rig = Rig::open(&SimDisk::default()).unwrap();
+    let mut history = History::default();
     rig.settle();
     let one = key(3).place();
     let id = rig.store.watch(partition(), &one, Lsn(0), &mut rig.out);
@@ -140,7 +145,8 @@ fn a_watch_is_not_woken_by_changes_to_other_keys() {
 
 #[test]
 fn many_old_watches_read_only_a_few_pages_at_a_time() {
-    let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
+    let mut rig = Rig::open(&SimDisk::default()).unwrap();
+    let mut history = History::default();
     let delta = history.delta(&key(3), shoal_protocol::object::Operation::SetClear);
     history.apply(&mut rig, key(3), delta);
     rig.settle();

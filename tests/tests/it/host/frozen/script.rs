@@ -38,6 +38,7 @@ impl Pair {
             Some((sockets, _)) => [0, 1].map(|node| sockets[node].local_addr().unwrap()),
             None => listen,
         };
+
         let start = |node: usize, name: &str| {
             Server::start(ServerConfig {
                 listen: listen[node],
@@ -51,6 +52,7 @@ impl Pair {
             })
         };
         let (a, b) = (start(0, "a").await.unwrap(), start(1, "b").await.unwrap());
+
         if let Some(([to_a, to_b], tape)) = relays {
             let (node_a, node_b) = (a.facts().node, b.facts().node);
             tokio::spawn(relay(to_a, Post { node: node_a, address: listen[0], other: node_b }, Tape::clone(&tape)));
@@ -79,7 +81,8 @@ pub(super) async fn record() -> Vec<Line> {
 
 async fn use_everything(client: &Client) {
     let class = Class { n: 2, r: 0, w: 0 };
-    let (layout, conflict) = (KeyspaceLayout::Collection, Conflict::Siblings);
+    let layout = KeyspaceLayout::Collection;
+    let conflict = Conflict::Siblings;
     let spec = KeyspaceSpec { class, layout, conflict, quorum: QuorumMode::Strict, ttl_s: None };
     client.create_keyspace("app", spec).await.unwrap();
     client.set_keyspace("app", KeyspaceChange { ttl_s: Some(None), ..KeyspaceChange::default() }).await.unwrap();
@@ -140,6 +143,7 @@ fn samples(nodes: Vec<Heard>) -> Vec<Line> {
         .filter(|heard| heard.frame.kind == FrameKind::Response)
         .map(|heard| (heard.connection, heard.frame.request))
         .collect();
+
     for mut heard in nodes {
         let id = (heard.connection, heard.frame.request);
         let is_kept = match heard.frame.kind {

@@ -18,6 +18,7 @@ fn next<'a>(bytes: &mut &'a [u8]) -> Part<'a> {
         *bytes = rest;
         value
     };
+
     match whole[0] {
         short @ 0x80..=0x8f => (single(1), Part::Map(usize::from(short & 0x0f))).1,
         short @ 0x90..=0x9f => (single(1), Part::Array(usize::from(short & 0x0f))).1,

@@ -91,7 +91,8 @@ impl Page {
 /// Creates a keyspace and returns a key in it.
 pub(super) async fn place(page: &mut Page) -> Place {
     let class = Class { n: 1, r: 0, w: 0 };
-    let (layout, conflict) = (KeyspaceLayout::Key, Conflict::Lww);
+    let layout = KeyspaceLayout::Key;
+    let conflict = Conflict::Lww;
     let spec = KeyspaceSpec { class, layout, conflict, quorum: QuorumMode::Strict, ttl_s: None };
     let creation = ClientRequest::Keyspace(KeyspaceRequest::Create { name: KeyspaceName::new("k").unwrap(), spec });
     let Ok(ClientResponse::Keyspace(keyspace)) = page.ask(creation).await else { panic!("no keyspace") };
@@ -155,6 +156,7 @@ fn piped<S: Stream + Send + 'static>(socket: WebSocketStream<S>) -> Open {
     let (mut to_node, mut from_node) = socket.split();
     let (ours, pumps) = tokio::io::duplex(1 << 20);
     let (mut written, mut read) = tokio::io::split(pumps);
+
     tokio::spawn(async move {
         let mut bytes = vec![0; MESSAGE_BYTES_MAX];
         loop {
@@ -165,6 +167,7 @@ fn piped<S: Stream + Send + 'static>(socket: WebSocketStream<S>) -> Open {
             }
         }
     });
+
     tokio::spawn(async move {
         while let Some(Ok(message)) = from_node.next().await {
             // The test may have dropped its end.
@@ -196,6 +199,7 @@ pub(super) async fn webtransport(address: SocketAddr, path: &str, origin: &str) 
     settings.enable_webtransport(1);
     let mut control = connection.open_uni().await.unwrap();
     settings.write(&mut control).await.unwrap();
+
     let (mut ask, mut answer) = connection.open_bi().await.unwrap();
     let request = ConnectRequest::new(format!("https://{address}{path}").parse::<url::Url>().unwrap());
     let request = request.with_header("origin".parse().unwrap(), origin.parse().unwrap());
@@ -205,6 +209,7 @@ pub(super) async fn webtransport(address: SocketAddr, path: &str, origin: &str) 
         Err(ConnectError::WrongStatus(Some(status))) => return Err(status.as_u16()),
         Err(error) => panic!("{error}"),
     }
+
     let (mut send, receive) = connection.open_bi().await.unwrap();
     let mut head = Vec::new();
     HttpFrame::WEBTRANSPORT.encode(&mut head);

@@ -68,6 +68,7 @@ fn a_second_crash_during_or_after_recovery_loses_nothing_synced() {
             let disk = SimDisk::default();
             let history = work(&disk, point, seed, STEPS);
             let first = disk.crash(Survival::SomeSectors, seed + point);
+
             let unhindered = first.copy();
             history.clone().work(&unhindered, &mut random(point), 6).unwrap();
             for second in 1..=unhindered.operations() {
@@ -83,5 +84,6 @@ fn a_second_crash_during_or_after_recovery_loses_nothing_synced() {
             }
         }
     }
+
     assert!(images > 3_000, "{images} images");
 }

@@ -153,6 +153,7 @@ fn missing_and_truncated_files_are_detected() {
     }
     let names: Vec<_> = log.segments().into_iter().map(|segment| segment.name).collect();
     assert_eq!(names.len(), 6);
+
     for (index, name) in names.iter().enumerate() {
         let newest = index == names.len() - 1;
         if !newest {
@@ -170,6 +171,7 @@ fn missing_and_truncated_files_are_detected() {
             assert!(!replayed.damage.is_empty(), "`{name}` of {length} bytes");
             assert!(visited.iter().all(|record| written.contains(record)));
         }
+
         let disk = whole.copy();
         disk.put("log-000099", whole.bytes(name));
         let (_, visited, _) = open(&disk, 0).unwrap();
@@ -212,11 +214,13 @@ fn groups_from_an_earlier_use_of_a_segment_are_never_read() {
     for lsn in 8..=10 {
         log.append(&disk, &[record(lsn, 10)]).unwrap();
     }
+
     log.release(&disk, Lsn(10)).unwrap();
     let (mut log, _) = open_whole(&disk, 10, "again");
     log.append(&disk, &[record(11, 10)]).unwrap();
     let reused = log.segments().into_iter().find(|segment| segment.state == SegmentState::Active).unwrap();
     assert_eq!(reused.name, "log-000001");
+
     // Complete old groups follow the new one, but they do not belong to the log, whatever the rows contain.
     let image = disk.crash(Survival::Nothing, 0);
     assert_eq!(open_whole(&image, 10, "old groups").1, [record(11, 10)]);

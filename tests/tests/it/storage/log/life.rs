@@ -138,7 +138,8 @@ fn an_inspection_changes_nothing_and_reports_the_same_as_opening() {
     for lsn in 1..=9 {
         log.append(&disk, &[record(lsn, 5_000)]).unwrap();
     }
-    let (operations, mut visited) = (disk.operations(), Vec::new());
+    let operations = disk.operations();
+    let mut visited = Vec::new();
     let (segments, replayed) = inspect(&disk, STORE_ID, Lsn(4), &mut |record| visited.push(record.lsn.0)).unwrap();
     assert_eq!(disk.operations(), operations);
     assert_eq!(visited, [5, 6, 7, 8, 9]);

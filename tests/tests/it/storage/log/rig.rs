@@ -98,7 +98,8 @@ impl History {
 
     /// Checks that `visited` contains all synced records, and otherwise only a prefix of the rest.
     pub(super) fn check(&self, visited: &[LogRecord], what: &str) {
-        let (synced, all) = (self.synced_count, self.records.len());
+        let synced = self.synced_count;
+        let all = self.records.len();
         assert!((synced..=all).contains(&visited.len()), "{what}: {} of {synced}..={all} records", visited.len());
         assert!(visited == &self.records[..visited.len()], "{what}: other records than were appended");
     }
