@@ -1,7 +1,7 @@
 //! Claims: what one member says about another, and which of two claims wins.
 //!
-//! Source: SWIM §4.2. The paper's "confirm" is final; here members come back, so every state can be overridden by a higher
-//! incarnation, which only the member itself makes. `Left` is claimed by the member alone and beats the other
+//! Source: SWIM §4.2. The paper's "confirm" is final; here members come back, so every state can be overridden by a
+//! higher incarnation, which only the member itself makes. `Left` is claimed by the member alone and beats the other
 //! states.
 //! Invariant: `overrides` is a strict order on (incarnation, state). So members that heard the same claims
 //! believe the same, whatever the order and however often each claim arrived.

@@ -167,7 +167,8 @@ impl<T: Copy> Coordinator<T> {
         self.backlog.is_behind()
     }
 
-    /// Takes the time that the event loop has spent on the last input. If it was long, the client that caused it pauses.
+    /// Takes the time that the event loop has spent on the last input. If it was long, the client that caused it
+    /// pauses.
     pub fn took(&mut self, now: Instant, time: Duration) {
         self.backlog.took(now, time, self.served.take().as_ref());
     }

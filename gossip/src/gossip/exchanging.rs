@@ -3,8 +3,8 @@
 //! Shape: `Compare` carries a summary. If the receiver's list has another one, it sends `Claims`, and gets an
 //! `Answer` with the claims that win over its own. `Want` asks for missing descriptions and `Described`
 //! brings them. So equal lists cost one short message, however long they are.
-//! Source: memberlist's push-pull. Invariants: what is asked for is asked for once per probe timeout; a message is never
-//! longer than its limit.
+//! Source: memberlist's push-pull. Invariants: what is asked for is asked for once per probe timeout; a message is
+//! never longer than its limit.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,6 +1,7 @@
 //! Failure detection: one direct probe per period, then probes through other members, then suspicion.
 //!
-//! Source: SWIM §3.1, §4.1; Lifeguard §IV-A. Invariant: a node that slept past several periods probes once, not in a burst.
+//! Source: SWIM §3.1, §4.1; Lifeguard §IV-A. Invariant: a node that slept past several periods probes once, not in a
+//! burst.
 
 use shoal_protocol::id::NodeId;
 use shoal_protocol::time::Instant;

@@ -33,7 +33,8 @@ struct OpenShow {
 }
 
 impl Shows {
-    /// Returns whether a question for the object at `place` must be sent. If not, it follows a question that was sent before.
+    /// Returns whether a question for the object at `place` must be sent. If not, it follows a question that was sent
+    /// before.
     pub(super) fn is_first<T>(&mut self, now: Instant, question: &Ask<T>, place: &Place) -> bool {
         let Ask { to, ask, deadline, .. } = *question;
         let is_live = |open: &OpenShow| open.deadline >= now + ANSWERED_WITHIN;

@@ -2,8 +2,8 @@
 //! hints.
 //!
 //! Shape: each target has at most one job at a time. A job reads a page and sends every object in it. When
-//! all receivers have synced their objects, it reads the next page. After the last page, a cursor in the feed is removed;
-//! hints are deleted up to the lsn at which the job began. A job that fails or makes no progress is dropped,
+//! all receivers have synced their objects, it reads the next page. After the last page, a cursor in the feed is
+//! removed; hints are deleted up to the lsn at which the job began. A job that fails or makes no progress is dropped,
 //! and a new one begins later: delivering an object twice changes nothing.
 //! Source: Dynamo §4.6; docs/design/repair.md#handoff.
 //! Invariants: all deliveries together keep to one rate. A hint is deleted only after its target, or another
@@ -110,7 +110,8 @@ impl Handoff {
         self.wake_for(now, target);
     }
 
-    /// Drops the missed writes for which `is_needed` is false. New holders of a partition pull it, so they need no handoff.
+    /// Drops the missed writes for which `is_needed` is false. New holders of a partition pull it, so they need no
+    /// handoff.
     pub fn retain_missed_writes(&mut self, is_needed: impl Fn(NodeId, Partition) -> bool) {
         self.missed_writes.keep(is_needed);
     }

@@ -1,8 +1,8 @@
 //! Missed writes: notes that another primary has not acknowledged a write which this node has. This node delivers
 //! such writes later, from its change feed.
 //!
-//! Shape: for each (target, partition) a *cursor*, the lsn after which the target may have missed changes. Cursors are kept
-//! in memory only, because a restarted node is compared with all others anyway.
+//! Shape: for each (target, partition) a *cursor*, the lsn after which the target may have missed changes. Cursors are
+//! kept in memory only, because a restarted node is compared with all others anyway.
 //! Invariants: there is at most one cursor for each target and partition. A cursor is removed only when a reading
 //! that began after the last missed write has reached the end of the feed: a key that changes again
 //! moves to the end.

@@ -7,9 +7,9 @@
 //! Shape: a process has `AUTHORS_COUNT` such actors, its *authors*. The first one that is not away is taken,
 //! so most keys only ever see one.
 //! Source: docs/decisions/0042. Invariants: an author binds a second operation on a key only when the first
-//! one is in the row. If a delta does not come back, its key gets other authors; the rest of the keys keep theirs, because
-//! each author stays in the context of every key that it has written to. All authors are replaced when the store fails and
-//! when rows are lost, because a row may then lack what they have bound.
+//! one is in the row. If a delta does not come back, its key gets other authors; the rest of the keys keep theirs,
+//! because each author stays in the context of every key that it has written to. All authors are replaced when the
+//! store fails and when rows are lost, because a row may then lack what they have bound.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -157,7 +157,8 @@ mod tests {
         bound(&operation, None, visible, mint).unwrap()
     }
 
-    /// This store minted dots 5 and 9 for an object and lost its row. The other replica that was asked has only the first.
+    /// This store minted dots 5 and 9 for an object and lost its row. The other replica that was asked has only the
+    /// first.
     #[test]
     fn continuing_from_a_healed_object_would_remove_lost_content_at_other_replicas() {
         let first = add(1, 5, 0, &Object::default());

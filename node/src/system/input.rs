@@ -80,7 +80,7 @@ pub enum SystemInput {
         /// The version from the effect.
         version: u64,
     },
-    /// Change a keyspace. One `KeyspaceResult` answers.
+    /// Change a keyspace. One `Verdict` answers.
     Change(KeyspaceCall),
     /// Change the layout or a credential. One `Intended` answers.
     Intend(IntentCall),
@@ -109,13 +109,13 @@ pub enum SystemEffect {
     /// Answer a peer.
     Answer {
         to: NodeId,
-        /// The request of `OpenSystemAsk`.
+        /// The request of `Asked`.
         request: RequestId,
         answer: SystemAnswer,
     },
     /// The durable state changed: read `view`, `layouts` and `keyspaces` again.
     Changed,
-    /// Result of a `KeyspaceCall`.
+    /// Result of a `Change`.
     Verdict { request: RequestId, verdict: KeyspaceResult },
     /// Result of an `Intend`.
     Intended {

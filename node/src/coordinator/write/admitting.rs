@@ -29,8 +29,8 @@ impl Write {
         self.ask_next_admitter(cx)
     }
 
-    /// Continues a write that no primary has admitted. Fallbacks can still hold a bound one, unless a primary has checked
-    /// it and found it unfit: hints are not checked.
+    /// Continues a write that no primary has admitted. Fallbacks can still hold a bound one, unless a primary has
+    /// checked it and found it unfit: hints are not checked.
     fn not_admitted(&mut self, cx: &mut StepContext<'_>) -> Step {
         if matches!(self.payload, Payload::Bound { .. }) && self.stand_ins.left() > 0 && !self.is_unfit {
             for primary in std::mem::take(&mut self.others) {

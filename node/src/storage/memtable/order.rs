@@ -3,8 +3,8 @@
 //! Shape: for each partition whose feed was read, a list of (lsn, key) that grows with each joined delta. A pair is
 //! outdated if the entry has a newer lsn by now, and is passed over. So a page costs what it shows, and a partition
 //! without readers costs nothing.
-//! Invariant: the lsns of a list ascend. A list that would break this, or that has mostly outdated pairs, is dropped and
-//! built again for the next reader.
+//! Invariant: the lsns of a list ascend. A list that would break this, or that has mostly outdated pairs, is dropped
+//! and built again for the next reader.
 
 use std::collections::BTreeMap;
 
