@@ -23,7 +23,7 @@ use shoal_protocol::time::{Instant, Now, WallTime};
 use super::*;
 
 #[derive(Clone, Debug)]
-enum Event {
+enum SimEvent {
     Input { to: usize, boot: u32, input: SystemInput },
     Synced { node: usize, boot: u32, version: u64, state: Bytes },
     Wake { node: usize },
@@ -55,7 +55,7 @@ struct World {
     now: Instant,
     /// Faults happen until this time.
     chaos_end: Instant,
-    queue: BTreeMap<(Instant, u64), Event>,
+    queue: BTreeMap<(Instant, u64), SimEvent>,
     events_count: u64,
     machines: Vec<Machine>,
     links: BTreeSet<(usize, usize)>,
@@ -92,10 +92,10 @@ impl World {
             requests_count: 0,
         };
         for node in 0..setup.nodes_count {
-            world.at(Instant(0), Event::Start { node });
+            world.at(Instant(0), SimEvent::Start { node });
             for other in 0..node {
                 let first = world.below(3_000_000);
-                world.at(Instant(first), Event::Link { a: other, b: node, is_up: true });
+                world.at(Instant(first), SimEvent::Link { a: other, b: node, is_up: true });
             }
         }
         world
@@ -105,7 +105,7 @@ impl World {
         self.rng.next_u64() % limit
     }
 
-    fn at(&mut self, when: Instant, event: Event) {
+    fn at(&mut self, when: Instant, event: SimEvent) {
         self.events_count += 1;
         self.queue.insert((when, self.events_count), event);
     }
@@ -120,11 +120,11 @@ impl World {
             let again = Instant((when.0 + self.below(3_000_000)).min(self.chaos_end.0));
             let (a, b) = (self.below(nodes_count) as usize, self.below(nodes_count) as usize);
             if a == b {
-                self.at(when, Event::Crash { node: a });
-                self.at(again, Event::Start { node: a });
+                self.at(when, SimEvent::Crash { node: a });
+                self.at(again, SimEvent::Start { node: a });
             } else {
-                self.at(when, Event::Link { a, b, is_up: false });
-                self.at(again, Event::Link { a, b, is_up: true });
+                self.at(when, SimEvent::Link { a, b, is_up: false });
+                self.at(again, SimEvent::Link { a, b, is_up: true });
             }
         }
     }
@@ -145,29 +145,29 @@ impl World {
         self.now = end;
     }
 
-    fn step(&mut self, event: Event) {
+    fn step(&mut self, event: SimEvent) {
         match event {
-            Event::Input { to, boot, input } => {
+            SimEvent::Input { to, boot, input } => {
                 if self.machines[to].boot == boot {
                     self.handle(to, input);
                 }
             }
-            Event::Synced { node, boot, version, state } => {
+            SimEvent::Synced { node, boot, version, state } => {
                 if self.machines[node].boot == boot && self.machines[node].system.is_some() {
                     self.machines[node].disk = Some(state);
                     self.machines[node].writing = None;
                     self.handle(node, SystemInput::Persisted { version });
                 }
             }
-            Event::Wake { node } => {
+            SimEvent::Wake { node } => {
                 let due = self.machines[node].system.as_ref().and_then(System::next_deadline);
                 if due.is_some_and(|due| due <= self.now) {
                     self.handle(node, SystemInput::Tick);
                 }
             }
-            Event::Crash { node } => self.crash(node),
-            Event::Start { node } => self.start(node),
-            Event::Link { a, b, is_up } => self.link(a, b, is_up),
+            SimEvent::Crash { node } => self.crash(node),
+            SimEvent::Start { node } => self.start(node),
+            SimEvent::Link { a, b, is_up } => self.link(a, b, is_up),
         }
     }
 
@@ -250,7 +250,7 @@ impl World {
         self.formed.extend(system.state().formed().map(Layout::id));
         assert!(self.formed.len() <= 1, "two first layouts are formed: {:?}", self.formed);
         if let Some(due) = system.next_deadline() {
-            self.at(due.max(self.now), Event::Wake { node });
+            self.at(due.max(self.now), SimEvent::Wake { node });
         }
         for effect in effects {
             self.perform(node, effect);
@@ -267,7 +267,7 @@ impl World {
     fn prove(&mut self, node: usize) {
         let when = Instant(self.now.0 + self.below(400_000));
         let boot = self.machines[node].boot;
-        self.at(when, Event::Input { to: node, boot, input: SystemInput::Proven });
+        self.at(when, SimEvent::Input { to: node, boot, input: SystemInput::Proven });
     }
 
     fn perform(&mut self, node: usize, effect: SystemEffect) {
@@ -277,7 +277,7 @@ impl World {
                 self.machines[node].writing = Some(state.clone());
                 let when = Instant(self.now.0 + self.below(30_000));
                 let boot = self.machines[node].boot;
-                self.at(when, Event::Synced { node, boot, version, state });
+                self.at(when, SimEvent::Synced { node, boot, version, state });
             }
             SystemEffect::Ask { to, round, ask } => {
                 // The request id contains the asking node, so that the answer can be delivered.
@@ -311,7 +311,7 @@ impl World {
         for _ in 0..copies {
             let delay = if is_chaos { self.below(400_000) } else { self.below(20_000) };
             let boot = self.machines[to].boot;
-            self.at(Instant(self.now.0 + delay), Event::Input { to, boot, input: input.clone() });
+            self.at(Instant(self.now.0 + delay), SimEvent::Input { to, boot, input: input.clone() });
         }
     }
 
