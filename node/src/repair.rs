@@ -22,6 +22,7 @@ mod heal;
 mod hints;
 mod input;
 mod missed_writes;
+mod notices;
 mod objects;
 mod pace;
 mod rate_limit;
@@ -57,6 +58,7 @@ pub use self::handoff_effect::{
 };
 pub use self::heal::Holding;
 pub use self::input::{HeldData, PullProgress, RepairConfig, RepairEffect, RepairFigures, RepairInput};
+pub(crate) use self::notices::{MissedWritesNotice, Notices};
 pub use self::rate_limit::Moved;
 pub use self::schedule::Clean;
 pub use self::serve::{KEYS_BYTES_MAX, QuestionId, RowServer, ServeEffect};

@@ -23,20 +23,13 @@ use super::work::Turn;
 use super::{Asker, Effect, Node};
 use crate::coordinator::MissedWrite;
 use crate::departure::{self, Receivers};
-use crate::repair::{DeliveryId, DeliveryOutcome, HandoffEffect, HandoffRow, HintsPage, JobId, RepairInput};
+use crate::repair::{
+    DeliveryId, DeliveryOutcome, HandoffEffect, HandoffRow, HintsPage, JobId, MissedWritesNotice, Notices, RepairInput,
+};
 use crate::storage::{
     CellId, CellPlace, DiskSpace, DropId, FeedId, FeedRequest, HintGroup, HintKey, RepairEvent, RowKey, ScanId,
     ScanPage, data_partition, hint_partition,
 };
-
-/// A notice to a node that another one has missed writes of a partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct MissedWritesNotice {
-    /// The node that has the writes, and is to deliver them.
-    by: NodeId,
-    target: NodeId,
-    partition: Partition,
-}
 
 /// The requests of handoff that wait for an answer.
 #[derive(Debug, Default)]
@@ -48,24 +41,10 @@ pub(super) struct HandoffCalls {
     deliveries: BTreeMap<RequestId, (DeliveryId, NodeId)>,
     /// Searches for stored hints, which each store needs after it was opened.
     searches: BTreeMap<CellId, ScanId>,
-    /// Notices to send, each with the lsn after which writes were missed, or `None` if both nodes must compare
-    /// the partition.
-    unsent: BTreeMap<MissedWritesNotice, Option<Lsn>>,
-    /// Notices that were sent and are not confirmed yet.
-    unconfirmed: BTreeMap<RequestId, (MissedWritesNotice, Option<Lsn>)>,
-    notify_at: Option<Instant>,
+    notices: Notices,
 }
 
 impl HandoffCalls {
-    fn queue_notice(&mut self, notice: MissedWritesNotice, after: Option<Lsn>) {
-        // Without room for the notice, a comparison of the two nodes finds the missed writes.
-        if self.unsent.len() < NOTICES_COUNT_MAX || self.unsent.contains_key(&notice) {
-            let known = self.unsent.entry(notice).or_insert(after);
-            // `None` is the smallest: a comparison finds every missed write.
-            *known = after.min(*known);
-        }
-    }
-
     /// Returns whether the search for stored hints is still running.
     pub(super) fn is_searching(&self) -> bool {
         !self.searches.is_empty()
@@ -84,8 +63,8 @@ impl Node {
         if by == self.config.node {
             self.note_missed_writes(turn, target, partition, after);
         } else {
-            self.repairs.handoff_calls.queue_notice(MissedWritesNotice { by, target, partition }, after);
-            self.repairs.handoff_calls.notify_at.get_or_insert(turn.now.instant + NOTIFY_AFTER);
+            let notice = MissedWritesNotice { by, target, partition };
+            self.repairs.handoff_calls.notices.add(turn.now.instant, notice, after);
         }
     }
 
@@ -101,7 +80,7 @@ impl Node {
 
     /// Returns the number of notices of missed writes that other nodes have not confirmed.
     pub(super) fn unconfirmed_notices_count(&self) -> usize {
-        self.repairs.handoff_calls.unsent.len() + self.repairs.handoff_calls.unconfirmed.len()
+        self.repairs.handoff_calls.notices.count()
     }
 
     /// Forgets the missed writes of nodes that no longer hold the partition.
@@ -109,6 +88,7 @@ impl Node {
         let Some(rings) = &self.cluster.rings else { return };
         // They stay noted if this node no longer holds the partition itself: it may be the only one that has them.
         self.repairs.handoff.retain_missed_writes(|target, partition| rings.is_owner(target, partition));
+        self.repairs.handoff_calls.notices.retain(|node, partition| rings.is_owner(node, partition));
     }
 
     /// Handles another node's notice that this node has writes which `target` missed.
@@ -226,17 +206,8 @@ impl Node {
     /// Handles the answer to a question of handoff.
     pub(super) fn handoff_answered(&mut self, now: Now, answer: PeerAnswer, out: &mut Vec<Effect>) {
         let PeerAnswer { from, request, response } = answer;
-        if let Some((notice, _)) = self.repairs.handoff_calls.unconfirmed.get(&request)
-            && notice.by == from
-        {
-            let sent = self.repairs.handoff_calls.unconfirmed.remove(&request);
-            let is_settled = matches!(response, PeerResponse::Owed | PeerResponse::Refused(Refusal::NotReplica));
-            if let Some((notice, after)) = sent.filter(|_| !is_settled) {
-                self.repairs.handoff_calls.queue_notice(notice, after);
-                self.repairs.handoff_calls.notify_at.get_or_insert(now.instant + NOTIFY_AGAIN_AFTER);
-            }
-            return;
-        }
+        let is_confirmed = matches!(response, PeerResponse::Owed | PeerResponse::Refused(Refusal::NotReplica));
+        self.repairs.handoff_calls.notices.answered(now.instant, from, request, is_confirmed);
 
         let Some((id, _)) = self.repairs.handoff_calls.deliveries.get(&request).filter(|(_, to)| *to == from).copied()
         else {
@@ -267,8 +238,7 @@ impl Node {
     pub(super) fn handoff_lost(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
         let calls = &mut self.repairs.handoff_calls;
         calls.deliveries.retain(|_, (_, to)| *to != node);
-        let unheard: Vec<_> = calls.unconfirmed.extract_if(.., |_, (notice, _)| notice.by == node).collect();
-        unheard.into_iter().for_each(|(_, (notice, after))| calls.queue_notice(notice, after));
+        calls.notices.peer_lost(now.instant, node);
         self.advance_handoff(now, out);
     }
 
@@ -283,32 +253,24 @@ impl Node {
         self.repairs.handoff.reach(now.instant, reachable);
         let mut effects = Vec::new();
         self.repairs.handoff.tick(now.instant, &mut effects);
-        if self.repairs.handoff_calls.notify_at.take_if(|at| *at <= now.instant).is_some() {
-            self.send_notices(now.instant, out);
-        }
+        self.send_notices(now.instant, out);
         let mut turn = self.begin_turn(now, out);
         self.perform_handoff(&mut turn, effects);
         self.route(turn);
     }
 
     pub(super) fn handoff_deadline(&self) -> Option<Instant> {
-        self.repairs.handoff.next_deadline().into_iter().chain(self.repairs.handoff_calls.notify_at).min()
+        self.repairs.handoff.next_deadline().into_iter().chain(self.repairs.handoff_calls.notices.next_deadline()).min()
     }
 
-    /// Sends the notices of missed writes. Those that are not confirmed are sent again.
+    /// Sends the notices of missed writes that are due.
     fn send_notices(&mut self, now: Instant, out: &mut Vec<Effect>) {
-        let can_hear = |notice: &MissedWritesNotice| self.cluster.peers.alive.contains(&notice.by);
-        let due: Vec<_> = self.repairs.handoff_calls.unsent.extract_if(.., |notice, _| can_hear(notice)).collect();
-        for (notice, after) in due {
+        self.repairs.handoff_calls.notices.send_due(now, &self.cluster.peers.alive, |notice, after| {
             let MissedWritesNotice { by, target, partition } = notice;
             let id = self.routing.calls.fresh(Owner::Handoff);
-            let ask = NodeRequest::Owe { target, partition, after };
-            out.push(repair_call(by, id, PeerRequest::Node(ask)));
-            self.repairs.handoff_calls.unconfirmed.insert(id, (notice, after));
-        }
-        if !self.repairs.handoff_calls.unsent.is_empty() {
-            self.repairs.handoff_calls.notify_at = Some(now + NOTIFY_AGAIN_AFTER);
-        }
+            out.push(repair_call(by, id, PeerRequest::Node(NodeRequest::Owe { target, partition, after })));
+            id
+        });
     }
 
     /// Performs the effects of `Handoff`.
@@ -427,10 +389,3 @@ const PAGE_BYTES: usize = 1 << 20;
 const HINT_BYTES: usize = 128;
 /// How long a node may take to store a delivered object. Shorter than the time after which a job is given up.
 const DELIVERY_DEADLINE: Duration = Duration::from_secs(10);
-/// Delay before notices are sent, so that many are sent together.
-const NOTIFY_AFTER: Duration = Duration::from_millis(200);
-/// Delay before a notice is sent again that its node did not hear of or did not accept. Guess: long enough for
-/// a node to return.
-const NOTIFY_AGAIN_AFTER: Duration = Duration::from_secs(2);
-/// Most notices that are kept until their nodes can be reached. Guess: all partitions of some classes and nodes.
-const NOTICES_COUNT_MAX: usize = 16_384;
