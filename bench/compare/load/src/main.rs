@@ -136,7 +136,7 @@ async fn phase(kind: Kind, connections: &[Connection], options: &Options) -> Out
     let end = start + Duration::from_secs_f64(options.seconds);
     for client in 0..options.clients {
         let (connection, options) = (connections[client as usize].clone(), options.clone());
-        clients.spawn_local(async move { closed_loop(kind, connection, &options, (end, client)).await });
+        clients.spawn_local(async move { closed_loop(kind, connection, &options, end, client).await });
     }
     let mut latency = Histogram::<u64>::new_with_bounds(1, LATENCY_MICROS_MAX, 3)?;
     let errors = Cell::new(0);
@@ -164,7 +164,7 @@ async fn phase(kind: Kind, connections: &[Connection], options: &Options) -> Out
     Ok(())
 }
 
-async fn closed_loop(kind: Kind, mut connection: Connection, options: &Options, (end, client): (Instant, u32)) -> Done {
+async fn closed_loop(kind: Kind, mut connection: Connection, options: &Options, end: Instant, client: u32) -> Done {
     let mut dice = ChaCha8Rng::seed_from_u64(options.seed << 32 | u64::from(client));
     let mut value = vec![0; options.value_bytes];
     dice.fill_bytes(&mut value);
