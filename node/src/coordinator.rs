@@ -3,10 +3,10 @@
 //! Any node can coordinate: the node that a client asks does so for that request (Dynamo §4.5). It checks the
 //! request, asks the replicas, counts their answers and answers the client. Its own replica gets the same
 //! messages as the replicas on other nodes.
-//! Shape: the node calls `start`, `answered`, `peer_down`, `view_changed` and `tick`, and performs the
-//! `Effect`s that these functions append. `admission` starts a request, at once or when there is time and
-//! memory for it, and `validate` checks it. From then on it is an `Op`, one of `read`, `write`, `scan`, `watch`
-//! and `batch`, and `step` below calls it for every event.
+//! Shape: the node calls `start`, `answered`, `peer_down`, `view_changed` and `tick`. After each call it sends
+//! the questions of `poll_ask`, and performs the `Effect`s that were appended.
+//! `admission` starts a request, at once or when there is time and memory for it, and `validate` checks it. From then
+//! on it is an `Op`, one of `read`, `write`, `scan`, `watch` and `batch`, and `step` below calls it for every event.
 //! Invariants: every request gets exactly one answer, at its deadline at the latest. If some replica may have
 //! stored a write, the answer is success or `unknown`, never a failure. The coordinator uses no sockets and
 //! no storage; all it knows about other nodes is in `ClusterView`.
@@ -38,7 +38,7 @@ mod waiting;
 mod watch;
 mod write;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use shoal_protocol::client::ClientResponse;
@@ -90,6 +90,8 @@ pub struct Coordinator<T> {
     /// Scans that wait until the budget has room for a page.
     waiting: Waiting,
     flow: Flow<T>,
+    /// Questions that the node has not fetched with `poll_ask` yet.
+    unsent: VecDeque<Ask<T>>,
     /// Questions with an answer that several watches share.
     shows: Shows,
     /// Rows that watches share while one answer is handed to them; empty between answers.
@@ -148,6 +150,7 @@ impl<T: Copy> Coordinator<T> {
             served: None,
             waiting: Waiting::default(),
             flow: Flow::new(),
+            unsent: VecDeque::new(),
             shows: Shows::default(),
             shared_rows: SharedRows::default(),
             questions: Vec::new(),
@@ -196,6 +199,11 @@ impl<T: Copy> Coordinator<T> {
         self.admit(around, reply, call, out);
     }
 
+    /// Returns the next question to send to a replica.
+    pub fn poll_ask(&mut self) -> Option<Ask<T>> {
+        self.unsent.pop_front()
+    }
+
     /// Takes a replica's answer to the question `ask`.
     pub fn answered(
         &mut self,
@@ -206,7 +214,7 @@ impl<T: Copy> Coordinator<T> {
     ) {
         // `Admitted` is not the last answer to its question: `Applied` follows.
         if !matches!(response, PeerResponse::Admitted) {
-            self.flow.answered(around.now.instant, ask, out);
+            self.flow.answered(around.now.instant, ask, &mut self.unsent);
         }
         for follower in self.shows.answered(ask) {
             self.answered_one(around, follower, response.clone(), out);
@@ -280,7 +288,7 @@ impl<T: Copy> Coordinator<T> {
     /// Starts waiting requests when it is their turn, wakes operations, and ends those that are at their
     /// deadline.
     pub fn tick(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
-        self.flow.tick(around.now.instant, out);
+        self.flow.tick(around.now.instant, &mut self.unsent);
         while let Some(late) = self.backlog.pop(around.now.instant) {
             self.start_late(around, late, out);
         }
@@ -385,9 +393,9 @@ impl<T: Copy> Coordinator<T> {
                 continue;
             }
             if to == around.me {
-                out.push(Effect::Ask(question));
+                self.unsent.push_back(question);
             } else {
-                self.flow.send(now, question, out);
+                self.flow.send(now, question, &mut self.unsent);
             }
         }
         self.questions = questions;

@@ -97,11 +97,26 @@ impl PeerTag {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Asker {
     Coordinator(RequestId),
-    Peer(LinkId, RequestId),
+    Peer {
+        link: LinkId,
+        request: RequestId,
+        is_repair: bool,
+    },
     Handoff(DeliveryId),
     Repair(RequestId),
     /// A client's request to show the data of all nodes; see `crate::operator`.
     Gathering(u64),
+}
+
+impl Asker {
+    /// Returns whether the question names no view, and its answer counts towards no quorum.
+    const fn is_repair(self) -> bool {
+        match self {
+            Self::Coordinator(_) => false,
+            Self::Peer { is_repair, .. } => is_repair,
+            Self::Handoff(_) | Self::Repair(_) | Self::Gathering(_) => true,
+        }
+    }
 }
 
 /// The home store has data of the node that cannot be read, because it is damaged or a newer version wrote

@@ -4,7 +4,7 @@
 //! a session, and answers reads and scans. Together with its `Store` it is a *cell*. No other code changes
 //! the store, so checks and changes happen in one order without locks.
 //! Shape: `ask` takes a `ReplicaRequest`, `stored` takes a completion of the storage engine. Both append answers
-//! and storage work to `out`.
+//! to `out`. After each call, the node fetches the work for the engine with `store_effects`.
 //! Invariants:
 //! - An ack, or an answer that shows an object, leaves only when the store has synced everything in it.
 //! - A delta that another replica has accepted is always merged. Only `Admit`, `Mint` and `Bind` refuse a
@@ -61,7 +61,6 @@ pub enum ReplicaEffect<T> {
         /// The delta's canonical bytes, if this replica minted it.
         minted: Option<Bytes>,
     },
-    Store(StoreEffect),
     /// A blob that the node asked the store to keep is durable.
     Persisted(PersistTicket),
     /// A lease is durable, and with it the incarnation that it names.
@@ -112,7 +111,7 @@ pub struct Replica<T> {
     watches: WatchAskers<T>,
     /// Mints that wait for a lease of dots.
     unleased: Vec<Question<T>>,
-    /// Reused buffer; empty between calls.
+    /// Work for the storage engine that the node has not fetched yet.
     store_effects: Vec<StoreEffect>,
 }
 
@@ -149,6 +148,11 @@ impl<T: Clone> Replica<T> {
 
     pub fn store_mut(&mut self) -> &mut Store {
         &mut self.store
+    }
+
+    /// Takes the work for the storage engine that has arisen since the last call, in order.
+    pub fn store_effects(&mut self) -> impl Iterator<Item = StoreEffect> {
+        self.store_effects.drain(..)
     }
 
     /// Returns how many requests wait for a row, a sync, a lease or a page.
@@ -197,9 +201,8 @@ impl<T: Clone> Replica<T> {
 
     /// Handles a completion of the storage engine.
     pub fn stored(&mut self, now: Now, done: StoreDone, out: &mut Vec<ReplicaEffect<T>>) {
-        let (mut effects, mut events) = (Vec::new(), Vec::new());
-        self.store.handle(done, &mut effects, &mut events);
-        out.extend(effects.into_iter().map(ReplicaEffect::Store));
+        let mut events = Vec::new();
+        self.store.handle(done, &mut self.store_effects, &mut events);
         for event in events {
             self.event(now, event, out);
         }
@@ -242,7 +245,7 @@ impl<T: Clone> Replica<T> {
             StoreEvent::Failed(failure) => self.failed(failure, out),
             StoreEvent::Reopened { damaged_records } => {
                 if self.refills.is_writing() {
-                    self.write_refills(out);
+                    self.write_refills();
                 }
                 out.push(ReplicaEffect::Reopened { damaged_records });
             }
@@ -265,25 +268,16 @@ impl<T: Clone> Replica<T> {
 
     /// Returns whether the object of `key` has reached the size limit of objects. If its row is not in
     /// memory, the answer is `false`, and the row is read for the next call.
-    pub fn is_large(&mut self, key: &RowKey, out: &mut Vec<ReplicaEffect<T>>) -> bool {
-        let mut effects = Vec::new();
-        let is_large = match self.store.visible(key, &mut effects) {
+    pub fn is_large(&mut self, key: &RowKey) -> bool {
+        match self.store.visible(key, &mut self.store_effects) {
             Visible::Ready(mut visible) => visible.bytes().len() >= self.limits.object_bytes_max,
             Visible::Loading | Visible::Damaged | Visible::Failed => false,
-        };
-        out.extend(effects.into_iter().map(ReplicaEffect::Store));
-        is_large
+        }
     }
 
     /// Checks that the disk has room for `delta`. A nearly full disk takes only small removals.
     fn check_space(&self, delta: &Object) -> Result<(), Refusal> {
         if self.store.room() < DiskSpace::Low || delta.is_small_removal() { Ok(()) } else { Err(Refusal::Full) }
-    }
-
-    fn apply(&mut self, key: &RowKey, delta: &Object, bytes: Bytes, out: &mut Vec<ReplicaEffect<T>>) -> Lsn {
-        let lsn = self.store.apply(key, delta, bytes, &mut self.store_effects);
-        out.extend(self.store_effects.drain(..).map(ReplicaEffect::Store));
-        lsn
     }
 
     /// Sends an answer once everything up to `lsn` is synced.

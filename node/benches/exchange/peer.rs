@@ -140,7 +140,9 @@ impl Pair {
                 Todo::Stored(done) => {
                     let now = self.clock();
                     let mut effects = Vec::new();
-                    self.sides[index].replica.stored(now, done, &mut effects);
+                    let side = &mut self.sides[index];
+                    side.replica.stored(now, done, &mut effects);
+                    side.effects.extend(side.replica.store_effects());
                     self.todo.extend(effects.into_iter().map(|effect| (index, Todo::Replica(effect))));
                 }
                 Todo::Serve(effect) => self.serve(index, effect),
@@ -205,6 +207,7 @@ impl Pair {
                 let now = Now { instant: self.now, wall: WallTime(1_800_000_000_000) };
                 let mut effects = Vec::new();
                 side.replica.ask(now, Question { from, deadline, partition, request }, &mut effects);
+                side.effects.extend(side.replica.store_effects());
                 return self.todo.extend(effects.into_iter().map(|effect| (at, Todo::Replica(effect))));
             }
             PeerRequest::Node(_) => panic!("repair does not ask {request:?}"),
@@ -251,7 +254,6 @@ impl Pair {
                 let applied = Applied { store, cell: 0, lsn, known: Vec::new() };
                 self.answer(index, to, PeerResponse::Applied(applied));
             }
-            ReplicaEffect::Store(effect) => self.sides[index].effects.push(effect),
             ReplicaEffect::Failed(failure) => return Err(failure.into()),
             ReplicaEffect::Repair(event) => self.stored(index, event),
             ReplicaEffect::Persisted(_)

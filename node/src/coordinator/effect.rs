@@ -10,8 +10,6 @@ use crate::budget::Hold;
 
 #[derive(Debug)]
 pub enum Effect<T> {
-    /// Ask a replica. Its answer is passed to `answered` with the same id.
-    Ask(Ask<T>),
     Answer {
         /// The request that is answered.
         to: T,
@@ -28,7 +26,7 @@ pub enum Effect<T> {
     },
 }
 
-/// A question to a replica.
+/// A question to a replica. Its answer is passed to `answered` with the same id.
 #[derive(Debug)]
 pub struct Ask<T> {
     /// The node to ask; can be this node.

@@ -16,7 +16,7 @@ use shoal_protocol::peer::ReplicaRequest;
 use shoal_protocol::time::Instant;
 use shoal_protocol::watch::WatchAsk;
 
-use super::{Ask, Effect};
+use super::Ask;
 
 /// The questions under way to all other nodes, and those that wait.
 #[derive(Debug)]
@@ -47,10 +47,10 @@ impl<T> Flow<T> {
     }
 
     /// Sends a question now, or as soon as the window has room for it.
-    pub(super) fn send(&mut self, now: Instant, ask: Ask<T>, out: &mut Vec<Effect<T>>) {
+    pub(super) fn send(&mut self, now: Instant, ask: Ask<T>, out: &mut VecDeque<Ask<T>>) {
         let bytes = weight(&ask.request);
         if bytes == 0 {
-            return out.push(Effect::Ask(ask));
+            return out.push_back(ask);
         }
         let lane = self.lanes.entry(ask.to).or_insert(PeerWindow { under_way: 0, waiting: VecDeque::new() });
         lane.waiting.push_back((bytes, ask));
@@ -58,7 +58,7 @@ impl<T> Flow<T> {
     }
 
     /// Notes the last answer to a question, and sends questions that have room now.
-    pub(super) fn answered(&mut self, now: Instant, ask: RequestId, out: &mut Vec<Effect<T>>) {
+    pub(super) fn answered(&mut self, now: Instant, ask: RequestId, out: &mut VecDeque<Ask<T>>) {
         if self.open.is_empty() {
             return;
         }
@@ -79,7 +79,7 @@ impl<T> Flow<T> {
     }
 
     /// Releases questions that are past their deadline, and sends those that have room now.
-    pub(super) fn tick(&mut self, now: Instant, out: &mut Vec<Effect<T>>) {
+    pub(super) fn tick(&mut self, now: Instant, out: &mut VecDeque<Ask<T>>) {
         if self.look_at.is_some_and(|at| at <= now) {
             let ended: Vec<SentAsk> =
                 self.open.extract_if(.., |_, open| open.deadline < now).map(|(_, open)| open).collect();
@@ -94,7 +94,7 @@ impl<T> Flow<T> {
         }
     }
 
-    fn advance(&mut self, now: Instant, out: &mut Vec<Effect<T>>) {
+    fn advance(&mut self, now: Instant, out: &mut VecDeque<Ask<T>>) {
         self.look_at = None;
         for lane in self.lanes.values_mut() {
             lane.waiting.retain(|(_, ask)| ask.deadline >= now);
@@ -103,7 +103,7 @@ impl<T> Flow<T> {
             {
                 lane.under_way += bytes;
                 self.open.insert(ask.ask, SentAsk { to: ask.to, bytes, deadline: ask.deadline });
-                out.push(Effect::Ask(ask));
+                out.push_back(ask);
             }
             if !lane.waiting.is_empty() {
                 self.look_at = Some(now + LOOK_AGAIN_AFTER);
@@ -166,15 +166,14 @@ mod tests {
         Ask { to, ask: RequestId(number), deadline, request, caller: () }
     }
 
-    fn sent(out: &mut Vec<Effect<()>>) -> Vec<u64> {
-        let asked = out.drain(..).map(|effect| if let Effect::Ask(ask) = effect { ask.ask.0 } else { panic!() });
-        asked.collect()
+    fn sent(out: &mut VecDeque<Ask<()>>) -> Vec<u64> {
+        out.drain(..).map(|ask| ask.ask.0).collect()
     }
 
     #[test]
     fn long_questions_wait_for_answers_and_hold_up_neither_short_ones_nor_other_nodes() {
         let mut flow = Flow::new();
-        let mut out = Vec::new();
+        let mut out = VecDeque::new();
         let late = Instant(60_000_000);
         (1..=4).for_each(|number| flow.send(Instant(0), scan(number, NODES[0], late), &mut out));
         flow.send(Instant(0), scan(5, NODES[1], late), &mut out);
@@ -192,7 +191,7 @@ mod tests {
     #[test]
     fn an_unanswered_question_counts_until_its_deadline_or_until_its_node_is_lost() {
         let mut flow = Flow::new();
-        let mut out = Vec::new();
+        let mut out = VecDeque::new();
         (1..=2).for_each(|number| flow.send(Instant(0), scan(number, NODES[0], Instant(1_000)), &mut out));
         flow.send(Instant(0), scan(3, NODES[0], Instant(900)), &mut out);
         flow.send(Instant(0), scan(4, NODES[0], Instant(1_000_000)), &mut out);

@@ -93,12 +93,12 @@ impl Scene {
         let mut out = Vec::new();
         act(&mut self.coordinator, around, &mut out);
 
+        while let Some(Ask { to, ask, request, .. }) = self.coordinator.poll_ask() {
+            self.asks.push((ask, to));
+            self.trace.push_str(&format!("ask {} {}\n", to.0, word(&request)));
+        }
         for effect in out {
             self.trace.push_str(&match effect {
-                Effect::Ask(Ask { to, ask, request, .. }) => {
-                    self.asks.push((ask, to));
-                    format!("ask {} {}\n", to.0, word(&request))
-                }
                 Effect::Answer { to, result, held: _ } => {
                     let text = format!("answer {to} {}\n", verdict(&result));
                     self.answered = Some(result);

@@ -18,7 +18,6 @@ use shoal_protocol::peer::{ApplyCause, NodeRequest, PeerCall, PeerRequest, PeerR
 use shoal_protocol::time::{Instant, Now};
 
 use super::calls::{Owner, PeerAnswer};
-use super::peers::ReplicaCall;
 use super::work::Turn;
 use super::{Asker, Effect, Node};
 use crate::coordinator::MissedWrite;
@@ -136,7 +135,7 @@ impl Node {
         // limit here, a hint could become too large for a message, and could never be delivered.
         let mut is_large = false;
         let key = HintKey { target, place }.row_key(partition);
-        self.run_cell(turn, cell, |replica, effects| is_large = replica.is_large(&key, effects));
+        self.run_cell(turn, cell, |replica, _| is_large = replica.is_large(&key));
         if is_large {
             return Err(Refusal::Full);
         }
@@ -289,7 +288,7 @@ impl Node {
                     if let Some(id) = replica.store_mut().drop_rows(extent, through, &mut effects) {
                         self.repairs.handoff_calls.drops.insert((cell, id), job);
                     }
-                    turn.out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
+                    turn.store(cell, effects);
                 }
                 HandoffEffect::Give { id, to, hold_for, row } => {
                     self.deliver(turn, id, to, delivery_request(row, hold_for))
@@ -358,7 +357,7 @@ impl Node {
     fn deliver(&mut self, turn: &mut Turn<'_>, id: DeliveryId, to: NodeId, request: ReplicaRequest) {
         if to == self.config.node {
             let deadline = turn.now.instant + DELIVERY_DEADLINE;
-            self.serve(turn, Asker::Handoff(id), ReplicaCall { deadline, request, is_repair: true });
+            self.serve(turn, Asker::Handoff(id), deadline, request);
             return;
         }
         let request_id = self.routing.calls.fresh(Owner::Handoff);

@@ -9,7 +9,6 @@ use shoal_protocol::time::{Instant, Now};
 
 use super::calls::{CallId, Owner};
 use super::cluster::ClusterState;
-use super::peers::ReplicaCall;
 use super::work::{Turn, answered};
 use super::{Asker, ClientTag, Effect, Node, NodeConfig};
 use crate::operator::{
@@ -87,7 +86,7 @@ impl Node {
             NodeQuery::Members => turn.work.push_back(answered(asker, self.members_report())),
             NodeQuery::Repair => turn.work.push_back(answered(asker, self.repair_report(turn.now.instant))),
             NodeQuery::Sizes => self.compare_asked(turn, asker, RepairAsk::Sizes),
-            NodeQuery::Object(request) => self.serve(turn, asker, ReplicaCall { deadline, request, is_repair: true }),
+            NodeQuery::Object(request) => self.serve(turn, asker, deadline, request),
         }
     }
 

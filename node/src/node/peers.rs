@@ -23,15 +23,6 @@ use crate::replica::Question;
 use crate::storage::hint_partition;
 use crate::system::{SystemAsk, SystemInput};
 
-/// A request to this node's replica that was not checked yet.
-#[derive(Debug)]
-pub(super) struct ReplicaCall {
-    pub(super) deadline: Instant,
-    pub(super) request: ReplicaRequest,
-    /// Whether the request names no view, as those of repair and handoff do.
-    pub(super) is_repair: bool,
-}
-
 impl Node {
     /// Returns this node's description of itself, which it sends when it connects to another node.
     #[must_use]
@@ -83,18 +74,14 @@ impl Node {
             return out.push(peer.answer(response));
         }
 
-        let asker = Asker::Peer(peer.link, peer.request);
+        let asker = Asker::Peer { link: peer.link, request: peer.request, is_repair: call.view.is_none() };
         match call.request {
             PeerRequest::Node(ask) => self.node_asked(now, peer, ask, out),
             PeerRequest::Replica(ask) => {
                 if self.admits(now, peer, call.view, out) {
                     let deadline = now.instant + Duration::from_millis(u64::from(call.deadline_ms));
                     let mut turn = self.begin_turn(now, out);
-                    self.serve(
-                        &mut turn,
-                        asker,
-                        ReplicaCall { deadline, request: ask, is_repair: call.view.is_none() },
-                    );
+                    self.serve(&mut turn, asker, deadline, ask);
                     self.route(turn);
                 }
             }
@@ -158,9 +145,8 @@ impl Node {
     }
 
     /// Passes a request to the cell of its partition, if this node holds that partition.
-    pub(super) fn serve(&mut self, turn: &mut Turn<'_>, asker: Asker, call: ReplicaCall) {
-        let ReplicaCall { deadline, request, is_repair } = call;
-        match self.owned(turn, &request, is_repair) {
+    pub(super) fn serve(&mut self, turn: &mut Turn<'_>, asker: Asker, deadline: Instant, request: ReplicaRequest) {
+        match self.owned(turn, &request, asker.is_repair()) {
             Ok(partition) => self.ask_cell(turn, Question { from: asker, deadline, partition, request }),
             Err(why) => turn.work.push_back(refused(asker, why)),
         }

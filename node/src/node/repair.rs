@@ -24,7 +24,7 @@ use super::{Asker, Effect, Node, NodeConfig};
 use crate::repair::{
     Handoff, HeldData, Holding, KEYS_BYTES_MAX, QuestionId, Repair, RepairEffect, RepairInput, RowServer, ServeEffect,
 };
-use crate::replica::{DotFloor, Question, ReplicaEffect};
+use crate::replica::{DotFloor, Question};
 use crate::storage::{CellId, IngestId, KeysId, KeysRequest, RepairEvent, RowKey, StoreEffect};
 use crate::transition;
 
@@ -182,7 +182,7 @@ impl Node {
     /// it.
     fn perform_stores(&mut self, turn: &mut Turn<'_>, cell: CellId, effects: Vec<StoreEffect>) {
         if self.cells.get(cell).store().is_serving() {
-            turn.work.extend(effects.into_iter().map(|effect| Work::Replica(cell, ReplicaEffect::Store(effect))));
+            turn.store(cell, effects);
         } else {
             let mut refusals = Vec::new();
             self.repairs.server.failed(cell, &mut refusals);
@@ -293,7 +293,7 @@ impl Node {
                 let mut effects = Vec::new();
                 let (cell, replica) = self.cells.of(partition);
                 replica.store().verify(partition, &mut effects);
-                turn.work.extend(effects.into_iter().map(|effect| Work::Replica(cell, ReplicaEffect::Store(effect))));
+                turn.store(cell, effects);
             }
             RepairEffect::Refill(partitions) => self.refill(turn, &partitions),
             RepairEffect::Pulled { partition, from } => {
@@ -338,7 +338,7 @@ impl Node {
             return self.notify_repair(turn, RepairInput::Failed);
         };
         self.repairs.ingests.insert((cell, id), ask);
-        turn.work.extend(effects.into_iter().map(|effect| Work::Replica(cell, ReplicaEffect::Store(effect))));
+        turn.store(cell, effects);
     }
 
     /// Notes that rows of these partitions are lost. A higher refill count makes earlier acks void, and a dot
@@ -347,7 +347,6 @@ impl Node {
         let me = self.config.node;
         let incarnation = self.cells.incarnation();
         let generation = self.cluster.system.store_generation().map_or(0, |store| store.generation);
-        let mut effects = Vec::new();
 
         for partition in partitions {
             let (cell, replica) = self.cells.of(*partition);
@@ -360,8 +359,8 @@ impl Node {
             }
             let RefillCount(count) = home.refill_count(me, *partition, incarnation);
             let store = StoreGeneration { generation, incarnation, refill: RefillCount(count + 1) };
-            home.note_store_generation(me, *partition, store, &mut effects);
+            home.note_store_generation(me, *partition, store);
         }
-        turn.work.extend(effects.into_iter().map(|effect| Work::Replica(CellId::HOME, effect)));
+        turn.store(CellId::HOME, self.cells.get_mut(CellId::HOME).store_effects());
     }
 }

@@ -8,12 +8,11 @@ use shoal_protocol::time::Now;
 
 use super::cells::Cells;
 use super::cluster::ClusterState;
-use super::work::{Turn, Work};
+use super::work::Turn;
 use super::{Effect, Node, PeerTag};
 use crate::departure;
 use crate::leases::Leases;
 use crate::repair::RepairInput;
-use crate::replica::ReplicaEffect;
 use crate::storage::{CellId, Extent};
 use crate::transition::{self, TransitionView};
 
@@ -109,7 +108,7 @@ impl Node {
         if let Some(id) = replica.store_mut().drop_rows(extent, Lsn(u64::MAX), &mut effects) {
             self.notify_transition(turn, transition::Input::Dropping { cell, id, partition });
         }
-        turn.work.extend(effects.into_iter().map(|effect| Work::Replica(cell, ReplicaEffect::Store(effect))));
+        turn.store(cell, effects);
     }
 }
 

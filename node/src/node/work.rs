@@ -12,7 +12,6 @@ use shoal_protocol::peer::{PeerRequest, PeerResponse, Refusal};
 use shoal_protocol::time::Now;
 
 use super::calls::CallNumbers;
-use super::peers::ReplicaCall;
 use super::system::SystemCalls;
 use super::transition::PendingLists;
 use super::{Asker, ClientTag, Effect, Node, Traced, traced};
@@ -22,7 +21,7 @@ use crate::leases;
 use crate::operator;
 use crate::repair::{RepairEffect, RepairInput, ServeEffect};
 use crate::replica::{Question, Replica, ReplicaEffect};
-use crate::storage::{CellId, PersistTicket, RepairEvent, is_hint_partition};
+use crate::storage::{CellId, PersistTicket, RepairEvent, StoreEffect, is_hint_partition};
 use crate::system::SystemInput;
 use crate::transition;
 
@@ -34,6 +33,13 @@ pub(super) struct Turn<'a> {
     pub(super) work: VecDeque<Work>,
     /// Effects for the host.
     pub(super) out: &'a mut Vec<Effect>,
+}
+
+impl Turn<'_> {
+    /// Passes work for the storage engine of a cell to the host.
+    pub(super) fn store(&mut self, cell: CellId, effects: impl IntoIterator<Item = StoreEffect>) {
+        self.out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
+    }
 }
 
 /// An effect of a room that was not delivered yet.
@@ -73,7 +79,11 @@ impl Node {
 
     /// Delivers effects until only those for the host are left.
     pub(super) fn route(&mut self, mut turn: Turn<'_>) {
-        while let Some(next) = turn.work.pop_front() {
+        loop {
+            while let Some(ask) = self.clients.coordinator.poll_ask() {
+                self.route_ask(&mut turn, ask);
+            }
+            let Some(next) = turn.work.pop_front() else { break };
             match next {
                 Work::Coordinator(effect) => self.route_coordinator(&mut turn, effect),
                 Work::Replica(cell, effect) => self.route_replica(&mut turn, cell, effect),
@@ -110,7 +120,7 @@ impl Node {
         effects.shrink_to(ROOM_KEPT_COUNT);
     }
 
-    /// Runs the replica of a cell, and adds its effects to the turn's queue.
+    /// Runs the replica of a cell. Its storage work goes to the host, and its other effects to the turn's queue.
     pub(super) fn run_cell(
         &mut self,
         turn: &mut Turn<'_>,
@@ -118,7 +128,9 @@ impl Node {
         run: impl FnOnce(&mut Replica<Asker>, &mut Vec<ReplicaEffect<Asker>>),
     ) {
         let effects = &mut self.routing.queues.replica;
-        run(self.cells.get_mut(cell), effects);
+        let replica = self.cells.get_mut(cell);
+        run(replica, effects);
+        turn.store(cell, replica.store_effects());
         turn.work.extend(effects.drain(..).map(|effect| Work::Replica(cell, effect)));
         effects.shrink_to(ROOM_KEPT_COUNT);
     }
@@ -130,21 +142,22 @@ impl Node {
         self.run_cell(turn, cell, |replica, effects| replica.ask(now, question, effects));
     }
 
+    /// Passes a question of the coordinator to this node's replica, or to another node.
+    fn route_ask(&mut self, turn: &mut Turn<'_>, Ask { to, ask, deadline, request, caller }: Ask<ClientTag>) {
+        if self.clients.is_traced {
+            let what = traced::kind(&request);
+            let caller = (caller.connection, caller.request);
+            turn.out.push(Effect::Traced(Traced::Asked { ask, to, what, caller }));
+        }
+        if to == self.config.node {
+            self.serve(turn, Asker::Coordinator(ask), deadline, request);
+        } else {
+            turn.out.push(self.call(to, ask, deadline.since(turn.now.instant), PeerRequest::Replica(request)));
+        }
+    }
+
     fn route_coordinator(&mut self, turn: &mut Turn<'_>, effect: coordinator::Effect<ClientTag>) {
         match effect {
-            coordinator::Effect::Ask(Ask { to, ask, deadline, request, caller }) => {
-                if self.clients.is_traced {
-                    let what = traced::kind(&request);
-                    let caller = (caller.connection, caller.request);
-                    turn.out.push(Effect::Traced(Traced::Asked { ask, to, what, caller }));
-                }
-                if to == self.config.node {
-                    self.serve(turn, Asker::Coordinator(ask), ReplicaCall { deadline, request, is_repair: false });
-                } else {
-                    let request = PeerRequest::Replica(request);
-                    turn.out.push(self.call(to, ask, deadline.since(turn.now.instant), request));
-                }
-            }
             coordinator::Effect::Answer { to: ClientTag { connection, request }, result, held } => {
                 turn.out.push(Effect::AnswerClient { connection, request, result, held: Some(held) });
             }
@@ -163,7 +176,6 @@ impl Node {
                 self.answer_asker(turn, to, ack);
             }
             ReplicaEffect::Leased => self.leased(turn.now, cell, turn.out),
-            ReplicaEffect::Store(effect) => turn.out.push(Effect::Store { cell, effect }),
             ReplicaEffect::Persisted(ticket) => {
                 self.system_persisted(turn.now, ticket, turn.out);
                 self.leases_persisted(turn.now, ticket, turn.out);
@@ -222,7 +234,7 @@ impl Node {
     /// Passes an answer of this node's replica to the part of the node, or to the other node, that has asked.
     pub(super) fn answer_asker(&mut self, turn: &mut Turn<'_>, to: Asker, response: PeerResponse) {
         match to {
-            Asker::Peer(link, request) => turn.out.push(Effect::AnswerPeer { link, request, response }),
+            Asker::Peer { link, request, .. } => turn.out.push(Effect::AnswerPeer { link, request, response }),
             Asker::Handoff(id) => self.handoff_delivered(turn, id, &response),
             Asker::Repair(ask) => self.notify_repair(turn, RepairInput::Answered { ask, response }),
             Asker::Gathering(number) => {

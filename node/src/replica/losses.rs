@@ -20,15 +20,9 @@ impl<T: Clone> Replica<T> {
 
     /// Notes the store generation under which a node holds a partition, if it is later than the known one. Must be
     /// called when this node loses rows of a partition, and when another node reports that it did.
-    pub fn note_store_generation(
-        &mut self,
-        node: NodeId,
-        partition: Partition,
-        store: StoreGeneration,
-        out: &mut Vec<ReplicaEffect<T>>,
-    ) {
+    pub fn note_store_generation(&mut self, node: NodeId, partition: Partition, store: StoreGeneration) {
         if self.refills.note(node, partition, store) {
-            self.write_refills(out);
+            self.write_refills();
         }
     }
 
@@ -45,9 +39,7 @@ impl<T: Clone> Replica<T> {
             out.push(refuse(from, Refusal::Storage));
             return;
         }
-        let mut effects = Vec::new();
-        let lsn = self.store.heal(key, object, object.encode(), &mut effects);
-        out.extend(effects.into_iter().map(ReplicaEffect::Store));
+        let lsn = self.store.heal(key, object, object.encode(), &mut self.store_effects);
         self.leave_at(lsn, ReplicaEffect::Ack { to: from, partition: key.partition(), lsn, minted: None }, out);
     }
 
@@ -57,10 +49,8 @@ impl<T: Clone> Replica<T> {
         &self.repaired
     }
 
-    pub(super) fn write_refills(&mut self, out: &mut Vec<ReplicaEffect<T>>) {
-        let mut effects = Vec::new();
-        let ticket = self.store.persist(REFILLS_BLOB, self.refills.bytes(), &mut effects);
+    pub(super) fn write_refills(&mut self) {
+        let ticket = self.store.persist(REFILLS_BLOB, self.refills.bytes(), &mut self.store_effects);
         self.refills.writing(ticket);
-        out.extend(effects.into_iter().map(ReplicaEffect::Store));
     }
 }

@@ -23,19 +23,17 @@ impl<T: Clone> Replica<T> {
     /// request waits for a lease.
     pub(super) fn mint(
         &mut self,
-        mut cx: RequestContext<'_, T>,
+        cx: RequestContext<'_, T>,
         key: &RowKey,
         operation: &Operation,
         observed: Option<&Context>,
     ) -> Result<(), Unserved> {
         // A dot is taken only once the object is in memory.
-        cx.load(&mut self.store, key)?;
-        let mut effects = Vec::new();
-        let n = self.store.mint(&mut effects);
-        cx.out.extend(effects.into_iter().map(ReplicaEffect::Store));
+        cx.load(&mut self.store, key, &mut self.store_effects)?;
+        let n = self.store.mint(&mut self.store_effects);
         let dot = Dot { actor: self.store.leases().incarnation, n: n.ok_or(Unserved::Unleased)? };
 
-        let mut visible = cx.load(&mut self.store, key)?;
+        let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let visible = visible.object();
         self.writes_near_limits += u64::from(is_near_limit(visible, &self.limits));
         // Only the replica's own clock goes on from write to write. A date in one object may be ahead of it, and must
@@ -58,7 +56,7 @@ impl<T: Clone> Replica<T> {
         self.check_space(&delta)?;
 
         let bytes = delta.encode();
-        let lsn = self.apply(key, &delta, bytes.clone(), cx.out);
+        let lsn = self.store.apply(key, &delta, bytes.clone(), &mut self.store_effects);
         let ack = ReplicaEffect::Ack { to: cx.from, partition: cx.partition, lsn, minted: Some(bytes) };
         self.leave_slowed(cx.now, lsn, ack, cx.out);
         Ok(())
@@ -68,12 +66,12 @@ impl<T: Clone> Replica<T> {
     /// are away from the key.
     pub(super) fn bind(
         &mut self,
-        mut cx: RequestContext<'_, T>,
+        cx: RequestContext<'_, T>,
         key: &RowKey,
         operation: &Operation,
         observed: Option<&Context>,
     ) -> Result<(), Unserved> {
-        let mut visible = cx.load(&mut self.store, key)?;
+        let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let dot = self.authors.next(cx.now.instant, key).ok_or_else(|| Unserved::Parked(key.clone()))?;
 
         // The answer waits until the object is synced. Otherwise a reset could remove an addition that a

@@ -14,7 +14,7 @@ use shoal_protocol::time::{Instant, Now};
 use shoal_protocol::watch::{WatchAnswer, WatchAsk};
 
 use super::{Question, Replica, ReplicaEffect, check, is_near_limit, refuse};
-use crate::storage::{HintKey, ObjectRef, RowKey, Store, Visible, is_hint_partition};
+use crate::storage::{HintKey, ObjectRef, RowKey, Store, StoreEffect, Visible, is_hint_partition};
 
 /// The context of one attempt to serve a request.
 pub(super) struct RequestContext<'a, T> {
@@ -44,15 +44,17 @@ impl From<Refusal> for Unserved {
 
 impl<T> RequestContext<'_, T> {
     /// Returns the visible object if it is in memory. Otherwise its row is read, and the request must wait.
-    pub(super) fn load<'s>(&mut self, store: &'s mut Store, key: &'s RowKey) -> Result<ObjectRef<'s>, Unserved> {
+    pub(super) fn load<'s>(
+        &self,
+        store: &'s mut Store,
+        key: &'s RowKey,
+        effects: &mut Vec<StoreEffect>,
+    ) -> Result<ObjectRef<'s>, Unserved> {
         if self.deadline < self.now.instant {
             return Err(Unserved::Expired);
         }
 
-        let mut effects = Vec::new();
-        let visible = store.visible(key, &mut effects);
-        self.out.extend(effects.into_iter().map(ReplicaEffect::Store));
-        match visible {
+        match store.visible(key, effects) {
             Visible::Ready(visible) => Ok(visible),
             Visible::Loading => Err(Unserved::Parked(key.clone())),
             Visible::Damaged => Err(Refusal::NotSynced.into()),
@@ -112,7 +114,7 @@ impl<T: Clone> Replica<T> {
             ReplicaRequest::Watch(WatchAsk::Changes { place, after, wait_ms }) => {
                 return self.watch(cx, place, *after, *wait_ms);
             }
-            ReplicaRequest::Scan(scan) => return self.scan(cx.from, scan, cx.out),
+            ReplicaRequest::Scan(scan) => return self.scan(cx.from, scan),
         };
 
         match served {
@@ -124,8 +126,8 @@ impl<T: Clone> Replica<T> {
     }
 
     /// Answers with the object, or with `Same` if the caller has its digest.
-    fn read(&mut self, mut cx: RequestContext<'_, T>, key: &RowKey, have: Option<Digest>) -> Result<(), Unserved> {
-        let mut visible = cx.load(&mut self.store, key)?;
+    fn read(&mut self, cx: RequestContext<'_, T>, key: &RowKey, have: Option<Digest>) -> Result<(), Unserved> {
+        let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let response = match visible.digest() {
             None => PeerResponse::Refused(Refusal::NotSynced),
             Some(digest) if have == Some(digest) => PeerResponse::Same,
@@ -137,8 +139,8 @@ impl<T: Clone> Replica<T> {
     }
 
     /// Answers a watch with the object and its position in the change feed.
-    fn show(&mut self, mut cx: RequestContext<'_, T>, key: &RowKey) -> Result<(), Unserved> {
-        let mut visible = cx.load(&mut self.store, key)?;
+    fn show(&mut self, cx: RequestContext<'_, T>, key: &RowKey) -> Result<(), Unserved> {
+        let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let lsn = visible.lsn();
         let shown = WatchAnswer::Shown { key: key.place().key, object: visible.bytes(), at: self.mark(lsn) };
         self.leave_at(lsn, ReplicaEffect::Answer { to: cx.from, response: PeerResponse::Watch(shown) }, cx.out);
@@ -146,8 +148,8 @@ impl<T: Clone> Replica<T> {
     }
 
     /// Checks a client's delta against the stored object. If it passes, takes its `bytes` and applies it.
-    fn admit(&mut self, mut cx: RequestContext<'_, T>, key: &RowKey, bytes: &mut Bytes) -> Result<(), Unserved> {
-        let mut visible = cx.load(&mut self.store, key)?;
+    fn admit(&mut self, cx: RequestContext<'_, T>, key: &RowKey, bytes: &mut Bytes) -> Result<(), Unserved> {
+        let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let object = visible.object();
         self.writes_near_limits += u64::from(is_near_limit(object, &self.limits));
 
@@ -156,7 +158,7 @@ impl<T: Clone> Replica<T> {
         check(object, &delta, &self.limits, cx.now.wall)?;
         self.check_space(&delta)?;
 
-        let lsn = self.apply(key, &delta, take(bytes), cx.out);
+        let lsn = self.store.apply(key, &delta, take(bytes), &mut self.store_effects);
         cx.out.push(ReplicaEffect::Answer { to: cx.from.clone(), response: PeerResponse::Admitted });
         let ack = ReplicaEffect::Ack { to: cx.from, partition: cx.partition, lsn, minted: None };
         self.leave_slowed(cx.now, lsn, ack, cx.out);
@@ -182,7 +184,7 @@ impl<T: Clone> Replica<T> {
             self.check_space(&delta)?;
         }
 
-        let lsn = self.apply(key, &delta, bytes, out);
+        let lsn = self.store.apply(key, &delta, bytes, &mut self.store_effects);
         let ack = ReplicaEffect::Ack { to: from, partition, lsn, minted: None };
         if is_write {
             self.leave_slowed(now, lsn, ack, out);
@@ -197,10 +199,8 @@ impl<T: Clone> Replica<T> {
         Ok(())
     }
 
-    fn scan(&mut self, from: T, scan: &PeerScan, out: &mut Vec<ReplicaEffect<T>>) {
-        let mut effects = Vec::new();
-        let id = self.store.scan(scan, &mut effects);
+    fn scan(&mut self, from: T, scan: &PeerScan) {
+        let id = self.store.scan(scan, &mut self.store_effects);
         self.scans.insert(id, from);
-        out.extend(effects.into_iter().map(ReplicaEffect::Store));
     }
 }

@@ -66,9 +66,7 @@ impl<T: Clone> Replica<T> {
         if self.watches.askers.len() >= WATCHES_MAX {
             return out.push(refuse(from, Refusal::Overloaded));
         }
-        let mut effects = Vec::new();
-        let id = self.store.watch(partition, place, after.lsn, &mut effects);
-        out.extend(effects.into_iter().map(ReplicaEffect::Store));
+        let id = self.store.watch(partition, place, after.lsn, &mut self.store_effects);
         let end = now.instant + Duration::from_millis(wait_ms.into());
         self.watches.askers.insert(id, (from, end));
         self.watches.ends.insert((end, id));
