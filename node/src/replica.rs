@@ -6,6 +6,7 @@
 //! Shape: `ask` takes a `ReplicaRequest`, `stored` takes a completion of the storage engine. Both append answers
 //! to `out`. After each call, the node fetches the work for the engine with `store_effects`.
 //! Invariants:
+//! - Every request is answered or reported as dropped, because it takes a place on its link until then.
 //! - An ack, or an answer that shows an object, leaves only when the store has synced everything in it.
 //! - A delta that another replica has accepted is always merged. Only `Admit`, `Mint` and `Bind` refuse a
 //!   delta for its type or size (docs/design/data-model.md#limits).
@@ -60,6 +61,10 @@ pub enum ReplicaEffect<T> {
         lsn: Lsn,
         /// The delta's canonical bytes, if this replica minted it.
         minted: Option<Bytes>,
+    },
+    /// The request gets no answer, because its caller no longer waits or its outcome is unknown.
+    Dropped {
+        to: T,
     },
     /// A blob that the node asked the store to keep is durable.
     Persisted(PersistTicket),
@@ -177,7 +182,8 @@ impl<T: Clone> Replica<T> {
     /// Sends the acks that were delayed to slow down writers, and ends watches and mints that have waited long
     /// enough.
     pub fn tick(&mut self, now: Now, out: &mut Vec<ReplicaEffect<T>>) {
-        self.unleased.retain(|question| question.deadline >= now.instant);
+        let expired = self.unleased.extract_if(.., |question| question.deadline < now.instant);
+        out.extend(expired.map(|question| ReplicaEffect::Dropped { to: question.from }));
         for (lsn, ack) in self.slowed.due(now.instant) {
             self.leave_at(lsn, ack, out);
         }
@@ -255,8 +261,11 @@ impl<T: Clone> Replica<T> {
     /// Refuses all requests that were not applied. Writes that were applied but not synced get no answer,
     /// because their outcome is unknown.
     fn failed(&mut self, failure: StoreFailure, out: &mut Vec<ReplicaEffect<T>>) {
-        self.unsynced.forget();
-        self.slowed.forget();
+        for answer in self.unsynced.take_all().chain(self.slowed.take_all()) {
+            if let ReplicaEffect::Answer { to, .. } | ReplicaEffect::Ack { to, .. } = answer {
+                out.push(ReplicaEffect::Dropped { to });
+            }
+        }
         self.authors.replace();
         let unleased = std::mem::take(&mut self.unleased).into_iter().map(|question| question.from);
         let scans = std::mem::take(&mut self.scans).into_values();

@@ -257,6 +257,7 @@ impl Pair {
             ReplicaEffect::Failed(failure) => return Err(failure.into()),
             ReplicaEffect::Repair(event) => self.stored(index, event),
             ReplicaEffect::Persisted(_)
+            | ReplicaEffect::Dropped { .. }
             | ReplicaEffect::Leased
             | ReplicaEffect::Reopened { .. }
             | ReplicaEffect::Damaged(_)

@@ -136,6 +136,13 @@ impl Connections {
         }
     }
 
+    /// Frees the place of another node's request that gets no answer.
+    pub(super) fn drop_peer_call(&self, link: LinkId, request: RequestId) {
+        if let Some(asker) = self.links.get(&link) {
+            asker.outbox.settle(request);
+        }
+    }
+
     /// Sends a request to another node. `parent` is the trace span that the request belongs to.
     pub(super) fn call(&self, to: NodeId, request: RequestId, call: &PeerCall, parent: Option<TraceParent>) {
         let Some(peer) = self.peers.get(&to) else { return };

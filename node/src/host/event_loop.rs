@@ -422,6 +422,10 @@ impl EventLoop {
                 self.tracer.peer_answered((link, request), &response, &self.clock);
                 self.connections.answer_peer(link, request, &response);
             }
+            Effect::DropPeerCall { link, request } => {
+                self.tracer.peer_dropped((link, request), &self.clock);
+                self.connections.drop_peer_call(link, request);
+            }
             Effect::Traced(traced) => self.tracer.traced(traced, self.clock.now().instant),
             Effect::Gossip { to, parcel } => self.gossip(to, parcel),
             Effect::Learn { member } => self.peers.learn(&member, None),

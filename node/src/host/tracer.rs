@@ -182,6 +182,14 @@ impl Tracer {
         }
     }
 
+    /// Ends the span of another node's request that gets no answer.
+    pub(super) fn peer_dropped(&mut self, of: (LinkId, RequestId), clock: &Clock) {
+        let Some(recorder) = &mut self.0 else { return };
+        if let Some(span) = recorder.answers.remove(&of) {
+            recorder.finish(span, Some("dropped"), clock.now().instant);
+        }
+    }
+
     /// Sends the remaining spans to the collector.
     pub(super) async fn end(self) {
         if let Some(Recorder { finished, export, .. }) = self.0 {

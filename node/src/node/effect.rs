@@ -38,6 +38,8 @@ pub enum Effect {
         request: RequestId,
         response: PeerResponse,
     },
+    /// Free the place of another node's request that gets no answer.
+    DropPeerCall { link: LinkId, request: RequestId },
     /// Send gossip to a node, if it can be reached.
     Gossip {
         to: NodeId,

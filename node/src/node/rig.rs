@@ -85,6 +85,7 @@ impl Rig {
                 Effect::AnswerClient { result, .. } => self.answers.push(result),
                 Effect::AnswerPeer { response: PeerResponse::Refused(why), .. } => self.refusals.push(why),
                 Effect::AnswerPeer { .. }
+                | Effect::DropPeerCall { .. }
                 | Effect::Call { .. }
                 | Effect::Gossip { .. }
                 | Effect::Learn { .. }

@@ -175,6 +175,12 @@ impl Node {
                 let ack = self.ack(partition, lsn, minted);
                 self.answer_asker(turn, to, ack);
             }
+            ReplicaEffect::Dropped { to } => {
+                // The rooms of this node have deadlines for their questions.
+                if let Asker::Peer { link, request, .. } = to {
+                    turn.out.push(Effect::DropPeerCall { link, request });
+                }
+            }
             ReplicaEffect::Leased => self.leased(turn.now, cell, turn.out),
             ReplicaEffect::Persisted(ticket) => {
                 self.system_persisted(turn.now, ticket, turn.out);

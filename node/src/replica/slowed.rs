@@ -43,9 +43,8 @@ impl<T> Slowed<T> {
         due
     }
 
-    /// Drops all acks after a failure of the store, because the outcome of their writes is unknown.
-    pub(crate) fn forget(&mut self) {
-        *self = Self::default();
+    pub(crate) fn take_all(&mut self) -> impl Iterator<Item = ReplicaEffect<T>> {
+        std::mem::take(self).by_time.into_values().flatten().map(|(_, ack)| ack)
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -88,9 +88,8 @@ impl<T> Unsynced<T> {
         }
     }
 
-    /// Drops all answers after a failure of the store, because the outcome of their writes is unknown.
-    pub(crate) fn forget(&mut self) {
-        *self = Self::default();
+    pub(crate) fn take_all(&mut self) -> impl Iterator<Item = ReplicaEffect<T>> {
+        std::mem::take(self).by_lsn.into_values().flatten()
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -67,6 +67,7 @@ impl Sim {
 
         self.scan_everything(&objects);
         self.check_watches(&objects);
+        self.world.check_open_calls();
         if self.scenario.rots {
             self.rot(&objects);
         }

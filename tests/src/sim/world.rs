@@ -11,6 +11,7 @@ mod compared;
 mod host;
 mod machines;
 mod network;
+mod open_calls;
 mod overheard;
 mod stale;
 mod storage;
@@ -401,7 +402,9 @@ impl World {
         let Some(process) = &mut self.hosts[node].process else { return };
         let now = process.node.on_time(now);
         let mut effects = Vec::new();
+        process.open_calls.note_input(self.now, &input);
         self.work.handled(|| process.node.handle(now, input, &mut effects));
+        process.open_calls.note_effects(&effects);
         self.perform(node, effects);
         self.plan_tick(node);
         self.end_unrecognized(node);
@@ -417,7 +420,7 @@ impl World {
                 Effect::AnswerPeer { link, request, response } => self.send_answer(node, link, request, response),
                 Effect::Gossip { to, parcel } => self.send_gossip(node, to, parcel),
                 // Here every machine dials every other one, and requests are not traced.
-                Effect::Learn { .. } | Effect::Traced(_) => {}
+                Effect::Learn { .. } | Effect::Traced(_) | Effect::DropPeerCall { .. } => {}
                 Effect::Store { cell, effect } => self.store(node, cell, effect),
             }
         }

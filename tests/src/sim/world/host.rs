@@ -14,6 +14,7 @@ use shoal_protocol::id::{Actor, ClusterId, NodeId, RequestId};
 use shoal_protocol::time::{Instant, Now, WallTime};
 
 use super::EXCHANGE_PERIOD;
+use super::open_calls::OpenCalls;
 use super::storage::Storage;
 use crate::sim::disk::SimDisk;
 use crate::sim::faults::Talk;
@@ -52,6 +53,7 @@ pub(super) struct Process {
     /// Ticks in a row after which another one was due at once. A real host would loop.
     pub(super) vain_ticks_count: u32,
     pub(super) clients: ClientConnections,
+    pub(super) open_calls: OpenCalls,
 }
 
 /// The client connections of one process.

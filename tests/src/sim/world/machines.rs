@@ -122,8 +122,15 @@ impl World {
             Ok(started) => {
                 let storage = engines.into_iter().map(Storage::new).collect();
                 let clients = ClientConnections::default();
-                host.process =
-                    Some(Process { node: started, storage, zero, tick_at: None, vain_ticks_count: 0, clients });
+                host.process = Some(Process {
+                    node: started,
+                    storage,
+                    zero,
+                    tick_at: None,
+                    vain_ticks_count: 0,
+                    clients,
+                    open_calls: Default::default(),
+                });
                 let text = format!("boot {}", host.boot);
                 self.trace_event(node, "boot", text.as_bytes(), || text.clone());
                 self.perform(node, effects);
