@@ -33,6 +33,7 @@ mod shows;
 mod size;
 mod stand_ins;
 mod step;
+mod unanswered;
 mod validate;
 mod waiting;
 mod watch;
@@ -63,6 +64,7 @@ use self::op::Op;
 use self::shared_rows::SharedRows;
 use self::shows::Shows;
 use self::step::{Step, StepContext};
+use self::unanswered::AbandonedPages;
 pub(crate) use self::validate::{names, session_lives};
 use self::waiting::Waiting;
 use crate::budget::{Account, Budget, Hold};
@@ -89,6 +91,7 @@ pub struct Coordinator<T> {
     served: Option<Account>,
     /// Scans that wait until the budget has room for a page.
     waiting: Waiting,
+    abandoned: AbandonedPages,
     flow: Flow<T>,
     /// Questions that the node has not fetched with `poll_ask` yet.
     unsent: VecDeque<Ask<T>>,
@@ -127,6 +130,7 @@ struct OpenAsk {
     op: OpId,
     to: NodeId,
     at: Instant,
+    waits_for_changes: bool,
 }
 
 impl<T: Copy> Coordinator<T> {
@@ -149,6 +153,7 @@ impl<T: Copy> Coordinator<T> {
             backlog: Backlog::new(),
             served: None,
             waiting: Waiting::default(),
+            abandoned: AbandonedPages::default(),
             flow: Flow::new(),
             unsent: VecDeque::new(),
             shows: Shows::default(),
@@ -231,7 +236,7 @@ impl<T: Copy> Coordinator<T> {
         response: PeerResponse,
         out: &mut Vec<Effect<T>>,
     ) {
-        let Some(asked) = self.asks.get(&ask).copied() else { return };
+        let Some(asked) = self.asks.get(&ask).copied() else { return self.abandoned.answered(ask) };
         if !matches!(response, PeerResponse::Admitted) {
             self.asks.remove(&ask);
         }
@@ -282,12 +287,13 @@ impl<T: Copy> Coordinator<T> {
     pub fn next_deadline(&self) -> Option<Instant> {
         let timer = self.timers.first().map(|(at, _)| *at);
         let queues = [self.flow.next_deadline(), self.waiting.next_deadline(), self.backlog.next_deadline()];
-        queues.into_iter().chain([timer]).flatten().min()
+        queues.into_iter().chain([timer, self.abandoned.next_deadline()]).flatten().min()
     }
 
     /// Starts waiting requests when it is their turn, wakes operations, and ends those that are at their
     /// deadline.
     pub fn tick(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
+        self.abandoned.tick(around.now.instant);
         self.flow.tick(around.now.instant, &mut self.unsent);
         while let Some(late) = self.backlog.pop(around.now.instant) {
             self.start_late(around, late, out);
@@ -383,7 +389,8 @@ impl<T: Copy> Coordinator<T> {
         let now = around.now.instant;
         for (Ask { to, ask, deadline, request, caller: () }, is_awaited) in questions.drain(..) {
             if is_awaited {
-                self.asks.insert(ask, OpenAsk { op: id, to, at: now });
+                let waits_for_changes = matches!(request, ReplicaRequest::Watch(WatchAsk::Changes { .. }));
+                self.asks.insert(ask, OpenAsk { op: id, to, at: now, waits_for_changes });
                 entry.asked = Some((entry.asked.map_or(ask, |(first, _)| first), ask));
             }
             let question = Ask { to, ask, deadline, request, caller: entry.caller };
@@ -449,13 +456,7 @@ impl<T: Copy> Coordinator<T> {
             self.lingering_count -= usize::from(entry.lingers);
             self.watches_count -= usize::from(entry.op.is_watch());
             entry.held.account().ended(entry.op.is_watch());
-            if let Some((first, last)) = entry.asked.filter(|_| entry.op.asks_outstanding()) {
-                let is_late = entry.deadline <= now && !entry.op.is_watch();
-                // Ids in this range can belong to other operations.
-                for (_, asked) in self.asks.extract_if(first..=last, |_, asked| asked.op == id) {
-                    self.figures.of(asked.to).late += u64::from(is_late);
-                }
-            }
+            self.give_up_questions(now, id, &entry);
         }
     }
 

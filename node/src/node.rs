@@ -258,7 +258,9 @@ impl Node {
                 }
             }
             Input::ClientGone { connection } => {
-                self.clients.coordinator.forget(now.instant, |tag| tag.connection == connection);
+                self.coordinate(now, out, |coordinator, _, _| {
+                    coordinator.forget(now.instant, |tag| tag.connection == connection);
+                });
                 self.clients.lookups.forget(|tag| tag.connection == connection);
                 self.gatherings.forget(|tag| tag.connection == connection);
             }

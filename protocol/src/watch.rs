@@ -46,6 +46,16 @@ pub enum WatchAsk {
         after: Option<Mark>,
         /// Milliseconds to wait for a change.
         wait_ms: u32,
+        /// The number by which `Cancel` names this request. Nodes number their requests from a random start.
+        #[serde(default)]
+        ticket: u64,
+    },
+    /// Stop waiting for changes. Neither this request nor the cancelled one gets an answer.
+    Cancel {
+        /// The watched place.
+        place: Place,
+        /// The ticket of the `Changes` request.
+        ticket: u64,
     },
     /// Return an object and the position of its last change. Answer: `Shown`.
     Show {
@@ -59,7 +69,7 @@ impl WatchAsk {
     #[must_use]
     pub const fn place(&self) -> &Place {
         match self {
-            Self::Changes { place, .. } | Self::Show { place } => place,
+            Self::Changes { place, .. } | Self::Cancel { place, .. } | Self::Show { place } => place,
         }
     }
 }

@@ -68,6 +68,13 @@ impl<T> Flow<T> {
         }
     }
 
+    /// Drops a question, unless it was sent already.
+    pub(super) fn withdraw(&mut self, to: NodeId, ask: RequestId) {
+        if let Some(lane) = self.lanes.get_mut(&to) {
+            lane.waiting.retain(|(_, waiting)| waiting.ask != ask);
+        }
+    }
+
     /// Forgets all questions to `node`, because the connection to it is lost.
     pub(super) fn lost(&mut self, node: NodeId) {
         self.lanes.remove(&node);
@@ -126,7 +133,7 @@ fn weight(request: &ReplicaRequest) -> usize {
         }
         // If the coordinator holds the object, the usual answer is `Same`, which is short.
         ReplicaRequest::Get { have: Some(_), .. }
-        | ReplicaRequest::Watch(WatchAsk::Changes { .. })
+        | ReplicaRequest::Watch(WatchAsk::Changes { .. } | WatchAsk::Cancel { .. })
         | ReplicaRequest::Held { .. } => 0,
     }
 }

@@ -46,6 +46,11 @@ impl StepContext<'_> {
         self.push(to, request, true);
     }
 
+    /// Returns the id that the next question will get.
+    pub(crate) const fn next_ask(&self) -> RequestId {
+        RequestId(*self.next_id + 1)
+    }
+
     /// Sends a replica a request, and ignores the answer.
     pub(crate) fn notify(&mut self, to: NodeId, request: ReplicaRequest) {
         self.push(to, request, false);

@@ -168,6 +168,7 @@ fn word(request: &ReplicaRequest) -> String {
         ReplicaRequest::Watch(WatchAsk::Changes { after, .. }) => {
             if after.is_some() { "what changes" } else { "where it is" }.into()
         }
+        ReplicaRequest::Watch(WatchAsk::Cancel { ticket, .. }) => format!("cancel {ticket}"),
         ReplicaRequest::Watch(WatchAsk::Show { .. }) => "show".into(),
     }
 }

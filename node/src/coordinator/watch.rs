@@ -18,7 +18,7 @@ use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientResponse, KeyspaceLayout, Row};
 use shoal_protocol::codec;
 use shoal_protocol::error::{RequestError, saturating_u8};
-use shoal_protocol::id::{Lsn, NodeId, Partition};
+use shoal_protocol::id::{Lsn, NodeId, Partition, RequestId};
 use shoal_protocol::object::Conflict;
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::watch::{self, Changes, Mark, WatchAnswer, WatchAsk};
@@ -255,12 +255,17 @@ impl Watch {
         self.stage == WatchStage::Answered
     }
 
+    /// Returns the request that cancels the question `ask` for changes.
+    pub(crate) fn cancellation(&self, ask: RequestId) -> ReplicaRequest {
+        ReplicaRequest::Watch(WatchAsk::Cancel { place: self.place.clone(), ticket: ask.0 })
+    }
+
     fn follow(&mut self, cx: &mut StepContext<'_>, node: NodeId) {
         let left = cx.deadline.since(cx.around.now.instant);
         let wait = left.saturating_sub((left / 10).min(ANSWER_TRAVELS));
         let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
         let after = self.told.get(&node).map(|seen| seen.through);
-        let ask = WatchAsk::Changes { place: self.place.clone(), after, wait_ms };
+        let ask = WatchAsk::Changes { place: self.place.clone(), after, wait_ms, ticket: cx.next_ask().0 };
         self.waiting.insert(node);
         cx.ask(node, ReplicaRequest::Watch(ask));
     }
@@ -432,8 +437,7 @@ fn askable(around: ClusterView<'_>, partition: Partition) -> Vec<NodeId> {
 const CURSOR_VERSION: u8 = 1;
 /// Room for marks of a hundred replicas, many more than a partition has.
 const CURSOR_BYTES_MAX: usize = 4 << 10;
-/// Watches that may wait at one node. With one question to each peer, they use half of the unanswered
-/// questions that a link between nodes allows.
+/// Watches that may wait at one node. A replica has room for the watches of eight nodes.
 pub(super) const WATCHES_MAX: usize = 2_000;
 /// Time in which further replicas can report the same write before it is read. Guess: the spread of their
 /// syncs.

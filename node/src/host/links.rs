@@ -18,7 +18,8 @@ use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::{CLIENT_FRAME_BYTES_MAX, Frame, FrameError, FrameKind, FrameReader, PEER_FRAME_BYTES_MAX};
 use shoal_protocol::id::{NodeId, RequestId};
-use shoal_protocol::peer::{PeerCall, PeerHello, PeerResponse, Refusal};
+use shoal_protocol::peer::{PeerCall, PeerHello, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
+use shoal_protocol::watch::WatchAsk;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::timeout;
 
@@ -258,17 +259,22 @@ async fn take_peer_call(
     sender: &EventSender,
 ) -> Result<(), LinkEnd> {
     let request = frame.request;
-    if admit(&frame, outbox)? != Capacity::Yes {
-        return send_response(outbox, request, &PeerResponse::Refused(Refusal::Overloaded));
+    let refuse = |why| send_response(outbox, request, &PeerResponse::Refused(why));
+    let call = match codec::decode::<PeerCall>(&frame.body) {
+        Ok(call) => call,
+        Err(error) if error.is_unknown_variant() => return refuse(Refusal::Unsupported),
+        Err(_) => return refuse(Refusal::Malformed),
+    };
+
+    // Watches wait for long and have a limit of their own, so they leave the places of the link to reads and writes.
+    let is_watch = matches!(
+        call.request,
+        PeerRequest::Replica(ReplicaRequest::Watch(WatchAsk::Changes { .. } | WatchAsk::Cancel { .. }))
+    );
+    if !is_watch && admit(&frame, outbox)? != Capacity::Yes {
+        return refuse(Refusal::Overloaded);
     }
-    match codec::decode::<PeerCall>(&frame.body) {
-        Ok(call) => sender.send(Event::Input(Input::PeerCall { link, from, request, call })).await,
-        Err(error) => {
-            outbox.settle(request);
-            let refusal = if error.is_unknown_variant() { Refusal::Unsupported } else { Refusal::Malformed };
-            send_response(outbox, request, &PeerResponse::Refused(refusal))
-        }
-    }
+    sender.send(Event::Input(Input::PeerCall { link, from, request, call })).await
 }
 
 /// Whether a request can be accepted.

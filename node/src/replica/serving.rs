@@ -4,6 +4,7 @@
 //! Invariant: a request has changed no object when it begins to wait.
 
 use std::mem::take;
+use std::time::Duration;
 
 use bytes::Bytes;
 use shoal_protocol::address::Place;
@@ -13,6 +14,7 @@ use shoal_protocol::peer::{ApplyCause, PeerResponse, PeerScan, Refusal, ReplicaR
 use shoal_protocol::time::{Instant, Now};
 use shoal_protocol::watch::{WatchAnswer, WatchAsk};
 
+use super::watching::Wait;
 use super::{Question, Replica, ReplicaEffect, check, is_near_limit, refuse};
 use crate::storage::{HintKey, ObjectRef, RowKey, Store, StoreEffect, Visible, is_hint_partition};
 
@@ -111,9 +113,11 @@ impl<T: Clone> Replica<T> {
                 self.read(cx, &HintKey { target: *target, place }.row_key(partition), None)
             }
             ReplicaRequest::Watch(WatchAsk::Show { place }) => self.show(cx, &key(place)),
-            ReplicaRequest::Watch(WatchAsk::Changes { place, after, wait_ms }) => {
-                return self.watch(cx, place, *after, *wait_ms);
+            ReplicaRequest::Watch(WatchAsk::Changes { place, after, wait_ms, ticket }) => {
+                let wait = Wait { until: now.instant + Duration::from_millis((*wait_ms).into()), ticket: *ticket };
+                return self.watch(cx, place, *after, wait);
             }
+            ReplicaRequest::Watch(WatchAsk::Cancel { ticket, .. }) => return self.cancel_watch(cx, *ticket),
             ReplicaRequest::Scan(scan) => return self.scan(cx.from, scan),
         };
 

@@ -8,7 +8,6 @@
 //! at once with the current mark, and the client starts again from there.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use bytes::Bytes;
 use shoal_protocol::address::Place;
@@ -24,13 +23,21 @@ use crate::storage::{Changed, WatchId};
 /// Questions that wait for a change.
 #[derive(Debug)]
 pub(super) struct WatchAskers<T> {
-    askers: BTreeMap<WatchId, (T, Instant)>,
+    askers: BTreeMap<WatchId, (T, Wait)>,
     ends: BTreeSet<(Instant, WatchId)>,
+    tickets: BTreeMap<u64, WatchId>,
+}
+
+/// What ends the wait of a question if nothing changes: a time, or a cancellation with its ticket.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Wait {
+    pub(super) until: Instant,
+    pub(super) ticket: u64,
 }
 
 impl<T> Default for WatchAskers<T> {
     fn default() -> Self {
-        Self { askers: BTreeMap::new(), ends: BTreeSet::new() }
+        Self { askers: BTreeMap::new(), ends: BTreeSet::new(), tickets: BTreeMap::new() }
     }
 }
 
@@ -40,22 +47,22 @@ impl<T> WatchAskers<T> {
     }
 
     fn take(&mut self, id: WatchId) -> Option<T> {
-        let (asker, end) = self.askers.remove(&id)?;
-        self.ends.remove(&(end, id));
+        let (asker, wait) = self.askers.remove(&id)?;
+        self.ends.remove(&(wait.until, id));
+        self.tickets.remove(&wait.ticket);
         Some(asker)
     }
 
     /// Removes and returns all questions, after the store has failed.
     pub(super) fn take_all(&mut self) -> Vec<T> {
-        self.ends.clear();
-        std::mem::take(&mut self.askers).into_values().map(|(asker, _)| asker).collect()
+        std::mem::take(self).askers.into_values().map(|(asker, _)| asker).collect()
     }
 }
 
 impl<T: Clone> Replica<T> {
-    /// Answers when a key of `place` has changed after the mark `after`, or when `wait_ms` are over.
-    pub(super) fn watch(&mut self, cx: RequestContext<'_, T>, place: &Place, after: Option<Mark>, wait_ms: u32) {
-        let RequestContext { now, from, partition, out, .. } = cx;
+    /// Answers when a key of `place` has changed after the mark `after`, or when the wait is over.
+    pub(super) fn watch(&mut self, cx: RequestContext<'_, T>, place: &Place, after: Option<Mark>, wait: Wait) {
+        let RequestContext { from, partition, out, .. } = cx;
         if !self.store.is_serving() {
             return out.push(refuse(from, Refusal::Storage));
         }
@@ -67,9 +74,18 @@ impl<T: Clone> Replica<T> {
             return out.push(refuse(from, Refusal::Overloaded));
         }
         let id = self.store.watch(partition, place, after.lsn, &mut self.store_effects);
-        let end = now.instant + Duration::from_millis(wait_ms.into());
-        self.watches.askers.insert(id, (from, end));
-        self.watches.ends.insert((end, id));
+        self.watches.askers.insert(id, (from, wait));
+        self.watches.ends.insert((wait.until, id));
+        self.watches.tickets.insert(wait.ticket, id);
+    }
+
+    /// Drops the question with this ticket, if it still waits.
+    pub(super) fn cancel_watch(&mut self, cx: RequestContext<'_, T>, ticket: u64) {
+        if let Some(&id) = self.watches.tickets.get(&ticket) {
+            self.store.unwatch(id);
+            cx.out.extend(self.watches.take(id).map(|to| ReplicaEffect::Dropped { to }));
+        }
+        cx.out.push(ReplicaEffect::Dropped { to: cx.from });
     }
 
     /// Answers a question for which the store has found changes.

@@ -87,7 +87,22 @@ fn scans_wait_for_room_and_the_client_that_holds_least_comes_first() {
     assert_eq!(scene.trace.matches("ask 1 scan").count(), 3, "bob's has begun");
     scene.wait(1_000);
     assert_eq!(scene.trace.matches("answer 9 overloaded").count(), 2, "{}", scene.trace);
+    scene.wait(1_000);
     assert_eq!((scene.coordinator.in_flight(), scene.held()), (0, 0));
+}
+
+#[test]
+fn the_pages_of_a_scan_that_has_timed_out_count_until_they_arrive() {
+    let mut scene = Scene::new();
+    scene.start(scan());
+    scene.wait(1_000);
+    assert_eq!(scene.refusal(), "unavailable");
+    assert!(scene.held() > 0);
+
+    for (ask, _) in scene.asks.clone() {
+        scene.run(|coordinator, around, out| coordinator.answered(around, ask, rows(), out));
+    }
+    assert_eq!(scene.held(), 0);
 }
 
 #[test]

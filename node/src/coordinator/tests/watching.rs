@@ -142,3 +142,17 @@ fn a_cursor_of_another_place_and_damaged_ones_are_refused() {
         assert_eq!(refused(DataRequest::Watch(watch::Watch { place, cursor })), "bad_request");
     }
 }
+
+#[test]
+fn the_open_questions_of_a_watch_are_cancelled_when_its_client_leaves() {
+    let mut scene = Scene::new();
+    let cursor = scene.cursor();
+    scene.asks.clear();
+    scene.watch(cursor);
+    let expected: Vec<_> = scene.asks.iter().map(|(ask, to)| format!("ask {} cancel {}", to.0, ask.0)).collect();
+    assert_eq!(expected.len(), 3);
+
+    scene.trace.clear();
+    scene.run(|coordinator, around, _| coordinator.forget(around.now.instant, |_| true));
+    assert_eq!(scene.trace.lines().collect::<Vec<_>>(), expected);
+}

@@ -1,0 +1,62 @@
+//! Questions that replicas have not answered when their operation ends.
+//!
+//! Invariant: a client cannot pile up work at replicas by leaving, or by short deadlines. The questions of a watch are
+//! cancelled. The pages of a scan count against the client's share until they arrive.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use shoal_protocol::id::RequestId;
+use shoal_protocol::time::Instant;
+
+use super::op::Op;
+use super::{Ask, Coordinator, OpId, RunningOp};
+use crate::budget::Hold;
+
+/// The pages that replicas still read for scans that were given up, each with the time until which it counts.
+#[derive(Debug, Default)]
+pub(super) struct AbandonedPages(BTreeMap<RequestId, (Instant, Hold)>);
+
+impl AbandonedPages {
+    pub(super) fn answered(&mut self, ask: RequestId) {
+        self.0.remove(&ask);
+    }
+
+    pub(super) fn tick(&mut self, now: Instant) {
+        self.0.retain(|_, (until, _)| now < *until);
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.0.values().map(|(until, _)| *until).min()
+    }
+}
+
+impl<T: Copy> Coordinator<T> {
+    /// Gives up the open questions of an operation that has ended.
+    pub(super) fn give_up_questions(&mut self, now: Instant, id: OpId, ended: &RunningOp<T>) {
+        let Some((first, last)) = ended.asked.filter(|_| ended.op.asks_outstanding()) else { return };
+        let is_late = ended.deadline <= now && !ended.op.is_watch();
+        let is_abandoned = is_late || ended.origin.is_some();
+
+        // Ids in this range can belong to other operations.
+        for (ask, asked) in self.asks.extract_if(first..=last, |_, asked| asked.op == id) {
+            self.figures.of(asked.to).late += u64::from(is_late);
+            if let Op::Watch(watch) = &ended.op
+                && asked.waits_for_changes
+            {
+                self.next_id += 1;
+                let request = watch.cancellation(ask);
+                let ask = RequestId(self.next_id);
+                self.unsent.push_back(Ask { to: asked.to, ask, deadline: now, request, caller: ended.caller });
+            } else if matches!(ended.op, Op::Scan(_)) && is_abandoned {
+                self.flow.withdraw(asked.to, ask);
+                let mut page = ended.held.account().hold();
+                page.set(self.budget.answer_bytes_max());
+                self.abandoned.0.insert(ask, (now + PAGE_WITHIN, page));
+            }
+        }
+    }
+}
+
+/// How long a page counts that does not arrive. Guess: a replica reads all pages that the budget allows in this time.
+const PAGE_WITHIN: Duration = Duration::from_secs(1);
