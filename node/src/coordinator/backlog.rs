@@ -122,15 +122,15 @@ impl<T: Copy> Backlog<T> {
         self.turn_cost_max = 1;
         let is_shared = self.shared_at.is_some_and(|at| now.since(at) < SHARED_FOR);
         if let Some(account) = served.filter(|_| is_shared) {
-            self.pause(account, now + time * PAUSE_FACTOR);
+            self.pause(account, now, time * PAUSE_FACTOR);
         }
     }
 
-    fn pause(&mut self, account: &Account, until: Instant) {
+    fn pause(&mut self, account: &Account, now: Instant, time: Duration) {
         let queue = self.queues.remove(account.name()).unwrap_or_default();
         self.count -= queue.len();
-        let pause = self.pausing.entry(Arc::clone(account.name())).or_insert((until, VecDeque::new()));
-        pause.0 = pause.0.max(until);
+        let pause = self.pausing.entry(Arc::clone(account.name())).or_insert((now, VecDeque::new()));
+        pause.0 = (pause.0.max(now) + time).min(now + PAUSE_MAX);
         pause.1.extend(queue);
     }
 
@@ -203,5 +203,7 @@ const LONG: Duration = Duration::from_millis(2);
 /// Length of a pause, compared with the time that the client has taken. The other replicas spend as much time on its
 /// requests, and the client can send them through every node.
 const PAUSE_FACTOR: u32 = 8;
+/// Longest pause. It is shorter than the usual deadline of a request.
+const PAUSE_MAX: Duration = Duration::from_millis(1_500);
 /// How long a node counts as shared after requests of two clients.
 const SHARED_FOR: Duration = Duration::from_secs(1);

@@ -28,10 +28,12 @@ pub(crate) fn keyspace<'a>(around: ClusterView<'a>, id: KeyspaceId) -> Result<&'
 
 /// Checks that `rights` allow access to the data that the request names.
 pub(crate) fn permit(around: ClusterView<'_>, rights: &Rights, request: &DataRequest) -> Result<(), RequestError> {
+    let subject = request.subject();
+    // The name of the collection goes into refusals, logs and metrics.
+    names(subject.collection.unwrap_or_default(), &[])?;
     if *rights == Rights::ALL {
         return Ok(());
     }
-    let subject = request.subject();
     rights.check(subject.right, &keyspace(around, subject.keyspace)?.name, subject.collection)
 }
 

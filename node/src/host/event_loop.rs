@@ -184,6 +184,10 @@ impl EventLoop {
             if self.has_parted() {
                 return self.finish().await;
             }
+            // While results of storage keep coming, the loop never waits, and no socket would be read.
+            if self.clock.timer(now.instant).elapsed() >= LONG_TURN {
+                yield_now().await;
+            }
         }
     }
 
@@ -440,6 +444,8 @@ fn stopping() -> RequestError {
 
 /// Inputs that take less count as short.
 const MEASURED_MIN: Duration = Duration::from_millis(1);
+/// After a turn of this length, the tasks of the connections run first.
+const LONG_TURN: Duration = Duration::from_millis(5);
 /// Most inputs handled before their effects are performed. Guess: about as many small writes as one sync of
 /// the log covers.
 const BATCH_COUNT_MAX: usize = 1_024;

@@ -229,11 +229,7 @@ async fn take_client_call(
             refuse(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS })
         }
         Ok(call) => {
-            // A batch with too many items is refused before it is queued, because decoded items take far more
-            // memory than their bytes.
-            if let ClientRequest::Batch(items) = &call.request
-                && let Err(error) = check_batch(items)
-            {
+            if let Err(error) = check_size(&call.request, frame.body.len()) {
                 outbox.settle(request);
                 return refuse(error);
             }
@@ -247,6 +243,19 @@ async fn take_client_call(
             } else {
                 RequestError::BadRequest { reason: error.to_string() }
             })
+        }
+    }
+}
+
+/// Checks the size of a request before it is queued for the event loop.
+fn check_size(request: &ClientRequest, bytes: usize) -> Result<(), RequestError> {
+    match request {
+        // Decoded items take far more memory than their bytes.
+        ClientRequest::Batch(items) => check_batch(items),
+        ClientRequest::Data(_) => Ok(()),
+        // These requests take no turns, and the audit log describes them.
+        ClientRequest::Keyspace(_) | ClientRequest::Cluster(_) | ClientRequest::Access(_) => {
+            if bytes <= COMMAND_BYTES_MAX as usize { Ok(()) } else { Err(frame_limit(bytes as u64, COMMAND_BYTES_MAX)) }
         }
     }
 }
@@ -409,6 +418,8 @@ const CLIENT_HELLO_BYTES_MAX: u32 = 64 << 10;
 /// Longest hello of a node, in bytes. With two lists of 16 addresses of up to 261 bytes it has fewer than
 /// 10,000.
 pub(super) const PEER_HELLO_BYTES_MAX: u32 = 64 << 10;
+/// Longest request that is not about data, in bytes. Guess: a credential with many long grants.
+const COMMAND_BYTES_MAX: u32 = 128 << 10;
 /// Buffer space reserved before each read, in bytes. Guess: a few full packets.
 const READ_BYTES: usize = 64 << 10;
 /// Longest request for the status, in bytes. While the node is at a limit, longer requests are not decoded.

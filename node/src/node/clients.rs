@@ -195,8 +195,8 @@ impl Node {
     fn topic_of(&self, client: &Call<()>, place: Place) -> Result<(Topic, Hold), RequestError> {
         let gone = RequestError::KeyspaceGone { id: place.keyspace };
         let info = self.cluster.system.keyspace_by_id(place.keyspace).ok_or(gone)?;
-        client.rights.check(Right::Read, &info.name, Some(&place.collection))?;
         names(&place.collection, &place.key)?;
+        client.rights.check(Right::Read, &info.name, Some(&place.collection))?;
         let partition = place.partition(info.spec.class);
         // The answer contains the object of each replica.
         let held = client.account.reserve(2 * self.clients.budget.answer_bytes_max());

@@ -246,3 +246,26 @@ fn a_request_whose_turn_comes_too_late_is_refused_and_stores_nothing() {
     assert!(!scene.trace.contains("apply") && !scene.trace.contains("admit"), "{}", scene.trace);
     assert_eq!((scene.coordinator.in_flight(), scene.held()), (0, 0));
 }
+
+#[test]
+fn a_collection_name_above_the_limit_is_not_remembered() {
+    let mut scene = Scene::new();
+    let place = Place { collection: vec![b'c'; 1 << 20].into(), ..place() };
+    scene.start(DataRequest::Watch(watch::Watch { place, cursor: None }));
+    assert_eq!(scene.refusal(), "limit");
+    assert!(scene.coordinator.hottest().is_empty());
+}
+
+#[test]
+fn the_pauses_for_several_costly_inputs_add_up() {
+    let pause_after = |inputs| {
+        let mut scene = Scene::new();
+        ["bob", "hog"].into_iter().for_each(|principal| scene.ask_as(principal, get(Some(1))));
+        let hog = scene.coordinator.budget.account("hog");
+        (0..inputs)
+            .for_each(|_| scene.coordinator.backlog.took(scene.now.instant, Duration::from_millis(5), Some(&hog)));
+        scene.ask_as("hog", get(Some(1)));
+        scene.coordinator.backlog.next_deadline().unwrap().since(scene.now.instant)
+    };
+    assert_eq!(pause_after(3), 3 * pause_after(1));
+}

@@ -17,6 +17,7 @@ use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 use shoal_protocol::client::BATCH_COUNT_MAX;
 use shoal_protocol::error::RequestError;
+use shoal_protocol::object::Operation;
 
 use super::context::SeenContext;
 use super::operation::{self, JsonMembers};
@@ -24,6 +25,15 @@ use super::parameters::{self, ReadParameters, WriteParameters};
 use super::sessions::WriteNumber;
 use super::target::{AddressedObject, WriteDocument};
 use super::{HttpCaller, Problem};
+
+/// One decoded item of a batch.
+struct JsonItem {
+    at: String,
+    seen: SeenContext,
+    numbered: Option<WriteNumber>,
+    /// `None` for a read.
+    operation: Option<Operation>,
+}
 
 #[derive(Serialize)]
 struct ReadResult {
@@ -45,17 +55,8 @@ pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Jso
     caller.authorize(None).await?;
     let writing: WriteParameters = parameters::read(&uri)?;
     let bytes_count = body.len();
-    // Items stay encoded until they are counted, because decoded ones take more memory.
-    let split = move || serde_json::from_slice::<Vec<Box<RawValue>>>(&body);
-    let items = caller
-        .beside(bytes_count, split)
-        .await?
-        .map_err(|error| Problem::request(format!("the body is not a list of operations: {error}")))?;
-    if items.len() > BATCH_COUNT_MAX {
-        let actual = items.len() as u64;
-        let max = BATCH_COUNT_MAX as u64;
-        return Err(RequestError::Limit { limit: "batch".into(), actual, max }.into());
-    }
+    let items = caller.beside(bytes_count, move || read_items(&body)).await??;
+
     let bytes_count = AtomicUsize::new(0);
     let answers = items.into_iter().map(async |item| {
         let answer = one(&caller, &writing, item, &bytes_count).await;
@@ -64,23 +65,46 @@ pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Jso
     Ok(Json(iter(answers).buffered(AT_ONCE).collect().await))
 }
 
-async fn one(
-    caller: &HttpCaller,
-    writing: &WriteParameters,
-    item: Box<RawValue>,
-    bytes_count: &AtomicUsize,
-) -> Result<Box<RawValue>, Problem> {
+/// Reads the body. An invalid item gets an error of its own.
+fn read_items(body: &[u8]) -> Result<Vec<Result<JsonItem, Problem>>, Problem> {
+    // Items stay encoded until they are counted, because decoded ones take more memory.
+    let items: Vec<&RawValue> = serde_json::from_slice(body)
+        .map_err(|error| Problem::request(format!("the body is not a list of operations: {error}")))?;
+    if items.len() > BATCH_COUNT_MAX {
+        let actual = items.len() as u64;
+        let max = BATCH_COUNT_MAX as u64;
+        return Err(RequestError::Limit { limit: "batch".into(), actual, max }.into());
+    }
+    Ok(items.into_iter().map(read_item).collect())
+}
+
+fn read_item(item: &RawValue) -> Result<JsonItem, Problem> {
     let mut item: JsonMembers = serde_json::from_str(item.get())
         .map_err(|error| Problem::request(format!("the operation is not a JSON object: {error}")))?;
     let mut text = |name| operation::take::<String>(&mut item, name).map_err(Problem::request);
-    let (at, context, session) = (text("at")?, text("context")?, text("session")?);
-    let target = AddressedObject::find(caller, &at.ok_or_else(|| Problem::request("`at` must name a key"))?).await?;
-    let seen = context.map_or(Ok(SeenContext::Unsaid), |context| SeenContext::parse(&context))?;
+    let at = text("at")?.ok_or_else(|| Problem::request("`at` must name a key"))?;
+    let seen = text("context")?.map_or(Ok(SeenContext::Unsaid), |context| SeenContext::parse(&context))?;
+    let session = text("session")?;
 
-    if operation::take::<bool>(&mut item, "get").map_err(Problem::request)? == Some(true) {
-        if session.is_some() || !item.is_empty() {
-            return Err(Problem::request("with `get`, only `at` and `context` are allowed"));
-        }
+    let is_get = operation::take::<bool>(&mut item, "get").map_err(Problem::request)? == Some(true);
+    if is_get && (session.is_some() || !item.is_empty()) {
+        return Err(Problem::request("with `get`, only `at` and `context` are allowed"));
+    }
+    let numbered = session.map(|session| WriteNumber::parse(&session)).transpose()?;
+    let operation = (!is_get).then(|| operation::read(item)).transpose().map_err(Problem::request)?;
+    Ok(JsonItem { at, seen, numbered, operation })
+}
+
+async fn one(
+    caller: &HttpCaller,
+    writing: &WriteParameters,
+    item: Result<JsonItem, Problem>,
+    bytes_count: &AtomicUsize,
+) -> Result<Box<RawValue>, Problem> {
+    let JsonItem { at, seen, numbered, operation } = item?;
+    let target = AddressedObject::find(caller, &at).await?;
+
+    let Some(operation) = operation else {
         check_room(bytes_count.load(Relaxed))?;
         let reading = ReadParameters { r: None, timeout_ms: writing.timeout_ms };
         let record = target.read(caller, &reading, seen.into()).await?.0?;
@@ -91,10 +115,9 @@ async fn one(
             check_room(before + answer.get().len())?;
         }
         return Ok(answer);
-    }
+    };
 
-    let numbered = session.map(|session| WriteNumber::parse(&session)).transpose()?;
-    let change = target.change(operation::read(item).map_err(Problem::request)?, seen, numbered)?;
+    let change = target.change(operation, seen, numbered)?;
     let written = target.write(caller, writing, change).await?;
     Ok(raw(&WriteResult { status: OK, written: (&written).into(), context: written.context.to_string() }))
 }
