@@ -187,7 +187,11 @@ impl Layout {
     /// Returns whether `other` is the same layout or a successor of this one.
     #[must_use]
     pub fn is_within(&self, other: &Self) -> bool {
-        self.id == other.id || self.join(other).id == other.id
+        let has_role = |(node, role): (_, &NodeRole)| {
+            other.intent.nodes.get(node).is_some_and(|known| role.rank() <= known.rank())
+        };
+        let has_store = |(node, store)| other.stores.get(node) >= Some(store);
+        self.id == other.id || (self.intent.nodes.iter().all(has_role) && self.stores.iter().all(has_store))
     }
 }
 

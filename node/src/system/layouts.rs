@@ -65,9 +65,9 @@ impl SystemState {
     /// Returns the join of all active layouts. If no active layout equals it, `unite` will publish it.
     #[must_use]
     pub fn target(&self) -> Option<Layout> {
-        let active = self.active();
-        let (first, others) = active.split_first()?;
-        Some(others.iter().fold(first.clone(), |target, other| target.join(other)))
+        self.active()
+            .into_iter()
+            .reduce(|target, other| if other.is_within(&target) { target } else { target.join(&other) })
     }
 
     /// Publishes the target if it is not an active layout yet. Returns whether it did.

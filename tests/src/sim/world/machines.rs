@@ -232,7 +232,10 @@ impl World {
         let mut found = false;
         for (name, _) in disk.files().into_iter().filter(|(name, _)| name.ends_with("rows.redb")) {
             let file = disk.bytes(&name);
-            let places = file.windows(bytes.len()).enumerate().filter(|(_, window)| *window == &bytes[..]);
+            let places = file
+                .windows(bytes.len())
+                .enumerate()
+                .filter(|(_, window)| window[0] == bytes[0] && *window == &bytes[..]);
             for (at, _) in places.filter(|_| bytes.len() >= ROT_BYTES_MIN) {
                 disk.flip(&name, at + self.dice.index(bytes.len()), 3);
                 found = true;
