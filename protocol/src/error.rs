@@ -220,6 +220,7 @@ impl From<AdmitError> for RequestError {
             AdmitError::TooDeep { depth, depth_max } => limit("depth", depth, depth_max),
             AdmitError::ObjectTooLarge { bytes, bytes_max } => limit("object", bytes, bytes_max),
             AdmitError::TooManySessions { count, count_max } => limit("actors", count, count_max),
+            AdmitError::PathTooLong { bytes, bytes_max } => limit("path", bytes, bytes_max),
             AdmitError::TooManyGaps { count, count_max } => limit("ranges", count, count_max),
         }
     }

@@ -14,7 +14,7 @@ use crate::id::Actor;
 use crate::object::body::Body;
 use crate::object::join::DotStore;
 use crate::object::value::JSON_DEPTH_MAX;
-use crate::object::{CONTEXT_RANGE_WEIGHT, Object, TypeTag};
+use crate::object::{CONTEXT_RANGE_WEIGHT, DEPTH_MAX, Object, TypeTag};
 use crate::time::WallTime;
 
 /// The limits for operations of clients.
@@ -109,6 +109,14 @@ pub enum AdmitError {
         /// The limit.
         count_max: usize,
     },
+    /// The names of a new map field and of the fields around it are too long together.
+    #[error("field names of {bytes} bytes in one path; the limit is {bytes_max}")]
+    PathTooLong {
+        /// Their size.
+        bytes: usize,
+        /// The limit.
+        bytes_max: usize,
+    },
 }
 
 /// Checks a client's `delta` against the limits, given the `current` object and the time.
@@ -116,7 +124,9 @@ pub enum AdmitError {
 /// # Errors
 /// The first limit that it breaks.
 pub fn admit(current: &Object, delta: &Object, limits: &Limits, wall: WallTime) -> Result<(), AdmitError> {
-    Admission { seen: &current.context, delta, limits, wall }.body(&current.body, &delta.body, &mut Vec::new())?;
+    let admission = Admission { seen: &current.context, delta, limits, wall };
+    admission.gone(&current.body)?;
+    admission.body(&current.body, &delta.body, &mut Vec::new())?;
     let fits = current.weight() + delta.weight() <= limits.object_bytes_max
         && current.context.ranges_count() + delta.context.ranges_count() <= limits.session_actors_max
         && current.context.all_gaps_count() + delta.context.all_gaps_count() <= limits.gaps_max;
@@ -158,6 +168,11 @@ fn admit_joined(current: &Object, delta: &Object, limits: &Limits) -> Result<(),
     Ok(())
 }
 
+/// Checks the bytes of a path that the object does not have yet. A longer path that is stored stays usable.
+fn admit_path(bytes: usize) -> Result<(), AdmitError> {
+    if bytes > PATH_BYTES_MAX { Err(AdmitError::PathTooLong { bytes, bytes_max: PATH_BYTES_MAX }) } else { Ok(()) }
+}
+
 struct Admission<'a> {
     /// The current object's context. Content of the delta under these dots is not new.
     seen: &'a Context,
@@ -168,6 +183,19 @@ struct Admission<'a> {
 }
 
 impl<'a> Admission<'a> {
+    /// Checks the paths of the removals that the object would have to keep.
+    fn gone(&self, current: &Body) -> Result<(), AdmitError> {
+        for (spot, context) in self.delta.gone.iter() {
+            if !self.seen.covers_all(context) && current.at(&spot.path).is_none() {
+                if spot.path.len() > DEPTH_MAX {
+                    return Err(AdmitError::TooDeep { depth: spot.path.len(), depth_max: DEPTH_MAX });
+                }
+                admit_path(spot.path.iter().map(String::len).sum())?;
+            }
+        }
+        Ok(())
+    }
+
     /// Checks the place to which `path` leads, and all below it.
     fn body(&self, current: &Body, delta: &'a Body, path: &mut Vec<&'a String>) -> Result<(), AdmitError> {
         for wanted in TypeTag::ALL.into_iter().filter(|tag| self.adds(*tag, current, delta)) {
@@ -188,6 +216,9 @@ impl<'a> Admission<'a> {
         for (field, inner) in delta.map.iter() {
             self.bytes(field.len())?;
             path.push(field);
+            if current.map.get(field).is_none() {
+                admit_path(path.iter().map(|field| field.len()).sum())?;
+            }
             self.body(current.map.get(field).unwrap_or(&absent), inner, path)?;
             path.pop();
         }
@@ -297,6 +328,8 @@ fn spared(store: &impl DotStore, end: impl Fn(Dot) -> Option<u64>) -> impl Itera
     })
 }
 
+/// Most bytes of the field names in one path. A merge compares the names once for each dot that it removes below them.
+const PATH_BYTES_MAX: usize = 4 << 10;
 /// Most expired values that are passed over in search of live content of another type. If there are more, none is
 /// found, and the write makes a type conflict, as concurrent writes do.
 const EXPIRED_MAX: usize = 1_000;
@@ -481,5 +514,19 @@ mod tests {
         let refused = Err(AdmitError::TooManyGaps { count: 65, count_max: 64 });
         assert_eq!(admit(&object, &gapped(65), &Limits::default(), WallTime(0)), refused);
         assert_eq!(admit(&object, &gapped(64), &Limits::default(), WallTime(0)), Ok(()));
+    }
+
+    #[test]
+    fn a_long_path_is_refused_unless_it_is_stored() {
+        let write =
+            |bytes| field(Operation::MapUpdate { field: "n".repeat(bytes), operation: Box::new(Operation::Enable) });
+        let remove = field(Operation::MapRemove { field: "n".repeat(4_096) });
+        let refused = Err(AdmitError::PathTooLong { bytes: 4_097, bytes_max: 4_096 });
+        let (empty, stored) = (Object::default(), state(&[write(4_096)]));
+        assert_eq!(check(&empty, &write(4_095)), Ok(()));
+        assert_eq!(check(&empty, &write(4_096)), refused);
+        assert_eq!(admit(&empty, &delta(2, 1, &remove, &stored), &Limits::default(), WallTime(0)), refused);
+        assert_eq!(check(&stored, &write(4_096)), Ok(()));
+        assert_eq!(check(&stored, &remove), Ok(()));
     }
 }

@@ -128,23 +128,30 @@ impl Gone {
     /// Does the same as `dots_of`, but costs by the size of `body`.
     pub(crate) fn dots_of_small(&self, body: &Body) -> Vec<Dot> {
         let mut found = Vec::new();
-        self.collect(body, &mut Path::new(), &mut found);
+        self.collect(body, &mut Spot { path: Path::new(), part: Part::All }, &mut found);
         found
     }
 
-    fn collect(&self, body: &Body, path: &mut Path, found: &mut Vec<Dot>) {
+    /// Searches `body`, which is at the path of `spot`. All lookups use this one spot, so no path is copied.
+    fn collect(&self, body: &Body, spot: &mut Spot, found: &mut Vec<Dot>) {
+        // The spots at and below a path follow each other, and `All` is the first of them.
+        spot.part = Part::All;
+        if !self.spots.starting_at(spot).next().is_some_and(|(next, _)| next.path.starts_with(&spot.path)) {
+            return;
+        }
+
         let types = TypeTag::ALL.into_iter().map(Part::Type);
         let elements = body.set.iter().map(|(element, _)| Part::Element(element.clone()));
         for part in std::iter::once(Part::All).chain(types).chain(elements) {
-            let spot = Spot { path: path.clone(), part };
-            if let Some(context) = self.spots.get(&spot) {
+            spot.part = part;
+            if let Some(context) = self.spots.get(spot) {
                 found.extend(spot.part.covered_by(context, body));
             }
         }
-        for (field, inner) in body.map.iter() {
-            path.push(field.clone());
-            self.collect(inner, path, found);
-            path.pop();
+        for (field, inner) in body.map.iter().filter(|(_, inner)| inner.dots().next().is_some()) {
+            spot.path.push(field.clone());
+            self.collect(inner, spot, found);
+            spot.path.pop();
         }
     }
 

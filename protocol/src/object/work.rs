@@ -219,3 +219,16 @@ fn a_merge_does_not_cost_by_what_the_object_declares_gone() {
 
 /// For a piece 9 levels deep in an object at its limit.
 const STEPS_PER_REMOVED: u64 = 250;
+
+#[test]
+fn fields_from_which_nothing_is_gone_are_not_searched() {
+    let mut gone = Gone::default();
+    let dot = Dot { actor: OTHER, n: 1 };
+    gone.add(&Spot { path: vec!["other".into()], part: Part::All }, &[dot].into_iter().collect());
+    let kind = contents(1).iter().position(|(name, _)| *name == "deep fields").unwrap();
+    let [few, many] = [60, 600].map(|size| {
+        let object = object(kind, size);
+        steps(|| assert_eq!(gone.dots_of_small(&object.body), [dot]))
+    });
+    assert!(many <= few + 5, "{many} steps instead of {few}");
+}
