@@ -221,6 +221,7 @@ impl From<AdmitError> for RequestError {
             AdmitError::ObjectTooLarge { bytes, bytes_max } => limit("object", bytes, bytes_max),
             AdmitError::TooManySessions { count, count_max } => limit("actors", count, count_max),
             AdmitError::PathTooLong { bytes, bytes_max } => limit("path", bytes, bytes_max),
+            AdmitError::TooManyRemovals { bytes, bytes_max } => limit("removals", bytes, bytes_max),
             AdmitError::TooManyGaps { count, count_max } => limit("ranges", count, count_max),
         }
     }

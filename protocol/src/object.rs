@@ -212,7 +212,7 @@ impl Object {
         removed
     }
 
-    /// Returns a small stand-in for the merge of this object and `delta`: its weight without the context is that of
+    /// Returns a small stand-in for the merge of this object and `delta`: the weight of its body is that of
     /// the merged object, but it has little more content than the merge changes. Its context has only the actors that
     /// `delta` names. This avoids copying the whole object first.
     fn outline_with(&self, delta: &Self) -> Self {
@@ -220,7 +220,7 @@ impl Object {
         let context = self.context.of_actors(delta.reach().actors());
         let mut part = Self::new(context, self.body.touched(&delta.body, &removed));
         part.gone = self.gone.touched(&delta.gone);
-        let rest = self.weight + self.gone.weight() - part.weight - part.gone.weight();
+        let rest = self.weight - part.weight;
         part.merge_into(delta);
         part.weight += rest;
         part

@@ -2,8 +2,8 @@
 //!
 //! Shape: cheap checks on the delta come first. The merged state is computed only when an object is near a limit.
 //! Expired values do not count, neither as content of another type nor as siblings.
-//! Invariants: an operation that removes more than it adds is admitted even if the object is over a limit, except
-//! for the limit to one type. So is an operation that is already applied, because clients repeat operations.
+//! Invariants: a limit refuses only an operation that raises what the limit counts. So an operation that is already
+//! applied is admitted again. A removal adds to the context, so it has a reserve beyond the limits, which is bounded.
 //! `merge` never refuses: the two sides of a split network may exceed a limit together, and must still become
 //! equal.
 
@@ -26,7 +26,7 @@ pub struct Limits {
     pub siblings_max: usize,
     /// Levels of maps inside maps.
     pub map_depth_max: usize,
-    /// Weight of one object in bytes (`Object::weight`).
+    /// Weight of one object in bytes (`Object::weight`), without the removals that wait for missing writes.
     pub object_bytes_max: usize,
     /// Sessions in one object's context.
     pub session_actors_max: usize,
@@ -117,6 +117,14 @@ pub enum AdmitError {
         /// The limit.
         bytes_max: usize,
     },
+    /// The object would keep too many removals of writes that this replica lacks. Repeat the operation after repair.
+    #[error("{bytes} bytes of removals wait for missing writes; the limit is {bytes_max}")]
+    TooManyRemovals {
+        /// Their weight after the operation.
+        bytes: usize,
+        /// The limit.
+        bytes_max: usize,
+    },
 }
 
 /// Checks a client's `delta` against the limits, given the `current` object and the time.
@@ -128,6 +136,7 @@ pub fn admit(current: &Object, delta: &Object, limits: &Limits, wall: WallTime) 
     admission.gone(&current.body)?;
     admission.body(&current.body, &delta.body, &mut Vec::new())?;
     let fits = current.weight() + delta.weight() <= limits.object_bytes_max
+        && current.gone.weight() + delta.gone.weight() <= limits.object_bytes_max / GONE_DIVISOR
         && current.context.ranges_count() + delta.context.ranges_count() <= limits.session_actors_max
         && current.context.all_gaps_count() + delta.context.all_gaps_count() <= limits.gaps_max;
     if fits { Ok(()) } else { admit_joined(current, delta, limits) }
@@ -136,33 +145,43 @@ pub fn admit(current: &Object, delta: &Object, limits: &Limits, wall: WallTime) 
 /// Checks what a merge would make of the object.
 fn admit_joined(current: &Object, delta: &Object, limits: &Limits) -> Result<(), AdmitError> {
     let joined = current.outline_with(delta);
-    let content = |object: &Object| object.weight + object.gone.weight();
-    if content(&joined) < content(current) {
-        return Ok(());
-    }
+    let cells =
+        current.body.counter.live_count_after(&delta.body.counter) + current.body.live_cells_below_after(&delta.body);
+    let removes =
+        joined.weight < current.weight || (joined.weight == current.weight && cells < current.body.live_cells());
+    let with_reserve = |max: usize| if removes { max.saturating_add(max.div_ceil(RESERVE_DIVISOR)) } else { max };
 
     let known = current.context.of_actors(joined.context.actors());
     let ranges_count = current.context.ranges_count() - known.ranges_count() + joined.context.ranges_count();
-    let before = current.weight();
-    let bytes = content(&joined) + CONTEXT_RANGE_WEIGHT * ranges_count;
-    if bytes > limits.object_bytes_max && bytes > before {
+    let bytes = joined.weight + CONTEXT_RANGE_WEIGHT * ranges_count;
+    if bytes > with_reserve(limits.object_bytes_max) && bytes > current.weight() - current.gone.weight() {
         return Err(AdmitError::ObjectTooLarge { bytes, bytes_max: limits.object_bytes_max });
+    }
+
+    // No delete frees what is gone, so it must not take the room of the content.
+    let bytes = current.gone.weight() - current.gone.touched(&delta.gone).weight() + joined.gone.weight();
+    let bytes_max = limits.object_bytes_max / GONE_DIVISOR;
+    if bytes > with_reserve(bytes_max) && bytes > current.gone.weight() {
+        return Err(AdmitError::TooManyRemovals { bytes, bytes_max });
     }
 
     let sessions = |context: &Context| context.actors().filter(|actor| actor.is_session()).count();
     let added = sessions(&joined.context) - sessions(&known);
-    if added > 0 && current.context.ranges_count() + added > limits.session_actors_max {
+    if !removes && added > 0 && current.context.ranges_count() + added > limits.session_actors_max {
         let count = sessions(&current.context) + added;
         if count > limits.session_actors_max {
             return Err(AdmitError::TooManySessions { count, count_max: limits.session_actors_max });
         }
     }
 
+    // The gaps of other sessions never keep out a store, or the first write of a session.
+    let all_gaps_count = current.context.all_gaps_count() - known.all_gaps_count() + joined.context.all_gaps_count();
+    let is_crowded = all_gaps_count > with_reserve(limits.gaps_max.saturating_mul(OBJECT_GAPS_FACTOR));
     for actor in joined.context.actors() {
-        let before = known.gaps_count(actor);
+        let count_max = if is_crowded && actor.is_session() { 1 } else { limits.gaps_max };
         let count = joined.context.gaps_count(actor);
-        if count > limits.gaps_max && count > before {
-            return Err(AdmitError::TooManyGaps { count, count_max: limits.gaps_max });
+        if count > with_reserve(count_max) && count > known.gaps_count(actor) {
+            return Err(AdmitError::TooManyGaps { count, count_max });
         }
     }
     Ok(())
@@ -330,6 +349,12 @@ fn spared(store: &impl DotStore, end: impl Fn(Dot) -> Option<u64>) -> impl Itera
 
 /// Most bytes of the field names in one path. A merge compares the names once for each dot that it removes below them.
 const PATH_BYTES_MAX: usize = 4 << 10;
+/// An operation that removes content may exceed a limit by this part of it.
+const RESERVE_DIVISOR: usize = 4;
+/// What is gone may weigh this part of an object's limit. The removal of the largest element fits.
+const GONE_DIVISOR: usize = 2;
+/// An object can have this many times the gaps of one actor. Beyond that, each session can have one.
+const OBJECT_GAPS_FACTOR: usize = 32;
 /// Most expired values that are passed over in search of live content of another type. If there are more, none is
 /// found, and the write makes a type conflict, as concurrent writes do.
 const EXPIRED_MAX: usize = 1_000;
@@ -528,5 +553,50 @@ mod tests {
         assert_eq!(admit(&empty, &delta(2, 1, &remove, &stored), &Limits::default(), WallTime(0)), refused);
         assert_eq!(check(&stored, &write(4_096)), Ok(()));
         assert_eq!(check(&stored, &remove), Ok(()));
+    }
+
+    /// Returns `delta` with `count` more gaps of `session`.
+    fn with_gaps(mut delta: Object, session: u64, count: u64) -> Object {
+        (1..=count).for_each(|n| delta.context.insert(Dot { actor: Actor::session(20_000, session), n: 10 * n }));
+        delta
+    }
+
+    #[test]
+    fn a_shorter_value_does_not_pay_for_gaps() {
+        let object = state(&[sibling(&"1".repeat(10_000))]);
+        let shorter = delta(2, 1, &Operation::Replace { value: Value::json("1") }, &object);
+        let with = |count| admit(&object, &with_gaps(shorter.clone(), 2, count), &Limits::default(), WallTime(0));
+        assert_eq!(with(80), Ok(()));
+        assert_eq!(with(81), Err(AdmitError::TooManyGaps { count: 81, count_max: 64 }));
+    }
+
+    #[test]
+    fn an_object_with_many_gaps_takes_one_gap_of_each_further_session() {
+        let object = (10..42).fold(Object::default(), |object, session| with_gaps(object, session, 64));
+        let with = |count| admit(&object, &with_gaps(Object::default(), 2, count), &Limits::default(), WallTime(0));
+        assert_eq!(with(1), Ok(()));
+        assert_eq!(with(2), Err(AdmitError::TooManyGaps { count: 2, count_max: 1 }));
+    }
+
+    #[test]
+    fn removals_of_missing_writes_are_limited_and_leave_the_key_usable() {
+        let missing = state(&[element(1)]);
+        let mut object = Object::default();
+        for n in 1..=5 {
+            let remove = Operation::SetRemove { element: Element::Text(n.to_string().repeat(1 << 20)) };
+            let removal = delta(3, n, &remove, &missing);
+            let verdict = admit(&object, &removal, &Limits::default(), WallTime(0));
+            assert_eq!(matches!(verdict, Err(AdmitError::TooManyRemovals { .. })), n > 1);
+            object.merge_into(&removal);
+        }
+        assert_eq!(check(&object, &sibling("1")), Ok(()));
+        assert_eq!(check(&object, &Operation::Delete), Ok(()));
+    }
+
+    #[test]
+    fn a_new_session_can_delete_a_full_object_of_counters() {
+        let full = state(&[field(Operation::CounterAdd { by: 1 })]);
+        let limits = Limits { object_bytes_max: full.weight(), session_actors_max: 1, ..Limits::default() };
+        assert_eq!(admit(&full, &delta(2, 1, &Operation::Delete, &full), &limits, WallTime(0)), Ok(()));
     }
 }
