@@ -34,7 +34,9 @@ impl Batch {
         mut result: Result<ClientResponse, RequestError>,
     ) -> Step {
         let (bytes, max) = (result.as_ref().map_or(0, bytes_of), ANSWERS_COUNT * cx.answer_bytes_max);
-        if self.bytes > 0 && self.bytes + bytes > max {
+        // The client must learn the result of a write, also from a full answer.
+        let is_read = matches!(result, Ok(ClientResponse::Got(_)));
+        if is_read && self.bytes > 0 && self.bytes + bytes > max {
             let (actual, max) = ((self.bytes + bytes) as u64, max as u64);
             let error = RequestError::Limit { limit: "batch_answer".into(), actual, max };
             result = Err(self.full.get_or_insert(error).clone());

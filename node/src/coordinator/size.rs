@@ -30,15 +30,15 @@ pub(super) fn hold(held: &mut Hold, op: &Op, step: Step) -> (Step, bool) {
     (step, false)
 }
 
-/// Returns the approximate size of the objects in an answer.
+/// Returns the approximate size of the objects and contexts in an answer.
 pub(super) fn bytes_of(response: &ClientResponse) -> usize {
     match response {
         ClientResponse::Got(got) => got.object.len(),
         ClientResponse::Page(page) => rows_bytes(&page.rows),
         ClientResponse::Changes(changes) => rows_bytes(&changes.rows),
         ClientResponse::Batch(results) => results.iter().flatten().map(bytes_of).sum(),
-        ClientResponse::Written(_)
-        | ClientResponse::Keyspace(_)
+        ClientResponse::Written(written) => written.context.0.len(),
+        ClientResponse::Keyspace(_)
         | ClientResponse::Keyspaces(_)
         | ClientResponse::Routes(_)
         | ClientResponse::Status(_)
@@ -56,3 +56,19 @@ fn rows_bytes(rows: &[Row]) -> usize {
 
 /// Bytes of a row in addition to its names and its object: mainly the context.
 const ROW_BYTES: usize = 256;
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::causality::EncodedContext;
+    use shoal_protocol::client::Written;
+    use shoal_protocol::time::Hlc;
+
+    use super::*;
+
+    #[test]
+    fn the_context_in_the_answer_to_a_write_is_counted() {
+        let context = EncodedContext(vec![0; 500].into());
+        let written = Written { acks: 1, fallbacks: 0, context, weak: false, hlc: Hlc(0) };
+        assert_eq!(bytes_of(&ClientResponse::Written(written)), 500);
+    }
+}
