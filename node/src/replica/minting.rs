@@ -106,8 +106,9 @@ fn bound(operation: &Operation, observed: Option<&Context>, visible: &Object, mi
     let bad = |reason: String| Refusal::Request(RequestError::BadRequest { reason });
     let total = match (operation.counter_path(), operation.counter_by()) {
         (Some(path), Some(by)) => {
-            let total = own_total(visible, mint.dot.actor, &path).plus(by);
-            Some(total.ok_or_else(|| bad("the counter's totals do not fit 64 bits".into()))?)
+            let before = own_total(visible, mint.dot.actor, &path);
+            check_addition(if by < 0 { before.n } else { before.p }, by.unsigned_abs())?;
+            Some(before.plus(by).ok_or_else(|| bad("the counter's totals do not fit 64 bits".into()))?)
         }
         (None, _) | (_, None) => None,
     };
@@ -115,6 +116,16 @@ fn bound(operation: &Operation, observed: Option<&Context>, visible: &Object, mi
     let mint = Mint { total, ..mint };
     let seen = observed.unwrap_or(visible.context());
     bind_seen(operation, &mint, visible, seen).map_err(|error| bad(error.to_string()))
+}
+
+/// Checks that `amount` may be added to a running `total`. All clients without a session share the total, and no
+/// reset lowers it. So its upper half is kept for small amounts.
+fn check_addition(total: u64, amount: u64) -> Result<(), Refusal> {
+    let max = LARGE_TOTAL_MAX.saturating_sub(total).max(SMALL_AMOUNT_MAX);
+    if amount > max {
+        return Err(Refusal::Request(RequestError::Limit { limit: "addition".into(), actual: amount, max }));
+    }
+    Ok(())
 }
 
 /// Returns whether the operation removes a part of the object, which it must find there. (A replace or delete
@@ -138,6 +149,11 @@ fn removes_part(operation: &Operation) -> bool {
         | Operation::CounterAdd { .. } => false,
     }
 }
+
+/// The total up to which amounts of any size are added. Every first addition fits.
+const LARGE_TOTAL_MAX: u64 = 1 << 63;
+/// The greatest amount beyond that. It takes 2^39 writes to use up the rest: 170 days at 37,000 in a second.
+const SMALL_AMOUNT_MAX: u64 = 1 << 24;
 
 #[cfg(test)]
 mod tests {
@@ -171,5 +187,18 @@ mod tests {
         assert_eq!(elements(&merge(&third_replica, &going_on)), 2, "the second add is taken for removed");
         let careful = add(3, 20, 19, &healed);
         assert_eq!(elements(&merge(&third_replica, &careful)), 3);
+    }
+
+    #[test]
+    fn large_additions_leave_room_for_small_ones() {
+        let count = |by, n, visible: &Object| {
+            let mint = Mint { dot: Dot { actor: STORE, n }, prev: n - 1, hlc: Hlc::default(), total: None };
+            bound(&Operation::CounterAdd { by }, None, visible, mint)
+        };
+        for by in [i64::MAX, i64::MIN] {
+            let first = count(by, 1, &Object::default()).unwrap();
+            assert!(matches!(count(by, 2, &first), Err(Refusal::Request(RequestError::Limit { .. }))));
+            assert!(count(by.signum() << 24, 2, &first).is_ok());
+        }
     }
 }
