@@ -188,6 +188,19 @@ impl Object {
         self.gone.merge(&delta.gone, &self.context);
     }
 
+    /// Copies the values that a merge took from `delta`. They may be slices of a much larger buffer, which an object
+    /// that stays in memory must not keep.
+    pub fn detach_from(&mut self, delta: &Self) {
+        delta.body.dots().for_each(|dot| self.body.detach(dot));
+    }
+
+    /// Copies all values, so that the object no longer keeps the bytes that it was decoded from.
+    pub fn detach(&mut self) {
+        for dot in self.body.covered_by(&self.context) {
+            self.body.detach(dot);
+        }
+    }
+
     /// Returns what is gone without what this object has seen.
     fn settled_gone(&self) -> Cow<'_, Gone> {
         if self.gone.is_light() {

@@ -190,6 +190,7 @@ impl Cache {
     pub(super) fn join(&mut self, key: &RowKey, delta: &Object, lsn: Lsn, is_lww: bool) -> Option<CacheJoin> {
         let slot = self.slots.get_mut(key)?;
         let Cached::Object(visible) = &mut slot.cached else { return None };
+        let was_encoded = visible.held.encoded.is_some();
         let object = visible.held.change();
         object.merge_into(delta);
         let lost = if is_lww { object.lww_losers_by(delta) } else { Context::default() };
@@ -197,6 +198,12 @@ impl Cache {
             object.merge_into(&Object::of_context(lost.clone()));
         }
         let is_light = object.weight() <= WHOLE_WEIGHT_MAX * delta.weight();
+        // An object that stays decoded must not keep buffers that its weight does not count.
+        if !is_light && was_encoded {
+            object.detach();
+        } else if !is_light {
+            object.detach_from(delta);
+        }
         let whole = is_light.then(|| visible.held.bytes_alone());
         visible.lsn = visible.lsn.max(lsn);
         visible.digest = None;

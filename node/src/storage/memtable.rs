@@ -230,6 +230,9 @@ impl MemtableEntry {
                 };
             }
         }
+        if let EntryForm::Decoded(object) = &mut self.held {
+            object.detach_from(delta);
+        }
     }
 
     /// Returns the approximate memory of this entry without its key.
@@ -345,5 +348,15 @@ mod tests {
         }
         let again: Vec<_> = parts.iter().rev().flat_map(Memtable::iter).map(|(key, _)| key.clone()).collect();
         assert_eq!((again, memtable.last(), memtable.bytes()), (whole, Lsn(40), 0));
+    }
+
+    #[test]
+    fn a_decoded_entry_keeps_no_part_of_a_frame() {
+        let mint = Mint { dot: Dot { actor: Actor(1), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+        let frame = bind(&Operation::Put { value: Value::json("1") }, &mint, &Object::default()).unwrap().encode();
+        let mut entry =
+            MemtableEntry { held: EntryForm::Decoded(Box::default()), joined_count: 9, lsn: Lsn(1), heals: false };
+        entry.join(&Object::decode_shared(&frame).unwrap(), None);
+        assert!(frame.is_unique());
     }
 }

@@ -599,4 +599,17 @@ mod tests {
         let limits = Limits { object_bytes_max: full.weight(), session_actors_max: 1, ..Limits::default() };
         assert_eq!(admit(&full, &delta(2, 1, &Operation::Delete, &full), &limits, WallTime(0)), Ok(()));
     }
+
+    #[test]
+    fn a_detached_object_keeps_no_part_of_a_frame() {
+        let add = Operation::SetAdd { element: Element::Bytes(vec![1].into()) };
+        let frame = state(&[sibling("1"), field(sibling("2")), add]).encode();
+        let mut decoded = Object::decode_shared(&frame).unwrap();
+        let mut merged = merge(&Object::default(), &decoded);
+        merged.detach_from(&decoded);
+        assert!(!frame.is_unique());
+        decoded.detach();
+        assert!(frame.is_unique());
+        assert_eq!([merged.encode(), decoded.encode()], [frame.clone(), frame]);
+    }
 }

@@ -159,12 +159,12 @@ impl Binding<'_> {
             }
             Operation::SetAdd { element } => {
                 let shown = here.set.get(element).into_iter().flat_map(DotStore::dots);
-                self.replace_all(Part::Element(element.clone()), shown);
+                self.replace_all(Part::Element(element.detached()), shown);
                 let dots = DotSet::one(mint.dot, ());
-                Ok(Body { set: Keyed::one(element.clone(), dots), ..Body::default() })
+                Ok(Body { set: Keyed::one(element.detached(), dots), ..Body::default() })
             }
             Operation::SetRemove { element } => {
-                self.remove(Part::Element(element.clone()));
+                self.remove(Part::Element(element.detached()));
                 Ok(Body::default())
             }
             Operation::SetClear => {

@@ -119,6 +119,15 @@ impl Body {
         })
     }
 
+    /// Gives the register value of `dot`, here or below, a buffer of its own.
+    pub(crate) fn detach(&mut self, dot: Dot) {
+        if let Some(entry) = self.register.value_mut(dot) {
+            entry.value.bytes = entry.value.bytes.to_vec().into();
+        } else if let Some(below) = self.map.holder_mut(dot) {
+            below.detach(dot);
+        }
+    }
+
     /// Returns the body at `path`.
     pub(crate) fn at(&self, path: &[String]) -> Option<&Self> {
         path.iter().try_fold(self, |body, field| body.map.get(field))

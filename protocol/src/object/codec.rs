@@ -268,7 +268,8 @@ impl BodyReader<'_> {
         match self.reader.kind()? {
             Kind::Str => Ok(Element::Text(self.reader.str()?.to_owned())),
             Kind::Unsigned | Kind::Negative => Ok(Element::Int(self.reader.int()?)),
-            Kind::Bin => Ok(Element::Bytes(self.reader.bin()?)),
+            // A copy, like a text: merged objects share their elements, which must not keep the input in memory.
+            Kind::Bin => Ok(Element::Bytes(Bytes::copy_from_slice(self.reader.bin_slice()?))),
             Kind::Array | Kind::Map | Kind::Nil | Kind::Other => Err(DecodeError::expected("a set element")),
         }
     }

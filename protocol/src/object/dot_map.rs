@@ -53,6 +53,10 @@ impl<V: Payload> DotMap<V> {
         self.0.get(&dot)
     }
 
+    pub(crate) fn value_mut(&mut self, dot: Dot) -> Option<&mut V> {
+        self.0.get_mut(&dot)
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Dot, &V)> {
         self.0.iter().map(|(dot, value)| (*dot, value))
     }

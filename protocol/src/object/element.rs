@@ -26,6 +26,14 @@ impl Element {
             Self::Bytes(bytes) => bytes.len(),
         }
     }
+
+    /// Returns a copy that shares no buffer with this element.
+    pub(crate) fn detached(&self) -> Self {
+        match self {
+            Self::Bytes(bytes) => Self::Bytes(Bytes::copy_from_slice(bytes)),
+            Self::Text(_) | Self::Int(_) => self.clone(),
+        }
+    }
 }
 
 impl Key for Element {

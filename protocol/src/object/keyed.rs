@@ -65,6 +65,12 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
         parts.stores.get(parts.index.get(&dot)?)
     }
 
+    /// Returns the store that holds `dot`, for a change that keeps its dots and cells.
+    pub(crate) fn holder_mut(&mut self, dot: Dot) -> Option<&mut V> {
+        let parts = self.0.as_deref_mut()?;
+        parts.stores.get_mut(parts.index.get(&dot)?)
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.0.iter().flat_map(|parts| parts.stores.iter()).map(|(key, store)| (&**key, store))
     }
