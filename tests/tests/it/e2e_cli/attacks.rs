@@ -37,11 +37,25 @@ fn say(servers: &Servers, bytes: &[u8]) -> Option<Answer> {
     // The server may answer and close the connection before it has read everything.
     let _ = stream.write_all(bytes);
     let mut answer = Vec::new();
-    let _ = stream.read_to_end(&mut answer);
+    let mut chunk = [0; 4096];
+    // A server that has refused an upload keeps the connection open for the rest of it.
+    while !is_complete(&answer)
+        && let Ok(count @ 1..) = stream.read(&mut chunk)
+    {
+        answer.extend_from_slice(&chunk[..count]);
+    }
+
     let text = String::from_utf8(answer).unwrap();
     let (head, body) = text.split_once("\r\n\r\n")?;
     let status = head.split(' ').nth(1)?.parse().ok()?;
     Some(Answer { status, head: head.to_lowercase(), body: body.to_owned() })
+}
+
+/// Returns whether an answer has the whole body that its head announces.
+fn is_complete(answer: &[u8]) -> bool {
+    String::from_utf8_lossy(answer).split_once("\r\n\r\n").is_some_and(|(head, body)| {
+        head.lines().any(|line| line.eq_ignore_ascii_case(&format!("content-length: {}", body.len())))
+    })
 }
 
 fn ask(servers: &Servers, method: &str, path: &str, token: Option<&str>) -> Answer {

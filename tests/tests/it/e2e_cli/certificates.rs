@@ -46,10 +46,8 @@ async fn sighup_replaces_certificates_without_closing_connections() {
     let token = servers.run(0, &["token", "create", "ci", "--grant", "write:app"]).ok();
     let url = |authority: &Authority| format!("shoal://{}/?ca={}", servers.address(0), authority.pin());
     assert_eq!(servers.url(0), url(&old), "clients pin the authority");
-    let connect = async |url: String| {
-        let builder = Client::builder().access_token(token.trim()).unrouted().deadline(Duration::from_mins(1));
-        builder.connect(&url).await
-    };
+    let client = |deadline| Client::builder().access_token(token.trim()).unrouted().deadline(deadline);
+    let connect = async |url: String| client(Duration::from_mins(1)).connect(&url).await;
     let before = connect(url(&old)).await.unwrap();
     let count = before.keyspace("app").await.unwrap().collection("c").unwrap().counter("n").unwrap();
     count.add(1).await.unwrap();
@@ -66,7 +64,13 @@ async fn sighup_replaces_certificates_without_closing_connections() {
         }
     };
     // New connections that pin the old authority fail, so this request still uses the old connection.
-    assert!(matches!(connect(url(&old)).await, Err(Error::Untrusted { .. })));
+    // A client tries until its deadline, and on a busy machine a short one can pass before the handshake.
+    loop {
+        let refusal = client(Duration::from_secs(1)).connect(&url(&old)).await.expect_err("the old pin is refused");
+        if matches!(refusal, Error::Untrusted { .. }) {
+            break;
+        }
+    }
     count.add(1).await.unwrap();
 
     // The nodes must accept each other's new certificates: the restarted node is needed for a majority.
