@@ -213,7 +213,7 @@ impl Replica {
 /// Returns whether the same write may be accepted later. A full disk can get space again, and an offline write can
 /// be sent nowhere else. Gaps close when earlier writes arrive. A node may not have heard of a new keyspace yet.
 fn is_passing(error: &RequestError) -> bool {
-    let is_gapped = matches!(error, RequestError::Limit { limit, .. } if limit == "ranges");
+    let is_gapped = matches!(error, RequestError::Limit { limit, .. } if limit == "ranges" || limit == "removals");
     let is_unheard_of = matches!(error, RequestError::KeyspaceGone { .. });
     error.is_retryable() || is_gapped || is_unheard_of || *error == RequestError::DiskFull
 }
