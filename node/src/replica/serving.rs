@@ -14,7 +14,7 @@ use shoal_protocol::peer::{ApplyCause, PeerResponse, PeerScan, Refusal, ReplicaR
 use shoal_protocol::time::{Instant, Now};
 use shoal_protocol::watch::{WatchAnswer, WatchAsk};
 
-use super::watching::Wait;
+use super::watching::WatchEnd;
 use super::{Question, Replica, ReplicaEffect, check, is_near_limit, refuse};
 use crate::storage::{HintKey, ObjectRef, RowKey, Store, StoreEffect, Visible, is_hint_partition};
 
@@ -114,7 +114,7 @@ impl<T: Clone> Replica<T> {
             }
             ReplicaRequest::Watch(WatchAsk::Show { place }) => self.show(cx, &key(place)),
             ReplicaRequest::Watch(WatchAsk::Changes { place, after, wait_ms, ticket }) => {
-                let wait = Wait { until: now.instant + Duration::from_millis((*wait_ms).into()), ticket: *ticket };
+                let wait = WatchEnd { until: now.instant + Duration::from_millis((*wait_ms).into()), ticket: *ticket };
                 return self.watch(cx, place, *after, wait);
             }
             ReplicaRequest::Watch(WatchAsk::Cancel { ticket, .. }) => return self.cancel_watch(cx, *ticket),

@@ -23,14 +23,14 @@ use crate::storage::{Changed, WatchId};
 /// Questions that wait for a change.
 #[derive(Debug)]
 pub(super) struct WatchAskers<T> {
-    askers: BTreeMap<WatchId, (T, Wait)>,
+    askers: BTreeMap<WatchId, (T, WatchEnd)>,
     ends: BTreeSet<(Instant, WatchId)>,
     tickets: BTreeMap<u64, WatchId>,
 }
 
 /// What ends the wait of a question if nothing changes: a time, or a cancellation with its ticket.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Wait {
+pub(super) struct WatchEnd {
     pub(super) until: Instant,
     pub(super) ticket: u64,
 }
@@ -61,7 +61,7 @@ impl<T> WatchAskers<T> {
 
 impl<T: Clone> Replica<T> {
     /// Answers when a key of `place` has changed after the mark `after`, or when the wait is over.
-    pub(super) fn watch(&mut self, cx: RequestContext<'_, T>, place: &Place, after: Option<Mark>, wait: Wait) {
+    pub(super) fn watch(&mut self, cx: RequestContext<'_, T>, place: &Place, after: Option<Mark>, wait: WatchEnd) {
         let RequestContext { from, partition, out, .. } = cx;
         if !self.store.is_serving() {
             return out.push(refuse(from, Refusal::Storage));
