@@ -1,10 +1,12 @@
 //! Departure: a node that drains or leaves passes its hints on before it is stopped.
 //!
-//! Shape: an operator can tell any node, which passes the command on. From then on the departing node refuses
-//! clients, which turn to other nodes, and takes no more hints. It still answers other nodes, and remains a
-//! holder. Each hint goes to its target if that can be reached, otherwise to another fallback, otherwise to
-//! the holders of the partition. When no hint is left, the node's own description says that it may be
-//! stopped, and gossip spreads that.
+//! Shape: a node departs when it is told to *drain*, or when it was told to *leave* and no active layout lists it any
+//! more. A draining node refuses clients' reads and writes, but still answers other nodes and remains a holder.
+//!
+//! A departing node takes no more hints. Each of its hints goes to its target if that can be reached, otherwise to
+//! another fallback, otherwise to the holders of the partition (`receivers`). When no hint is left, and the partitions
+//! that the node gave away were compared with their owners, gossip spreads that it may be stopped (`Presence::Parted`).
+//!
 //! `returning` puts off comparisons with a peer that has come back.
 //! Source: docs/design/membership.md#drain-and-leave.
 //! Invariants: a restart ends a drain; nothing here changes which nodes hold a partition.

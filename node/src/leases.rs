@@ -4,10 +4,16 @@
 //! other nodes to confirm it. Each of them notes the lease durably and answers with its note. The store uses
 //! the lease when a majority of the layout's members, this node included, has noted it, and when all other
 //! reachable nodes have answered or have taken too long.
-//! In this way an outdated copy of a data directory is detected before it mints a dot twice, if a node that
-//! can be reached knows better. That node has noted a later lease, or a lease of a process that the directory
-//! does not list; or it is connected to a process that is still running (`rivals`); or it has an ack of a
-//! write that the directory lacks (`acked`). The store then continues as a new incarnation.
+//! The request for confirmation is a *claim*, and a node that notes it is a *witness*.
+//!
+//! An outdated copy of a data directory is detected before it mints a dot twice, if a reachable witness
+//!
+//! - has noted a later lease, or a lease of a process that the directory does not list (`notes`);
+//! - is connected to another process of the node that is still running (`rivals`); or
+//! - has an ack of a write that the directory lacks (`acked`).
+//!
+//! The store then continues as a new incarnation.
+//!
 //! Source: docs/design/data-model.md#actors; docs/decisions/0016 lists the cases that are not detected.
 //! Shape: `confirmation` asks about this node's leases. `witness` answers other nodes from the `notes`. `doubles`
 //! refuses a second process of a node when it connects.
@@ -121,7 +127,7 @@ impl<T: Copy> Leases<T> {
         question.into_iter().chain(self.rivals.next_deadline()).min()
     }
 
-    /// Returns whether no other node has seen a later state of this process's stores. Until that is known,
+    /// Returns whether other nodes have confirmed that this data directory is not an outdated copy. Until then,
     /// the stores may lack writes that were acknowledged under their incarnations, and no request is served.
     pub(crate) const fn is_proven(&self) -> bool {
         self.is_proven

@@ -1,7 +1,7 @@
 //! A node of a cluster: takes one input at a time, and returns the effects that follow from it.
 //!
 //! Shape: the host (or the simulated world) calls `handle` with each `Input` and the time, and performs the
-//! `Effect`s in order. Inside the node, one queue carries messages between the rooms (`work`). The
+//! `Effect`s in order. Inside the node, a queue carries messages between the rooms (`work`). The
 //! coordinator asks this node's own replica with the same messages as replicas on other nodes.
 //! Invariants: the node uses no clock, sockets, files or ambient randomness, so one seed and one sequence of
 //! inputs give one sequence of effects. Until the cluster has a layout, every request for data is answered
@@ -313,7 +313,7 @@ impl Node {
         self.clients.coordinator.took(now.instant, time);
     }
 
-    /// Returns whether requests wait for the next turn. Then the host must send a `Tick` at once.
+    /// Returns whether requests wait for the next turn of the event loop. Then the host must send a `Tick` at once.
     #[must_use]
     pub const fn is_behind(&self) -> bool {
         self.clients.coordinator.has_backlog()
@@ -416,7 +416,7 @@ pub fn stored_digest_key(blobs: &BTreeMap<String, Bytes>) -> Option<DigestKey> {
     Some(state.keys()?.digest.clone())
 }
 
-/// Returns the role of a node in the first layout.
+/// Returns the role with which a node enters a layout.
 fn role(zone: String, weight: u32) -> NodeRole {
     NodeRole { weight, ..NodeRole::active(zone) }
 }

@@ -1,7 +1,7 @@
-//! Views for operators: the status and figures of this node, and the answers of all nodes side by side.
+//! Reports for operators: the status and figures of this node, and the answers of all nodes side by side.
 //!
 //! Shape: `Gatherings` turns a client's request into a question to every node that can be reached, this one
-//! included. The client gets the answers when all have arrived, or those that there are at the deadline. All other
+//! included. The client gets the answers when all have arrived, or after half the time to its deadline. All other
 //! reports are pure functions of an `OperatorView` or a `ReportView`.
 //! Invariant: a node that did not answer is listed without an answer, never left out.
 

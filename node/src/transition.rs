@@ -12,8 +12,11 @@
 //! There are two reasons to pull a partition. It is *incoming* if it moves here from an older layout: then it
 //! is pulled from P fenced holders of that layout. It is *recovered* if an active layout names an earlier
 //! store of this node: then it is pulled from P other holders that have met this store.
+//! P is N - W + 1: so many holders have every acknowledged write among them. To *attest* a step is to record it in
+//! the system state. Two stores have *met* when they have exchanged that state durably (`System::has_met`).
+//!
 //! `catching_up` decides which requests are served meanwhile, and `dropped` deletes the partitions that moved away.
-//! Source: docs/design/layouts.md#from-one-layout-to-the-next; the numbers are in `ring::transition`.
+//! Source: docs/design/layouts.md#from-one-layout-to-the-next; the numbers are in `ring::numbers`.
 //! Invariants: pulls for one target do not count for another; a node attests only what is durable.
 
 mod catching_up;

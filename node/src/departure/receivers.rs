@@ -18,7 +18,8 @@ pub(crate) struct Receivers {
 
 impl Departure {
     /// Returns the nodes that are to get the hints for `target`: the target itself; the present holders, if
-    /// it is no longer one of them; or a fallback that keeps the hints in this node's place.
+    /// it is no longer one of them; or, if this node departs and cannot reach it, a fallback that keeps the hints in
+    /// this node's place. Without such a fallback the reachable holders get them, if there are at least W.
     pub(crate) fn receivers(&self, view: &DepartureView<'_>, target: NodeId, partition: Partition) -> Receivers {
         let Some(rings) = view.rings else { return Receivers::default() };
         let preference = rings.target().preference(partition);

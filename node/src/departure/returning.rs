@@ -54,7 +54,7 @@ impl Returning {
         view.handoff.missed_write_targets().into_iter().filter(|node| is_settled && is_back(node)).collect()
     }
 
-    /// Returns whether a peer came back so recently that it may still be getting missed writes.
+    /// Returns whether a peer came back so recently that it may still be getting missed writes, or is still away.
     fn is_back(&self, now: Instant, node: NodeId) -> bool {
         self.returned_at.get(&node).is_none_or(|at| now < *at + PUT_OFF_MAX)
     }

@@ -163,9 +163,9 @@ impl<T: Copy> Leases<T> {
         let Some(question) = &mut self.question else { return };
 
         let confirmed = question.confirmed_by.iter().filter(|node| layout.lists(**node)).count();
-        // The node that knows better need not be among the first to answer. So after a start all members must
-        // answer, connected or not, and later all nodes that were asked. But the wait never exceeds
-        // `ANSWER_WITHIN`.
+        // The node that knows better need not be among the first to answer. So every lease waits for all nodes that
+        // were asked, and the first one also for members that are not connected. After `ANSWER_WITHIN` a majority
+        // is enough.
         let is_complete = self.is_proven || confirmed == layout.members().len();
         let is_heard = question.asked.is_empty() && is_complete || question.again_at <= now;
         if question.is_answered || question.is_taken || !is_heard || confirmed < layout.majority() {

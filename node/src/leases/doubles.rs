@@ -2,7 +2,7 @@
 //!
 //! Shape: a node that is connected to one process refuses another process of the same node, as long as the
 //! first one answers and its data was confirmed. The refused process serves no requests, forms no cluster and
-//! connects to no node until it was not refused for `REFUSED_FOR`. So a second copy of a deployment, with
+//! connects to no node until `REFUSED_FOR` has passed without a refusal. So a second copy of a deployment, with
 //! empty or with copied disks, does not change the first one. (`rivals.rs` is for processes that get
 //! past this check and then claim the same leases.)
 //! Source: docs/decisions/0040. Invariant: a process whose data was confirmed once ignores refusals.

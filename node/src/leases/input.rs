@@ -93,7 +93,7 @@ impl LeasesView<'_> {
     }
 }
 
-/// This node's stores. Every ack is an input, so they are listed only when an input needs them.
+/// This node's stores. A view is made for every ack, so the trait builds their list only on demand.
 pub(crate) trait OwnStores {
     fn all(&self) -> BTreeMap<CellId, &Store>;
 }

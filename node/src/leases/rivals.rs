@@ -22,7 +22,9 @@ use crate::storage::CellId;
 /// Claims that wait for the answer of another process of the same node.
 #[derive(Debug)]
 pub(super) struct Rivals<T> {
+    /// The claims by the number of the question, each with the end of its wait.
     disputed: BTreeMap<u64, (Claim<T>, Instant)>,
+    /// Whether a witness has reported another running process of this node.
     has_own: bool,
 }
 

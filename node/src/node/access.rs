@@ -97,6 +97,7 @@ impl Node {
         Ok(())
     }
 
+    /// Checks a caller's token, and its rights for a request that is not about data.
     pub(super) fn permit(&self, now: Now, principal: &Principal, request: &ClientRequest) -> Result<(), RequestError> {
         self.check_proof(now, principal)?;
         let rights = &principal.rights;

@@ -1,5 +1,7 @@
 //! Completes the acks of this node's replicas with the store generations that a coordinator needs to count them.
 //!
+//! An ack no longer counts if its holder has lost the data since. So each ack names the generation of its own store,
+//! and those of the other holders that are known to have replaced their stores or lost rows of the partition.
 //! Source: docs/design/data-model.md#actors.
 //! Invariant: an ack names the replaced holders that are known when it is *sent*, so it includes news that
 //! came after the write.

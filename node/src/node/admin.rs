@@ -1,5 +1,5 @@
 //! Requests that change keyspaces, layouts or credentials. A change is passed to the system state, and the client is
-//! answered when the state has accepted or refused it.
+//! answered when the state has accepted or refused it. Requests to show or list keyspaces are answered at once.
 
 use shoal_protocol::client::{ClientResponse, KeyspaceRequest};
 use shoal_protocol::cluster::LayoutChange;

@@ -61,7 +61,7 @@ pub(super) struct PeerAnswer {
     pub(super) response: PeerResponse,
 }
 
-/// Numbers requests.
+/// The counter for the requests of owners that do not number their own.
 #[derive(Debug, Default)]
 pub(super) struct CallNumbers {
     last: u64,

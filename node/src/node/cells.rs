@@ -110,7 +110,7 @@ impl Cells {
         self.cells.iter().map(|cell| cell.store().pressure()).fold(0.0, f32::max)
     }
 
-    /// Returns the room on the fullest disk.
+    /// Returns the space on the fullest disk.
     pub(super) fn room(&self) -> DiskSpace {
         self.cells.iter().map(|cell| cell.store().room()).max().unwrap_or_default()
     }
@@ -158,8 +158,8 @@ impl Cells {
         self.cells.iter().filter_map(Replica::next_deadline).min()
     }
 
-    /// Sets the view that requests are checked against. Waiting writes are refused, because they were checked
-    /// against an older one.
+    /// Sets the view that requests are checked against. If it has changed, waiting writes are refused, because
+    /// they were checked against an older one.
     pub(super) fn serve_under(&mut self, view: ViewId, out: &mut VecDeque<Work>) {
         if self.view.replace(view) == Some(view) {
             return;

@@ -243,8 +243,8 @@ impl Node {
     }
 }
 
-/// The questions about the cluster that were answered in the current turn, by principal. They are answered at once, so
-/// they do not pass the coordinator, which lets clients take turns.
+/// The questions about the cluster that were admitted in this turn of the event loop, by principal. They need a limit
+/// of their own, because they do not pass the coordinator, which shares the node's time between clients.
 #[derive(Debug, Default)]
 struct QuickAnswers {
     turn: Instant,

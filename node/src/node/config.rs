@@ -16,7 +16,7 @@ pub struct NodeConfig {
     pub node: NodeId,
     pub name: String,
     pub zone: String,
-    /// The node's share of the data in a first layout, relative to other nodes.
+    /// The node's share of the data when it enters a layout, relative to other nodes.
     pub weight: u32,
     /// Addresses for other nodes, as `host:port`.
     pub advertise_peer: Vec<String>,
@@ -53,7 +53,7 @@ pub struct NodeLimits {
     pub replica_requests_max: usize,
     /// Memory of memtables and object cache.
     pub storage: StoreBudget,
-    /// Limits of hints, and the rate at which missed writes are given back.
+    /// Limits of hints, and the rate at which missed writes are delivered.
     pub handoff: HandoffLimits,
     /// Intervals and rates of repair.
     pub repair: RepairConfig,

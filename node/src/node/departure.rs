@@ -1,4 +1,4 @@
-//! Connects `crate::departure` with handoff, repair and gossip, and passes an operator's command to drain on.
+//! Connects `crate::departure` with handoff, repair and gossip, and forwards an operator's command to drain.
 
 use std::time::Duration;
 

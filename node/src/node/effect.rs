@@ -38,7 +38,7 @@ pub enum Effect {
         request: RequestId,
         response: PeerResponse,
     },
-    /// Free the place of another node's request that gets no answer.
+    /// Forget another node's request, because it will get no answer.
     DropPeerCall { link: LinkId, request: RequestId },
     /// Send gossip to a node, if it can be reached.
     Gossip {

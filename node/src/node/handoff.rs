@@ -67,7 +67,8 @@ impl Node {
         }
     }
 
-    /// Notes that `target` may miss writes of a partition that this node holds, too.
+    /// Notes that `target` may lack this node's writes to a partition after an lsn. Without an lsn the writes cannot
+    /// be listed, so repair compares the partition.
     fn note_missed_writes(&mut self, turn: &mut Turn<'_>, target: NodeId, partition: Partition, after: Option<Lsn>) {
         if let Some(after) = after {
             self.repairs.handoff.note_missed_write(turn.now.instant, target, partition, after);

@@ -65,7 +65,7 @@ pub enum Input {
         /// The new limit.
         bytes: usize,
     },
-    /// The node will be stopped, and must pass on its hints before. `Node::may_stop` tells when that is done.
+    /// The node will be stopped, and must first pass on its hints. `Node::may_stop` tells when that is done.
     Drain,
     /// The process is about to end, and the other nodes must know at once. `Node::has_left` tells when they
     /// do.

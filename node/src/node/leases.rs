@@ -114,8 +114,8 @@ impl Node {
         self.begin_incarnations([cell], out);
     }
 
-    /// Asks a store for its new incarnation, if it is to get one. This is repeated after a failure, which may
-    /// have lost it.
+    /// Tells a store to begin its new incarnation, if one is pending. The call is repeated when the store is
+    /// reopened, because the failure may have lost the write.
     pub(super) fn renew_again(&mut self, cell: CellId, out: &mut Vec<Effect>) {
         let Some(&incarnation) = self.cells.renewing.get(&cell) else { return };
         let mut effects = Vec::new();

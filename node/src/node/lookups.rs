@@ -5,6 +5,7 @@
 //! keyspace is known, or once enough members of the layout have answered and their news is durable here.
 //! One *round* of questions serves all requests that came before it. Later requests wait for the next round, because
 //! an answer may be older than the keyspace that they name. So the cost does not depend on the number of requests.
+//!
 //! For a name, a majority is enough, because a majority stores every acknowledged keyspace. For an id, all
 //! members must answer: some node has shown the keyspace to the client, and may be the only one that knows it
 //! yet. Members that are catching up do not count, because they may have lost it. If too few members can be
@@ -58,7 +59,7 @@ struct LookupRound {
     waiting: BTreeMap<RequestId, NodeId>,
     /// Nodes that had the same system state as this node, or have sent theirs.
     heard: BTreeSet<NodeId>,
-    /// The end of the round. Nodes that have not answered by then will not.
+    /// The end of the round. No request waits for a node's answer beyond it.
     until: Instant,
     /// When the requests of the round must be looked at again, even if nothing happens.
     look_at: Instant,
@@ -138,7 +139,7 @@ impl Node {
         }
     }
 
-    /// Asks all reachable nodes for the requests that wait for the next round.
+    /// Begins a round for the requests in `next`: asks all reachable nodes to compare their system state.
     fn begin_round(&mut self, now: Now, out: &mut Vec<Effect>) {
         self.clients.lookups.open = std::mem::take(&mut self.clients.lookups.next);
         let fingerprint = self.cluster.system.state().fingerprint();
@@ -230,8 +231,8 @@ impl Node {
         }
     }
 
-    /// Returns how many members have answered and how many must. Members that are catching up do not count,
-    /// because they may have lost the keyspace.
+    /// Returns how many members have answered and how many must, in the active layout that lacks most answers.
+    /// Members that are catching up do not count, because they may have lost the keyspace.
     fn heard(&self, round: &LookupRound, needed: impl Fn(&Ring) -> usize) -> AnswerCount {
         let saturating_u8 = |count: usize| u8::try_from(count).unwrap_or(u8::MAX);
         let count = |ring: &Ring| {

@@ -3,6 +3,7 @@
 //!
 //! Invariant: a request for data is served only if this node and the sender have the same view. Otherwise it
 //! is refused with `UnknownView`, and both nodes exchange their system state (docs/design/layouts.md#views).
+//! Requests of repair, handoff and operators, and requests to keep a hint, name no view and are served under any.
 
 use std::time::Duration;
 

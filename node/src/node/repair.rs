@@ -1,8 +1,9 @@
 //! Connects repair (`crate::repair`) with this node's stores and with other nodes.
 //!
 //! Shape: questions from this node's own repair are answered with what its stores contain, complete or not,
-//! because repair looks for what is missing. Questions from other nodes are answered only if this node is
-//! synced. Some answers need a flush first; this file notes which questions wait for which cells.
+//! because repair looks for what is missing. Questions from other nodes are answered only for the partitions
+//! that `Transition::may_compare` allows. Some answers need a flush first; this file notes which questions wait for
+//! which cells.
 //! Invariants: a request of repair names no view. A loss of rows is noted durably, with the dot floor, before
 //! the rows are healed.
 

@@ -22,7 +22,7 @@ pub enum Traced {
         /// The client's connection, and its id for the request.
         caller: (ConnectionId, RequestId),
     },
-    /// The last answer has arrived.
+    /// The final answer has arrived. `Admitted` comes before it, and is not reported.
     Answered {
         /// This node's id for the question.
         ask: RequestId,
@@ -32,7 +32,7 @@ pub enum Traced {
 }
 
 impl Node {
-    /// Starts to report questions for clients.
+    /// Turns on `Effect::Traced` for the questions that clients' requests cause.
     pub fn trace(&mut self) {
         self.clients.is_traced = true;
     }

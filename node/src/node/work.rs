@@ -1,10 +1,12 @@
 //! Carries the effects of each room to the room or the host that they are for.
 //!
 //! Shape: while the node handles one input, a queue contains the effects that were not delivered yet.
-//! Delivering one can add others, so this goes on until only effects for the host are left. A function
-//! that takes a `Turn` adds to the caller's queue. A function that takes `now` and `out` has delivered everything
-//! when it returns.
-//! Invariant: nothing is decided here.
+//! Delivering one can add others, so this goes on until only effects for the host are left. Only the coordinator,
+//! the replicas and repair use the queue; the effects of other rooms are performed at once, in the file of that name.
+//!
+//! A function that takes a `Turn` adds to the caller's queue. A function that takes `now` and `out` begins a `Turn`
+//! of its own if it needs one, and has delivered everything when it returns. So one input can cause many `Turn`s;
+//! they are not the turns of the host's event loop.
 
 use std::collections::VecDeque;
 
@@ -51,7 +53,7 @@ pub(super) enum Work {
     Serve(ServeEffect<Asker>),
 }
 
-/// The messages that are under way.
+/// The notes that lead answers of nodes and stores back to the part that asked, and the spare queues.
 #[derive(Debug, Default)]
 pub(super) struct Routing {
     pub(super) calls: CallNumbers,

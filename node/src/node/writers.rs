@@ -29,7 +29,7 @@ pub(super) struct Writers {
 pub(super) struct WriteSpace {
     /// How full the memory for writes is; 1 means full.
     pub(super) pressure: f32,
-    /// The room on the fullest disk.
+    /// The space on the fullest disk.
     pub(super) room: DiskSpace,
 }
 

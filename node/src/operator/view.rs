@@ -33,7 +33,7 @@ pub(crate) struct OperatorView<'a> {
     pub(crate) transition: &'a Transition,
 }
 
-/// The settings that describe this node. Gossip may have shortened its own copy.
+/// The settings that describe this node. They are not taken from gossip, which may have shortened them.
 pub(crate) struct OwnSettings<'a> {
     pub(crate) cluster: ClusterId,
     pub(crate) node: NodeId,

@@ -3,7 +3,7 @@
 //! Shape: a node is *synced* if every active layout that lists it names its store. With any other store,
 //! after a wiped or restored directory or a log that lost acknowledged writes, the node is *catching up*. It
 //! first exchanges views with enough other holders of a partition. Then it stores and acknowledges writes,
-//! but refuses to read, scan and mint, so that it never calls a lost object absent. This ends when it has
+//! but refuses to read, scan, watch and mint, so that it never calls a lost object absent. This ends when it has
 //! pulled everything that is missing (`steps`). Source: docs/design/layouts.md#catching-up.
 //! A process serves no requests before other nodes have confirmed its leases, because its directory may be an
 //! older copy.

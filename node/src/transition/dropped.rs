@@ -1,9 +1,9 @@
 //! Past owners: drops the partitions that this node gave away, once no active layout lists the node as a
 //! holder.
 //!
-//! Shape: when only one layout is left, every store lists its partitions. Those that this node no longer owns
-//! are compared with one of their owners until both have the same content. Otherwise a late hint, or a write
-//! that only this node has acknowledged, would be lost. Then the partition is noted as lost, so that this
+//! Shape: when only one layout is left, every store lists its partitions. Those that this node no longer owns,
+//! the *leftovers*, are compared with one of their owners until both have the same content. Otherwise a late hint, or
+//! a write that only this node has acknowledged, would be lost. Then the partition is noted as lost, so that this
 //! store never continues its old dots there if the partition comes back (docs/design/data-model.md#actors).
 //! When that is durable, the rows are deleted. Hints have partitions of their own, which stay.
 //! Source: docs/design/layouts.md#from-one-layout-to-the-next.
@@ -95,7 +95,7 @@ impl DroppedPartitions {
         self.dropping.insert((cell, id), partition);
     }
 
-    /// Notes that a store has deleted rows. Returns whether they belonged to a partition of this file.
+    /// Notes that a store has deleted rows. Returns whether this room had asked for that; handoff deletes rows, too.
     pub(super) fn finished(&mut self, cell: CellId, id: DropId) -> bool {
         self.dropping.remove(&(cell, id)).is_some()
     }

@@ -14,7 +14,7 @@ pub(crate) enum Input {
     Changed,
     /// `Effect::WithdrawPulls` was performed.
     PullsWithdrawn,
-    /// This store has met so many peers. A meeting changes no system state, so it causes no `Changed`.
+    /// This store has met `peers_count` peers. A meeting changes no system state, so it causes no `Changed`.
     Met { peers_count: usize },
     /// A lease has become durable, perhaps that of a new incarnation.
     Leased,

@@ -45,7 +45,7 @@ impl Transition {
         forget_former_members(view, rings, out);
     }
 
-    /// Restarts the pulls if the target has changed, because more may have been written in between.
+    /// Restarts the pulls if the target or this store has changed, because more may have been written in between.
     /// Returns whether they were restarted.
     fn aim(&mut self, store: StoreMark, target: LayoutId) -> bool {
         let goal = Some((store, target));

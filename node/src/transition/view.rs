@@ -102,8 +102,8 @@ impl TransitionView<'_> {
         self.rings.is_some_and(|rings| rings.iter().any(is_short))
     }
 
-    /// Returns whether this node no longer owns a partition. If the layout has no members, nothing has
-    /// another owner.
+    /// Returns whether this node no longer owns a partition. Partitions of hints are never given away, and
+    /// no partition is while the target layout has no members.
     pub(super) fn is_given_away(&self, partition: Partition) -> bool {
         let Some(rings) = self.rings else { return false };
         let me = self.me;
