@@ -1,8 +1,9 @@
-//! The host: runs a node on a real machine. It is the only room with tokio, sockets, files, threads and clocks.
+//! The host: runs a node on a real machine. It has the sockets, files, threads and clocks that cores must not use.
 //!
 //! Shape: the event loop (`event_loop`) turns frames, results of disk work and expired deadlines into `Input`s of
 //! the node, and performs the `Effect`s that come back.
 //! Connection tasks send their messages to the event loop with an `EventSender`.
+//! Begin with `server`, which puts the parts together. ARCHITECTURE.md lists the files by subject.
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,

@@ -134,7 +134,7 @@ pub(super) async fn close(connection: &Connection, end: &LinkEnd) {
 
 pub(super) const CLOSED: VarInt = VarInt::from_u32(CLOSE_DONE);
 const SLOW_READER: VarInt = VarInt::from_u32(CLOSE_SLOW_READER);
-/// Addresses remembered at most.
+/// Most addresses in `MemberAddresses`.
 const MEMBERS_COUNT_MAX: usize = 1_024;
 /// Longest time from the first packet to the end of the handshake. It allows for several retransmissions on a
 /// slow path.

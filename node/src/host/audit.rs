@@ -1,8 +1,8 @@
 //! The audit log: lines with the target `audit` for administrative changes and refused requests.
 //!
 //! Shape: each change of keyspaces, layout or credentials gets a line with its outcome, and so does each
-//! request that was refused for lack of rights. If there are many refusals a second, the others are only
-//! counted, and the next line contains their number. So an attacker cannot fill the disk.
+//! request that was refused for lack of rights. A principal's refusals beyond `LINES_PER_S` are only counted, and the
+//! next line contains their number. So an attacker cannot fill the disk.
 //! Invariant: the lines contain neither tokens nor data.
 
 use std::collections::BTreeMap;
@@ -66,7 +66,7 @@ impl Audit {
         }
     }
 
-    /// Returns the principal of a request under way; `None` without access control.
+    /// Returns the principal of a request under way; without access control, only changes of the cluster have one.
     pub(super) fn principal(&self, of: (ConnectionId, RequestId)) -> Option<&Principal> {
         self.under_way.get(&of).map(|heard| &*heard.by)
     }
@@ -162,7 +162,7 @@ fn change(request: &ClientRequest) -> Option<String> {
     }
 }
 
-/// When there are this many buckets, the empty ones are removed.
+/// When there are this many buckets, those of idle principals are removed.
 const BUCKETS_COUNT_MAX: usize = 1_024;
 /// Lines about refusals of one principal per second, and as many at once; guess: enough to identify the principal.
 const LINES_PER_S: NonZeroU32 = NonZeroU32::new(10).expect("ten is not zero");

@@ -142,7 +142,7 @@ fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-/// Strangers keep one in this many permits, even if principals need them.
+/// While strangers have at most one in this many permits, a principal above `SMALL_PART` loses a permit first.
 const STRANGERS_PART: usize = 8;
 /// A principal with no more than one in this many permits loses none.
 const SMALL_PART: usize = 32;

@@ -1,4 +1,4 @@
-//! All connections of a node, and the delivery of answers and requests to them.
+//! The connections of a node, except those for gossip, and the delivery of answers and requests to them.
 //!
 //! Shape: there is an outbox for each client connection, each incoming link of a node and each dialed peer. A
 //! message to a connection that has ended is dropped; the node learns of the end by `ClientGone` or

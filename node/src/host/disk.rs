@@ -24,7 +24,7 @@ use crate::storage::engine::log::{BLOCK_BYTES, Blocks};
 use crate::storage::engine::{Disk, LogMode, OpenError};
 use crate::storage::{CellId, StoreFailure};
 
-/// The locked data directory of a node, or the directory of one of its further cells inside it. Clones refer
+/// The locked data directory of a node, or the directory of one of its further stores (cells) inside it. Clones refer
 /// to the same directory. All of them share the lock.
 #[derive(Clone, Debug)]
 pub struct DirectoryDisk {

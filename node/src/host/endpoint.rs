@@ -51,7 +51,7 @@ pub(super) struct DialerSides {
     pub(super) gossip: quinn::ClientConfig,
 }
 
-/// Starts QUIC on a bound socket, and accepts connections.
+/// Starts QUIC on a bound socket. The `acceptor` takes its incoming connections.
 pub(super) fn open(
     socket: UdpSocket,
     sides: &Sides,
@@ -179,8 +179,8 @@ const INITIAL_WINDOW_BYTES: u64 = 10 * MTU_BYTES_MAX as u64;
 /// this value. Guess for nodes in one region; with QUIC's default of 333 ms, a node that has just restarted
 /// would wait a second.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
-/// Most packets received before an acknowledgement. Compared with QUIC's default of 2, small messages take 18
-/// % less CPU.
+/// Most packets received before an acknowledgement. Compared with QUIC's default of 2, small messages take 18 % less
+/// CPU.
 const ACK_EVERY_PACKETS: u32 = 10;
 /// Largest receive window in bytes. Larger ones lost packets in measurements.
 const WINDOW_BYTES_MAX: u32 = 3 << 20;
@@ -190,8 +190,7 @@ const WINDOW_BYTES_MIN: u32 = 128 << 10;
 /// Streams that a peer or client can open. One stream carries everything.
 const STREAMS_COUNT_MAX: u32 = 1;
 /// One-way streams that HTTP/3 needs (RFC 9114 §6.2). Browsers require them in the handshake, when the node
-/// does not know yet that a browser connects. On other connections, data on these streams is never read and
-/// stays within the window.
+/// does not know yet that a browser connects. On other connections, the `acceptor` stops these streams.
 const HTTP3_STREAMS_COUNT: u32 = 3;
 /// Silence after which an incoming connection is closed. Clients can be idle for long; they set a shorter
 /// time if they want one.

@@ -233,6 +233,7 @@ impl EventLoop {
         }
     }
 
+    /// Handles one message of a connection task.
     fn take(&mut self, now: Now, event: Event) {
         match event {
             Event::Input(input) => self.input(now, input, None),
@@ -300,7 +301,7 @@ impl EventLoop {
         }
     }
 
-    /// Ends everything that was done only for this client.
+    /// Tells the node, the meter, the audit log and the tracer that a client has disconnected.
     fn client_gone(&mut self, now: Now, connection: ConnectionId) {
         self.meter.gone(connection);
         self.audit.gone(connection);
@@ -308,7 +309,7 @@ impl EventLoop {
         self.node.handle(now, Input::ClientGone { connection }, &mut self.effects);
     }
 
-    /// Finds the HTTP requests of disconnected clients. Nothing else reports them.
+    /// Ends the HTTP requests of disconnected clients. Nothing else reports them.
     fn end_abandoned_requests(&mut self, now: Now) {
         if self.connections.has_http_requests() && self.looked_at + CHECK_ABANDONED_EVERY <= Instant::now() {
             self.looked_at = Instant::now();
@@ -399,6 +400,7 @@ impl EventLoop {
         }
     }
 
+    /// Performs the node's pending effects, then submits their disk work as one batch for each store.
     fn perform(&mut self) {
         let mut effects = std::mem::take(&mut self.performed);
         // Sending gossip can change the largest packet size. The node is told, and may respond with further
@@ -442,7 +444,7 @@ fn stopping() -> RequestError {
     RequestError::NotServing { reason: STOPPING.to_owned() }
 }
 
-/// Inputs that take less count as short.
+/// An input that takes this long is measured again, in processor time.
 const MEASURED_MIN: Duration = Duration::from_millis(1);
 /// After a turn of this length, the tasks of the connections run first.
 const LONG_TURN: Duration = Duration::from_millis(5);

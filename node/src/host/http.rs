@@ -5,7 +5,7 @@
 //! docs/decisions/0023.
 //! Invariants: a connection without a WebSocket ends at most two minutes after its first byte or the end of
 //! its handshake (`secure`, `connection`), however slowly the other end sends or reads. It ends sooner if
-//! another connection takes its permit. All code here runs on the node's own thread.
+//! another connection takes its permit. Except for long work (`beside`), all code here runs on the node's own thread.
 
 mod api;
 mod beside;
@@ -189,10 +189,10 @@ async fn receive(mut receiver: mpsc::Receiver<(FairSlot, RouteCommand)>, sender:
     }
 }
 
-/// Most long work at the same time. The other processors are for storage, and for other programs.
+/// Most jobs of `beside` that run at the same time. The other processors are for storage, and for other programs.
 const LONG_WORK_COUNT_MAX: usize = 2;
-/// Most WebSockets, if the process can open twice as many files. Further ones are answered with 503. Guess:
-/// the same number as connections over QUIC.
+/// Most WebSockets, if the process can open twice as many files. A further one takes another's permit, or gets 503 if
+/// none has to give way (`connection_limit`). Guess: the same number as connections over QUIC.
 const WEBSOCKETS_COUNT_MAX: usize = 10_000;
 /// Most other connections, if the process can open four times as many files. Guess: a page opens up to six,
 /// and a busy program hundreds.

@@ -1,8 +1,8 @@
 //! The certificate that a node shows over HTTPS.
 //!
 //! Shape: the certificate comes from two files (`files`), or the node issues one under an authority of the
-//! cluster (`authority`). That one names every host under which the node serves data: the advertised ones, those
-//! in `web_origins`, `localhost` and the loopback addresses.
+//! cluster (`authority`). An issued certificate names every host under which the node serves data: the advertised
+//! ones, those in `web_origins`, `localhost` and the loopback addresses.
 //! Units: milliseconds of wall time. Choices: docs/decisions/0037.
 //! Invariant: an issued certificate is replaced long before it expires, without a restart of the node.
 

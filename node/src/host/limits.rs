@@ -21,7 +21,7 @@ pub struct ServerLimits {
     pub link: LinkLimits,
     /// Limits of all connections together.
     pub load: LoadLimits,
-    /// Limits of the node's own code.
+    /// Limits that the `Node` and its rooms enforce.
     pub node: NodeLimits,
     /// Limits of its files.
     pub disk: DiskLimits,

@@ -253,7 +253,7 @@ fn check_size(request: &ClientRequest, bytes: usize) -> Result<(), RequestError>
         // Decoded items take far more memory than their bytes.
         ClientRequest::Batch(items) => check_batch(items),
         ClientRequest::Data(_) => Ok(()),
-        // These requests take no turns, and the audit log describes them.
+        // These requests must be short: they do not wait for their client's turn, and the audit log quotes them.
         ClientRequest::Keyspace(_) | ClientRequest::Cluster(_) | ClientRequest::Access(_) => {
             if bytes <= COMMAND_BYTES_MAX as usize { Ok(()) } else { Err(frame_limit(bytes as u64, COMMAND_BYTES_MAX)) }
         }

@@ -205,6 +205,7 @@ async fn dial_for_gossip(dialer: Dialer, node: NodeId, known: Rc<KnownPeer>) {
     let _ = dialer.sender.send(Event::GossipUnreachable { node }).await;
 }
 
+/// Keeps a link to a node: dials again whenever an attempt fails or the link ends.
 async fn keep(dialer: Dialer, node: NodeId, known: Rc<KnownPeer>, mut waits: Waits) {
     let mut complaint = Complaint::default();
     loop {

@@ -1,9 +1,9 @@
 //! Limits how many operations each principal can send to this node.
 //!
 //! Shape: there is a leaky bucket (GCRA) for each principal's name, so a new token of the same name continues
-//! with the old bucket. Each item of a batch counts as an operation, and so do a hello, a new session and a
-//! request for the metrics. Operators have no limit, because they must be able to repair a cluster under
-//! load.
+//! with the old bucket. Each item of a batch counts as an operation, and so do a hello, a new session and a request
+//! for the metrics or for `/v1/collections`. Operators have no limit, because they must be able to repair a cluster
+//! under load.
 //! Units: operations, milliseconds.
 //! Invariants: a request is refused before any work is done for it. Buckets of idle principals are removed.
 

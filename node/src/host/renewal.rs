@@ -1,4 +1,4 @@
-//! Reloads a node's certificate while the node runs.
+//! Reloads a node's certificate for QUIC while the node runs. For HTTPS, see `https_certificate`.
 //!
 //! Shape: the caller reads the files and creates the settings, because the event loop must not wait for
 //! files. The event loop only replaces the old settings.

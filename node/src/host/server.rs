@@ -3,8 +3,9 @@
 //! Shape: `Server::start` binds the port, opens the data directory, creates certificates and begins to serve.
 //! The returned `RunningServer` can stop the node gracefully or abruptly. `shoal server` and
 //! `testing::Cluster` use the same code.
-//! Invariants: the thread has a single-threaded runtime, on which everything of the node runs except for its
-//! disk work. When a stop is reported as complete, the port is free and the data directory unlocked.
+//! Invariants: the thread has a single-threaded runtime, on which everything of the node runs except for file access,
+//! name lookups and long work for HTTP. When a stop is reported as complete, the port is free and the data directory
+//! unlocked.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -217,8 +218,8 @@ impl RunningServer {
         answered.await.ok()
     }
 
-    /// Closes all connections to these nodes and refuses new ones until the next call, which names the nodes
-    /// again. For tests of network partitions.
+    /// Closes all connections to these nodes and refuses new ones until the next call, whose set replaces this one.
+    /// For tests of network partitions.
     pub async fn cut(&self, nodes: BTreeSet<NodeId>) {
         let (done, is_done) = oneshot::channel();
         if self.control.send(Control::Cut { nodes, done }).await.is_ok() {

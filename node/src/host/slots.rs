@@ -1,7 +1,7 @@
-//! Slots for what a node does or accepts only a few times at once. Clients take turns at them.
+//! A semaphore at which clients take turns. It limits the long work and the queued commands of HTTP requests.
 //!
-//! Shape: like a semaphore, but a free slot goes to the next *client* that waits, not to the next request. So a
-//! client that asks for little waits for one job of each other client at most, however much the others ask for.
+//! Shape: a free slot goes to the next *client* that waits, not to the next request. So a client that asks for little
+//! waits for one job of each other client at most, however much the others ask for.
 //! The coordinator's `Backlog` does the same for the requests that a node starts.
 //! Invariants: no slot is free while a request waits. The requests of one client get their slots in the order in
 //! which they came.

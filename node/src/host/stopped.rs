@@ -1,4 +1,4 @@
-//! The data directory of a node that is not running, for the command line to inspect.
+//! Re-exports for the commands that inspect a stopped node's data directory, because `cli` may not use `storage`.
 //!
 //! Shape: `DirectoryDisk` locks the directory, so that no node can start on it meanwhile. The other items
 //! describe the files in it.

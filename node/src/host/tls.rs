@@ -1,4 +1,4 @@
-//! Certificates and TLS: which protocols the two ends of a connection may speak.
+//! Certificates and TLS for QUIC: how nodes prove their identity to each other and to native clients.
 //!
 //! This file derives the cluster's certificate authority (CA) from the cluster secret, issues each node's
 //! certificate at its start, and creates the TLS configurations. The CA is an Ed25519 key, and every node

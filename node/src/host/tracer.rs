@@ -2,8 +2,8 @@
 //! one for the work of that replica.
 //!
 //! Shape: the event loop reports begins and ends. Finished spans are sent to a collector (`export`). A
-//! request with the header `traceparent` is recorded if the header says so, and one in `one_in` of the others
-//! is. Before a request that belongs to a trace, the other node gets a frame with the trace's id.
+//! request with the header `traceparent` is recorded if the header says so, and so is one in every `one_in` other
+//! requests. Before a request that belongs to a trace, the other node gets a frame with the trace's id.
 //! Invariants: without a collector nothing is recorded or sent. The node never waits for the collector, and
 //! drops the spans that the collector does not take in time.
 #![cfg_attr(not(feature = "otel"), allow(dead_code, reason = "nothing is recorded without the feature"))]

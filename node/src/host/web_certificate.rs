@@ -108,7 +108,7 @@ fn issue(
     Ok((ClusterCa::derive(secret)?.sign(&params, &pair)?, key))
 }
 
-/// The key for one purpose.
+/// Derives the P-256 key for one purpose from the cluster secret.
 pub(super) fn derived_key(secret: &ClusterSecret, purpose: &str, of: &[u8]) -> SecretKey {
     let mut attempts = (0_u64..).map(|attempt| {
         let of = [of, &attempt.to_be_bytes()].concat();

@@ -58,6 +58,7 @@ impl EventLoop {
         self.node.session(now, None, &principal)
     }
 
+    /// Authenticates a client, and checks that its token has not expired or been revoked since.
     pub(super) fn recognize(
         &mut self,
         now: Now,
@@ -101,6 +102,7 @@ impl EventLoop {
         Ok(account)
     }
 
+    /// Accepts the link of a node that has dialed this one, and returns this node's hello.
     pub(super) fn greet(
         &mut self,
         now: Now,
@@ -116,6 +118,7 @@ impl EventLoop {
         Ok(self.node.hello())
     }
 
+    /// Notes which node has answered at a seed's address.
     pub(super) fn found(&mut self, now: Now, hello: &PeerHello, seed: String) -> Result<(), RequestError> {
         if !self.is_self(hello) {
             self.check(now, hello)?;
@@ -126,6 +129,7 @@ impl EventLoop {
         Ok(())
     }
 
+    /// Accepts a link that this node has dialed, so that requests can be sent on it.
     pub(super) fn peer_up(&mut self, now: Now, hello: PeerHello, outbox: Rc<Outbox>) -> Result<(), RequestError> {
         self.check(now, &hello)?;
         info!(node = %hello.member.node, name = hello.member.name, "linked");

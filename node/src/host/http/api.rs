@@ -107,7 +107,7 @@ async fn take_body(caller: HttpCaller, request: Request, next: Next) -> Result<R
     Ok(Response::from_parts(parts, body))
 }
 
-/// All routes: method, path and handler.
+/// Lists all routes: method, path and handler.
 fn table() -> Vec<(&'static str, &'static str, MethodRouter<Arc<Site>>)> {
     vec![
         ("get", "/v1/data/{*address}", get(read)),
@@ -164,7 +164,7 @@ async fn remove(caller: HttpCaller, uri: Uri, headers: HeaderMap) -> Result<Resp
     Ok(target::answer(&target.write(&caller, &deleting.into(), change).await?))
 }
 
-/// Performs an operation of a counter, set, flag or map.
+/// Performs the operation that the body describes in JSON (`operation`), for any data type.
 async fn operate(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: Bytes) -> Result<Response, Problem> {
     let writing: WriteParameters = parameters::read(&uri)?;
     let target = AddressedObject::find(&caller, path(&uri)).await?;
@@ -205,7 +205,7 @@ const MANUAL: &str = include_str!("../../../../docs/formats/http.md");
 const BODY_BYTES_MAX: usize = 2 << 20;
 /// Longest body in bytes that is read before the caller is authenticated. Most values are shorter.
 const STRANGERS_BODY_BYTES_MAX: u64 = 16 << 10;
-/// Status of the answer after a keyspace or object was created.
+/// Status of the answer after a keyspace was created.
 const CREATED: StatusCode = StatusCode::CREATED;
 
 #[cfg(test)]

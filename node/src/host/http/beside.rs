@@ -1,5 +1,5 @@
-//! Runs long work beside the node's own thread, that is, on another one. While the node's thread writes a large
-//! object as JSON, no request is answered.
+//! Runs long work, such as writing a large object as JSON, on another thread. On the node's own thread, that work
+//! would delay every other request.
 //!
 //! Invariant: work keeps its slot until it ends, even if its client has disconnected.
 

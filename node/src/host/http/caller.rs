@@ -39,7 +39,7 @@ impl HttpCaller {
         Self { site: Arc::clone(&self.site), credentials, name: self.name.clone(), held: self.held.clone() }
     }
 
-    /// Returns the client that takes turns with others.
+    /// Returns the key under which this caller waits for its turn in `FairSlots`.
     pub(super) fn client(&self) -> ClientKey {
         self.credentials.holder()
     }

@@ -1,8 +1,8 @@
-//! The requests of routes to the node. Routes can run on any thread, but the node's tasks cannot, so a channel
-//! connects them.
+//! The channel from HTTP handlers (routes) to the node. axum requires handlers to be `Send`, and `EventSender` is
+//! not, so one task (`http::receive`) passes their commands on.
 //!
 //! Invariant: clients take turns in the channel, because one of them can send many requests at the same time. Each
-//! item of a batch is one.
+//! item of a batch counts as a request.
 
 use axum::extract::ws::WebSocket;
 use shoal_protocol::access::Right;

@@ -1,6 +1,6 @@
 //! The paths of the HTTP server, and the check of a request's origin.
 //!
-//! Invariant: every request passes `check_origin` first.
+//! Invariant: every request passes `check_origin` before its handler.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -199,7 +199,7 @@ fn authority(headers: &HeaderMap) -> Option<&str> {
     headers.get(HOST).map(|host| host.to_str().unwrap_or_default())
 }
 
-/// Whether the node is alive, and whether it accepts requests.
+/// Paths that tell whether the node is alive, and whether it accepts requests.
 const HEALTH_PATHS: [&str; 2] = ["/healthz", "/readyz"];
 /// Header in which a proxy says whether the client uses HTTP or HTTPS.
 const FORWARDED_PROTO: &str = "x-forwarded-proto";

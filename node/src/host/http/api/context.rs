@@ -40,8 +40,8 @@ impl SeenContext {
         }
     }
 
-    /// Chooses the operation with the effect that a client expects after it has seen this: a new value replaces
-    /// the values seen and becomes a sibling of all others, and a delete removes the values seen.
+    /// Adapts an operation to what the client has seen: a new value replaces the values seen and becomes a sibling of
+    /// all others, and a delete removes the values seen.
     pub(super) fn settle(&self, operation: Operation, conflict: Conflict) -> Result<Operation, Problem> {
         if let Operation::MapUpdate { field, operation } = operation {
             return Ok(Operation::MapUpdate { field, operation: Box::new(self.settle(*operation, conflict)?) });

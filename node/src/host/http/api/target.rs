@@ -80,7 +80,7 @@ impl AddressedObject {
         Ok((caller.beside(object_bytes, record).await?, context))
     }
 
-    /// Prepares an operation of a client that has seen this.
+    /// Prepares a write: adapts the operation to what the client has `seen`.
     pub(super) fn change(
         &self,
         operation: Operation,
