@@ -3,10 +3,11 @@
 //! Any node can coordinate: the node that a client asks does so for that request (Dynamo §4.5). It checks the
 //! request, asks the replicas, counts their answers and answers the client. Its own replica gets the same
 //! messages as the replicas on other nodes.
-//! Shape: the node calls `start`, `answered`, `peer_down`, `view_changed` and `tick`. After each call it sends
-//! the questions of `poll_ask`, and performs the `Effect`s that were appended.
+//! Shape: the node calls `start`, `start_batch`, `answered`, `peer_down`, `view_changed` and `tick`. After each call it
+//! sends the questions of `poll_ask`, and performs the `Effect`s that were appended.
 //! `admission` starts a request, at once or when there is time and memory for it, and `validate` checks it. From then
-//! on it is an `Op`, one of `read`, `write`, `scan`, `watch` and `batch`, and `step` below calls it for every event.
+//! on it is an `Op`, one of `read`, `write`, `scan`, `watch` and `batch`, and `Coordinator::step` calls it for every
+//! event.
 //! Invariants: every request gets exactly one answer, at its deadline at the latest. If some replica may have
 //! stored a write, the answer is success or `unknown`, never a failure. The coordinator uses no sockets and
 //! no storage; all it knows about other nodes is in `ClusterView`.
@@ -110,7 +111,7 @@ struct RunningOp<T> {
     origin: Option<Origin<T>>,
     /// The client's request. The items of a batch all have the request that brought the batch.
     caller: T,
-    /// The view that its quorums follow from.
+    /// The view from which the operation's quorums were last computed.
     view: ViewId,
     began: Instant,
     deadline: Instant,
@@ -125,11 +126,13 @@ struct RunningOp<T> {
     op: Op,
 }
 
+/// A question to a replica that is not answered yet.
 #[derive(Clone, Copy, Debug)]
 struct OpenAsk {
     op: OpId,
     to: NodeId,
     at: Instant,
+    /// Whether this is a watch's question for changes, which must be cancelled when the watch ends.
     waits_for_changes: bool,
 }
 
@@ -198,7 +201,7 @@ impl<T: Copy> Coordinator<T> {
         self.hot.hottest()
     }
 
-    /// Starts a request of a client. A batch is divided into its items.
+    /// Starts a request of a client. For a batch, see `start_batch`.
     pub fn start(&mut self, around: ClusterView<'_>, from: T, call: Call, out: &mut Vec<Effect<T>>) {
         let reply = ReplySlot { origin: Origin::Outside(from), caller: from, held: call.account.hold() };
         self.admit(around, reply, call, out);
@@ -500,8 +503,8 @@ const RETRY_AFTER_MS: u32 = 1_000;
 /// write are noted for handoff as soon as it is answered. Guess: the writes that a node answers in the second or so
 /// before a hung replica is noticed.
 const LINGERING_MAX: usize = 10_000;
-/// How long a write waits for its acks at least, however short the client's deadline is. Guess: much longer than a
-/// sync of the log takes.
+/// The least time that a write waits for missing acks, however short the client's deadline is. Guess: much longer than
+/// a sync of the log takes.
 const ACKS_WITHIN: Duration = Duration::from_secs(1);
 /// Pause before a question is repeated that was refused because of a differing view. Guess: a few round
 /// trips, in which the two nodes exchange their views.

@@ -1,15 +1,16 @@
 //! A replica: the code that answers requests for the partitions of one store.
 //!
 //! The replica checks the operations of clients (`Admit`), merges deltas, binds operations of clients without
-//! a session, and answers reads and scans. Together with its `Store` it is a *cell*. No other code changes
-//! the store, so checks and changes happen in one order without locks.
+//! a session, and answers reads and scans. Together with its `Store` it is a *cell*. The node changes the store, too
+//! (`store_mut`), but only between calls of the replica. So nothing comes between a check and its change, and no lock
+//! is needed.
 //! Shape: `ask` takes a `ReplicaRequest`, `stored` takes a completion of the storage engine. Both append answers
 //! to `out`. After each call, the node fetches the work for the engine with `store_effects`.
 //! Invariants:
-//! - Every request is answered or reported as dropped, because it takes a place on its link until then.
+//! - Every request is answered or reported as dropped, because its connection counts it as open until then.
 //! - An ack, or an answer that shows an object, leaves only when the store has synced everything in it.
-//! - A delta that another replica has accepted is always merged. Only `Admit`, `Mint` and `Bind` refuse a
-//!   delta for its type or size (docs/design/data-model.md#limits).
+//! - A delta that another replica has accepted is merged, unless the disk is nearly full or the store has failed.
+//!   Only `Admit`, `Mint` and `Bind` refuse a delta for its type or size (docs/design/data-model.md#limits).
 
 mod authors;
 mod losses;
@@ -121,7 +122,7 @@ pub struct Replica<T> {
 }
 
 impl<T: Clone> Replica<T> {
-    /// Creates a cell over an opened store. `process` is the number of this process, and `refills` the stored
+    /// Creates a cell over an opened store. `process` is the random number of this process, and `refills` the stored
     /// refill counts, if there are any.
     ///
     /// # Errors
@@ -151,6 +152,7 @@ impl<T: Clone> Replica<T> {
         &self.store
     }
 
+    /// Returns the store for work that is no request to the replica: blobs, leases, repair and handoff.
     pub fn store_mut(&mut self) -> &mut Store {
         &mut self.store
     }
@@ -160,7 +162,7 @@ impl<T: Clone> Replica<T> {
         self.store_effects.drain(..)
     }
 
-    /// Returns how many requests wait for a row, a sync, a lease or a page.
+    /// Returns how many requests wait for a row, a sync, an author, a lease, a page or a delayed ack.
     #[must_use]
     pub fn waiting_count(&self) -> usize {
         self.parked.len() + self.unsynced.len() + self.slowed.len() + self.scans.len() + self.unleased.len()

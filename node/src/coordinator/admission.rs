@@ -3,6 +3,7 @@
 //! Shape: a batch is split into its items. Each request counts against its client's share of the memory. If
 //! clients send more requests than the node can start at once, the requests wait in the `Backlog`. A scan
 //! also waits in `Waiting`, until there is memory for a page.
+//! A replica that *admits* a write does something else; see `admitters`.
 
 use std::time::Duration;
 

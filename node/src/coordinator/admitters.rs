@@ -2,9 +2,9 @@
 //!
 //! An *admitter* is a replica that was asked to admit the write, which means to check it against the stored
 //! object.
-//! Shape: one admitter is waited for at a time. If it does not answer within `ADMIT_TIMEOUT`, the next replica is
-//! asked, and the first one may still admit the write.
-//! Invariant: the write is admitted once, by the first replica that answers so.
+//! Shape: the write waits for one admitter at a time. If an admitter on another node does not answer within
+//! `ADMIT_TIMEOUT`, it is *passed*: the next replica is asked, but the passed one may still admit the write.
+//! Invariant: if several replicas admit the write, only the first answer causes it to be sent to the others.
 
 use std::time::Duration;
 
@@ -19,7 +19,9 @@ use super::ClusterView;
 pub(crate) struct Admitters {
     /// Replicas that were not asked yet, the preferred ones first.
     candidates: Vec<NodeId>,
+    /// The replica that must answer next.
     at: Option<NodeId>,
+    /// Replicas that were too slow, and may still admit the write.
     passed: SortedSet<NodeId>,
     /// When to ask the next replica. `None`: wait for this one until the deadline.
     until: Option<Instant>,

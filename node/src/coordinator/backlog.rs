@@ -5,7 +5,7 @@
 //! takes one request from every client, over and over. So a client that sends little waits for one turn at
 //! most, however much the others send.
 //! If an input keeps the event loop busy for long, turns get short, and the client that caused it pauses. So a client
-//! with costly requests leaves most of the time to others. Without others no client pauses.
+//! with costly requests leaves most of the time to others. A client that is alone on the node never pauses.
 //! Invariant: requests of one client start in the order in which they came.
 
 use std::collections::{BTreeMap, VecDeque};

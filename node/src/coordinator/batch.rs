@@ -1,8 +1,8 @@
 //! A batch: independent operations, whose answers the client gets together.
 //!
-//! Invariants: the answer has one result for each item, in the order of the items. Its objects take about
-//! `ANSWERS_COUNT` times the bytes of the largest single answer. Reads beyond that are refused, and the
-//! client can repeat them. From then on, reads that have not started are refused without asking a replica.
+//! Invariants: the answer has one result for each item, in the order of the items. Its objects take at most about
+//! `ANSWERS_COUNT` times the bytes of the largest single answer. Reads beyond that are refused, and the client can
+//! repeat them. From then on, reads that have not started are refused without asking a replica.
 
 use shoal_protocol::client::ClientResponse;
 use shoal_protocol::error::RequestError;

@@ -25,8 +25,9 @@ pub struct ClusterView<'a> {
     pub alive: &'a BTreeSet<NodeId>,
     /// Reachable nodes that gossip suspects to be down. They are asked last.
     pub suspects: &'a BTreeSet<NodeId>,
-    /// The newest store generation of each holder that has another store than an active layout names. These nodes are
-    /// catching up: they are not read from and do not mint, and acks of their earlier stores do not count.
+    /// The newest store generation of each holder whose store is not the one that an active layout names. These nodes
+    /// are catching up: they are not read from, they are asked last to admit or bind a write, and acks of their earlier
+    /// stores do not count.
     pub replaced: &'a BTreeMap<NodeId, StoreGeneration>,
     /// All keyspaces of the cluster.
     pub keyspaces: &'a BTreeMap<KeyspaceId, KeyspaceInfo>,

@@ -95,6 +95,7 @@ impl<T> Flow<T> {
         }
     }
 
+    /// Frees the bytes of a question that was answered or has expired.
     fn arrived(&mut self, open: &SentAsk) {
         if let Some(lane) = self.lanes.get_mut(&open.to) {
             lane.under_way -= open.bytes;

@@ -3,8 +3,8 @@
 //! Shape: each operation has one `Tally`. It lists, for each active layout, the replicas and how many of them
 //! must answer. An answer counts once in every layout that lists its sender. Source:
 //! docs/design/layouts.md#quorum-numbers; etcd raft `quorum` for the three verdicts.
-//! Invariant: a verdict other than `Pending` changes only if a lost node answers after all, or if an answer
-//! is revoked.
+//! Invariant: a verdict other than `Pending` changes only if a lost node answers after all or gets a stand-in, if an
+//! answer is revoked, or if a layout is added.
 
 use shoal_protocol::error::saturating_u8;
 use shoal_protocol::id::NodeId;
@@ -41,8 +41,8 @@ impl Tally {
         self.layouts.extend(new);
     }
 
-    /// Counts the replicas that satisfy `is_one` in each layout. Returns the count and the number needed of
-    /// the layout that lacks most, or that exceeds its quorum least.
+    /// Counts the replicas that satisfy `is_one` in each layout. Returns `(count, needed)` of the layout in which
+    /// `count - needed` is lowest.
     pub(crate) fn reach(&self, is_one: impl Fn(&NodeId) -> bool) -> (u8, u8) {
         let count = |members: &SortedSet<NodeId>| members.iter().filter(|node| is_one(node)).count();
         let reached = self.layouts.iter().map(|(members, needed)| (saturating_u8(count(members)), *needed));
@@ -86,7 +86,7 @@ impl Tally {
         self.reach(|node| self.answered.contains(node)).0
     }
 
-    /// Returns the number of answers that this layout needs.
+    /// Returns the number of answers needed in the layout that is furthest from its quorum.
     pub(crate) fn needed(&self) -> u8 {
         self.reach(|node| self.answered.contains(node)).1
     }

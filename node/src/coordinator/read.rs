@@ -29,6 +29,7 @@ pub(crate) struct Read {
     min_ctx: Option<Context>,
     partition: Partition,
     r: Option<u8>,
+    /// Whether the request asks for a smaller quorum than the keyspace promises.
     weak: bool,
     primaries_count: usize,
     /// Replicas that were not asked yet, in the order in which they will be.
@@ -168,7 +169,7 @@ impl Read {
                 Step::Pending
             }
             (PeerResponse::Refused(Refusal::Request(error)), _) => self.answer(Err(error)),
-            // Another refusal, or no answer to a read.
+            // Another refusal, or a response that does not fit a read.
             _ => self.lost(cx, from),
         }
     }

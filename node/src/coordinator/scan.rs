@@ -5,8 +5,8 @@
 //! Tombstones and expired rows are merged but not returned. A replica that showed less than the merged object
 //! is sent what it lacks. A page ends after `limit` returned rows, `EXAMINED_ROWS_MAX` examined rows, or
 //! about `answer_bytes_max` bytes.
-//! Invariants: each row is as fresh as a read of its key, but the page is not a snapshot; the cursor never
-//! skips a row.
+//! Invariants: each row of a `complete` page is as fresh as a read of its key, but the page is not a snapshot; the
+//! cursor never skips a row.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -23,8 +23,10 @@ use shoal_protocol::peer::{ApplyCause, PeerResponse, PeerScan, Refusal, ReplicaR
 use super::quorum::Tally;
 use super::{ClusterView, Step, StepContext, validate};
 
+/// The collection and the key of a row.
 type ScanPosition = (Bytes, Bytes);
 
+/// One page of a scan in flight.
 #[derive(Debug)]
 pub(crate) struct ScanPages {
     scan: client::Scan,
@@ -39,10 +41,12 @@ pub(crate) struct ScanPages {
     rows: Vec<Row>,
     bytes: usize,
     examined: usize,
+    /// Whether a quorum was read for every row. With too few replicas, the scan goes on with those that are left.
     complete: bool,
     answered: bool,
 }
 
+/// The rows that one replica has sent and that are not merged yet. This is not the change feed of a store.
 #[derive(Debug, Default)]
 struct Feed {
     /// Collection, key and canonical bytes of each object.

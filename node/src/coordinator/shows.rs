@@ -78,7 +78,7 @@ impl Shows {
 
 /// Time that a question must have until its deadline so that others can follow it. Guess.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
-/// Questions without an answer are only removed when there are more than this.
+/// Expired questions are removed only when at least this many questions are open.
 const OPEN_COUNT_MIN: usize = 1_024;
 
 #[cfg(test)]

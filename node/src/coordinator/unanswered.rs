@@ -58,5 +58,6 @@ impl<T: Copy> Coordinator<T> {
     }
 }
 
-/// How long a page counts that does not arrive. Guess: a replica reads all pages that the budget allows in this time.
+/// How long a missing page counts against the client's share. Guess: a replica reads all pages that the budget allows
+/// in this time.
 const PAGE_WITHIN: Duration = Duration::from_secs(1);

@@ -26,13 +26,13 @@ use shoal_protocol::watch::{self, Changes, Mark, WatchAnswer, WatchAsk};
 use super::quorum::{QuorumVerdict, Tally};
 use super::{ClusterView, Step, StepContext, validate};
 
-/// One question of a watch; see docs/design/requests.md#watches.
+/// One request of a watching client, in flight; see docs/design/requests.md#watches.
 #[derive(Debug)]
 pub(crate) struct Watch {
     place: Place,
     conflict: Conflict,
     partition: Partition,
-    /// The marks of the client's cursor. `None` in the first question, which only asks for a cursor.
+    /// The marks of the client's cursor. `None` in the client's first request, which only asks for a cursor.
     seen: Option<Marks>,
     /// How far each replica has reported its changes.
     told: Marks,
@@ -47,6 +47,7 @@ pub(crate) struct Watch {
 }
 
 type Marks = BTreeMap<NodeId, ReplicaProgress>;
+/// The replicas that reported a changed key, each with the lsn of the change.
 type Reporters = BTreeMap<NodeId, Lsn>;
 
 /// How far a replica has reported its changes.
@@ -63,7 +64,7 @@ impl ReplicaProgress {
     }
 }
 
-/// The client's position: it comes with each answer and is sent back with the next question.
+/// The client's position: it comes with each answer and is sent back with the next request.
 #[derive(Debug, Serialize, Deserialize)]
 struct Cursor {
     version: u8,
@@ -260,6 +261,7 @@ impl Watch {
         ReplicaRequest::Watch(WatchAsk::Cancel { place: self.place.clone(), ticket: ask.0 })
     }
 
+    /// Asks `node` for the changes after its mark.
     fn follow(&mut self, cx: &mut StepContext<'_>, node: NodeId) {
         let left = cx.deadline.since(cx.around.now.instant);
         let wait = left.saturating_sub((left / 10).min(ANSWER_TRAVELS));
@@ -404,8 +406,8 @@ impl Watch {
     }
 
     /// Returns a tally that needs enough replicas of each active layout to include one with every
-    /// acknowledged write. The first question needs more replicas: the client reads all data after it, and
-    /// each of these reads must ask one of the replicas that the cursor has a mark for.
+    /// acknowledged write. The client's first request needs more replicas: the client reads all data after it, and each
+    /// of these reads must ask one of the replicas that the cursor has a mark for.
     fn quorum(&self, cx: &StepContext<'_>) -> Tally {
         let layout = |ring: &crate::ring::Ring| {
             let numbers = ring.numbers(self.partition.class);
@@ -437,7 +439,7 @@ fn askable(around: ClusterView<'_>, partition: Partition) -> Vec<NodeId> {
 const CURSOR_VERSION: u8 = 1;
 /// Room for marks of a hundred replicas, many more than a partition has.
 const CURSOR_BYTES_MAX: usize = 4 << 10;
-/// Watches that may wait at one node. A replica has room for the watches of eight nodes.
+/// Watches that may wait at one node. A replica has room for the watches of ten nodes.
 pub(super) const WATCHES_MAX: usize = 2_000;
 /// Time in which further replicas can report the same write before it is read. Guess: the spread of their
 /// syncs.

@@ -49,6 +49,7 @@ pub(crate) struct Write {
     stand_ins: StandIns,
     /// When fallbacks may be asked to stand in for primaries that have not answered.
     patience: Option<Instant>,
+    /// Replicas and stand-ins that were asked and have not given their last answer.
     waiting: SortedSet<NodeId>,
     /// Replicas that refused because of a differing view. They are asked again.
     behind: SortedSet<NodeId>,
@@ -194,7 +195,7 @@ impl Write {
                 Err(_) => self.gone(cx, from),
             },
             (PeerResponse::Refused(refusal), false) => self.refused(cx, from, refusal),
-            // No answer to a write.
+            // A response that does not fit a write.
             _ => self.gone(cx, from),
         };
 

@@ -90,8 +90,8 @@ impl Authors {
         is_back
     }
 
-    /// Replaces all authors, because rows may lack what they have bound. No later operation continues from
-    /// that.
+    /// Replaces all authors, because rows may lack what they have bound. The new authors have no earlier dots or totals
+    /// that a row could lack.
     pub(super) fn replace(&mut self) {
         self.round += 1;
         self.actors = actors(self.process, self.round);

@@ -26,8 +26,8 @@ impl<T: Clone> Replica<T> {
         }
     }
 
-    /// Notes that this store lost rows of a partition. From then on it does not continue from dots below
-    /// `floor` (`Refills::is_below_floor`), nor from what it has bound for other nodes.
+    /// Notes that this store lost rows of a partition. From then on, new deltas do not build on the store's dots below
+    /// `floor` (`Refills::is_below_floor`), and new authors bind the operations for other nodes.
     pub fn note_floor(&mut self, partition: Partition, floor: DotFloor) {
         self.refills.note_floor(partition, floor);
         self.authors.replace();

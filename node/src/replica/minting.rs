@@ -5,9 +5,9 @@
 //! If the client sends a context, the operation replaces what that context covers, otherwise everything that
 //! this replica holds. A client that repeats its request makes a new operation, which counts again.
 //! Invariants: a dot is used only from a durable lease; a minted delta leaves the node only after its local
-//! sync (docs/design/data-model.md#actors). If the store lost rows of a partition, a new delta there covers
-//! only its own dot. Otherwise it would also cover dots that were lost, and other replicas would remove what
-//! they hold under these.
+//! sync (docs/design/data-model.md#actors). A delta usually also covers the store's dots since its last write to the
+//! object. After the store has lost rows of a partition, its first delta for each object there does not: these dots may
+//! belong to lost writes, which other replicas would then remove.
 
 use shoal_protocol::causality::{Context, Dot};
 use shoal_protocol::error::RequestError;

@@ -54,7 +54,7 @@ struct RefillsBlob(Vec<(NodeId, Partition, StoreGeneration)>, Vec<(Partition, Do
 struct StoredCounts(Vec<(NodeId, Partition, StoreGeneration)>);
 
 impl Refills {
-    /// Reads the counts that a store has kept; `None` if it has none.
+    /// Reads the counts that a store has kept. `stored` is `None` if it has kept none.
     pub(crate) fn open(stored: Option<&[u8]>) -> Result<Self, RefillsError> {
         let damaged = |reason: String| RefillsError { reason };
         let Some(stored) = stored else { return Ok(Self::default()) };
@@ -82,8 +82,8 @@ impl Refills {
         self.floors.insert(partition, floor);
     }
 
-    /// Whether `highest`, the highest dot of this store in an object, is too old to rely on: the store may
-    /// have minted later ones for the object and lost them.
+    /// Returns whether `highest`, the highest dot of this store in an object, is too old to rely on: the store may have
+    /// minted later ones for the object and lost them.
     pub(crate) fn is_below_floor(&self, partition: Partition, highest: Dot) -> bool {
         let floor = self.floors.get(&partition).filter(|floor| floor.incarnation == highest.actor);
         floor.is_some_and(|floor| highest.n < floor.n)

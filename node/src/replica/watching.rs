@@ -1,11 +1,10 @@
-//! The replica's side of a watch: reports which keys have changed after a given mark, and shows single
-//! objects.
+//! The replica's side of a watch: reports which keys have changed after a given mark.
 //!
 //! Shape: a question waits in the store until there is a change, or until its time is over. After the answer,
 //! nothing about it is kept.
 //! Bound: at most `WATCHES_MAX` questions wait.
 //! Invariant: a mark counts only in the store that made it. A question with another store's mark is answered
-//! at once with the current mark, and the client starts again from there.
+//! at once with the current mark and a gap. The coordinator decides whether the client must start again.
 
 use std::collections::{BTreeMap, BTreeSet};
 

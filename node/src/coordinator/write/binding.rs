@@ -1,11 +1,11 @@
-//! Writes of clients without a session: a replica binds the operation.
+//! Writes of clients without a session: a replica *binds* the operation, which turns it into a delta with a dot.
 //!
 //! Shape: this node's own replica *mints* the operation: it binds and applies it at once. A replica on another node
 //! only binds it, so that the next one can be asked if that node fails. Each replica that is asked binds the
 //! operation for itself. The first delta that comes back becomes the write, and all primaries get it, including the
 //! replica that has bound it. Source: docs/decisions/0042.
-//! Invariants: if several replicas have bound the operation, only one delta is ever applied. If this node's replica
-//! was asked to mint it, no other replica is asked. Otherwise the operation could count twice.
+//! Invariants: if several replicas have bound the operation, only one delta is ever applied. If this node's replica may
+//! have minted it, no other replica is asked to bind it, because the operation could then count twice.
 
 use bytes::Bytes;
 use shoal_protocol::causality::Context;

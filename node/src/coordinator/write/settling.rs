@@ -10,7 +10,7 @@ use super::{Write, WriteStage};
 
 impl Write {
     /// Notes the primaries that missed an answered write, once no more acks are expected. Until then, frees the delta
-    /// if possible.
+    /// if possible. `is_over` says that the time to wait for acks has ended.
     pub(super) fn settle(&mut self, cx: &mut StepContext<'_>, is_over: bool) {
         if self.stage != WriteStage::Answered {
             return;
