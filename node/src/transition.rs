@@ -74,7 +74,7 @@ impl Transition {
             Input::Leased => self.is_due = true,
             Input::Pulled { partition, from } => self.is_due |= self.pulls.done((partition, from)),
             Input::NotPulled { partition, from } => self.is_due |= self.pulls.failed(now, (partition, from)),
-            Input::LayoutsChanged => dropped::search(view, out),
+            Input::LayoutsChanged | Input::StoreReopened => dropped::search(view, out),
             Input::Listed(partitions) => self.dropped.listed(view, partitions, out),
             Input::Equal { partition, with } => self.dropped.handed_over(view, partition, with, out),
             Input::LossNoted => self.dropped.drop_rows(view, out),

@@ -36,4 +36,6 @@ pub(crate) enum Input {
     Dropped { cell: CellId, id: DropId },
     /// A store will not complete its pending work.
     StoreFailed(CellId),
+    /// A store works again. It may have partitions that it could not list or delete.
+    StoreReopened,
 }
