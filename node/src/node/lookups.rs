@@ -206,7 +206,8 @@ impl Node {
         let for_id = self.heard(round, |ring| ring.layout().members().len());
         let is_settled = self.cluster.system.is_settled();
 
-        let mut look_at = until;
+        // After the end of the round, its requests wait for the system state to become durable, which needs no timer.
+        let mut look_at = if now.instant < until { until } else { now.instant + ROUND_MAX };
         for asked in std::mem::take(&mut self.clients.lookups.open) {
             let AnswerCount { replied, needed } = if asked.is_for_name() { for_name } else { for_id };
             if !self.names_unknown(&asked.call.request) || (is_settled && replied >= needed) {
