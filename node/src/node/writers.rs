@@ -50,6 +50,9 @@ impl Writers {
         request: &ClientRequest,
         WriteSpace { pressure, room }: WriteSpace,
     ) -> Result<(), RequestError> {
+        self.to_memory.decay(now);
+        self.to_disk.decay(now);
+
         let bytes = OPERATION_BYTES + request.written_bytes();
         if room == DiskSpace::Scarce
             && self.to_disk.of(name) > SCARCE_BYTES
@@ -63,9 +66,9 @@ impl Writers {
             if !is_for_all && (pressure >= FULL_FOR_ALL || !self.to_memory.is_small(name)) {
                 return Err(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS });
             }
-            self.to_memory.add(now, name, bytes);
+            self.to_memory.add(name, bytes);
         }
-        self.to_disk.add(now, name, bytes);
+        self.to_disk.add(name, bytes);
         Ok(())
     }
 }
@@ -93,10 +96,7 @@ impl DecayingSums {
         self.of(name).saturating_mul(SMALL_PART) <= self.total
     }
 
-    fn add(&mut self, now: Instant, name: &Arc<str>, bytes: usize) {
-        if now.since(self.halved_at) >= self.half_life {
-            self.halve(now);
-        }
+    fn add(&mut self, name: &Arc<str>, bytes: usize) {
         self.total += bytes;
         match self.bytes.get_mut(name) {
             Some(sum) => *sum += bytes,
@@ -104,10 +104,16 @@ impl DecayingSums {
         }
     }
 
-    fn halve(&mut self, now: Instant) {
+    /// Halves the sums once for each half-life that has passed.
+    fn decay(&mut self, now: Instant) {
+        let passed = now.since(self.halved_at);
+        if passed < self.half_life {
+            return;
+        }
+        let halvings = u32::try_from(passed.as_secs() / self.half_life.as_secs()).unwrap_or(u32::MAX);
         self.halved_at = now;
         self.bytes.retain(|_, bytes| {
-            *bytes /= 2;
+            *bytes = bytes.unbounded_shr(halvings);
             *bytes > OPERATION_BYTES
         });
         self.total = self.bytes.values().sum();
@@ -116,9 +122,9 @@ impl DecayingSums {
 
 /// From this memory pressure on, the node counts the bytes that each principal writes to memory.
 const LOOKED_AT_FROM: f32 = 0.5;
-/// Up to this pressure, principals that write little can continue. Guess: a quarter more memory is enough for
-/// them until something is flushed.
-const FULL_FOR_ALL: f32 = 1.25;
+/// Up to this pressure, principals that write little can continue. Guess: the writes of others that were
+/// admitted before the memory was full stay below it.
+const FULL_FOR_ALL: f32 = 2.0;
 /// A principal writes little if its sum is at most the total divided by this.
 const SMALL_PART: usize = 8;
 /// Bytes that every principal may write while disk space is short, even if it writes more than others. Guess:
@@ -195,5 +201,16 @@ mod tests {
         assert_eq!(admit("hog", &operate(Operation::Delete), DiskSpace::Scarce), Ok(()));
         assert!((0..16).all(|_| admit("other", &large, DiskSpace::Scarce).is_ok()));
         assert!(admit("hog", &large, DiskSpace::Enough).is_ok(), "there is room again");
+    }
+
+    #[test]
+    fn a_principal_that_was_refused_may_write_again_after_some_days() {
+        let mut writers = Writers::new();
+        let large = write(4 * SCARCE_BYTES);
+        let mut admit = |days: u32| {
+            let space = WriteSpace { pressure: 0.0, room: DiskSpace::Scarce };
+            writers.admit(Instant(0) + DISK_HALF_LIFE * days, &"hog".into(), &large, space)
+        };
+        assert_eq!([0, 0, 3].map(&mut admit), [Ok(()), Err(RequestError::DiskFull), Ok(())]);
     }
 }

@@ -96,7 +96,7 @@ impl<T: Copy> ReportView<'_, T> {
                 self.view.gossip.dropped().malformed + self.view.gossip.dropped().foreign_version,
             ),
             ("gossip_over_limits".into(), self.view.gossip.dropped().members + self.view.gossip.dropped().relays),
-            ("storage_pressure_percent".into(), (self.stores.pressure * 100.0) as u64),
+            ("storage_pressure_percent".into(), (self.stores.pressure.min(1.0) * 100.0) as u64),
             ("writes_near_limits".into(), self.stores.writes_near_limits),
             ("disk_low".into(), u64::from(self.stores.disk_space >= DiskSpace::Low)),
         ];

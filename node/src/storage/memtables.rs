@@ -162,14 +162,14 @@ impl Memtables {
     }
 
     /// Returns 0 while the memtables together hold less than the size at which one is frozen and at most half
-    /// of the log is used, and 1 when memtables or log are full.
+    /// of the log is used, 1 when memtables or log are full, and more beyond that.
     pub(super) fn pressure(&self) -> f32 {
         let log_from = self.frozen.as_ref().map_or(self.active_from, |frozen| frozen.log_from);
         let log = (self.log_end - log_from) as f32 / self.budget.log_bytes as f32;
         let begin = self.budget.memtable_bytes_max();
         let full = self.budget.memtables_bytes_max();
         let memory = self.bytes().saturating_sub(begin) as f32 / (full - begin) as f32;
-        (2.0 * log - 1.0).max(memory).clamp(0.0, 1.0)
+        (2.0 * log - 1.0).max(memory).max(0.0)
     }
 }
 
