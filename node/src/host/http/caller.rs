@@ -11,7 +11,10 @@ use axum::extract::FromRequestParts;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use shoal_protocol::access::Right;
-use shoal_protocol::client::{ClientCall, ClientRequest, ClientResponse, SessionGrant};
+use shoal_protocol::client::{
+    ClientCall, ClientRequest, ClientResponse, ClusterRequest, KeyspaceRequest, SessionGrant,
+};
+use shoal_protocol::error::RequestError;
 use tokio::sync::oneshot;
 
 use super::commands::RouteCommand;
@@ -61,11 +64,16 @@ impl HttpCaller {
         request: ClientRequest,
     ) -> Result<ClientResponse, Problem> {
         let (answer, answered) = oneshot::channel();
+        let unanswered = if may_write(&request) {
+            || RequestError::Unknown { acked: 0, needed: 1 }.into()
+        } else {
+            Problem::stopping
+        };
         let call = Box::new(ClientCall { deadline_ms: deadline_ms.unwrap_or(DEADLINE_MS), request });
         let command =
             RouteCommand::Ask { credentials: self.credentials.clone(), call, name: self.name.clone(), answer };
         self.site.commands.send(self.client(), command).await;
-        let (result, held) = answered.await.map_err(|_| Problem::stopping())?;
+        let (result, held) = answered.await.map_err(|_| unanswered())?;
         self.held.add(held);
         Ok(result?)
     }
@@ -93,6 +101,18 @@ impl FromRequestParts<Arc<Site>> for HttpCaller {
         let held: RequestMemory = parts.extensions.get().cloned().unwrap_or_default();
         parts.extensions.insert(held.clone());
         Ok(Self { site: Arc::clone(site), credentials, name, held })
+    }
+}
+
+/// Returns whether a request may have changed something if the node stops before its answer.
+fn may_write(request: &ClientRequest) -> bool {
+    match request {
+        ClientRequest::Data(request) => request.subject().right == Right::Write,
+        ClientRequest::Keyspace(request) => !matches!(request, KeyspaceRequest::Show { .. } | KeyspaceRequest::List),
+        ClientRequest::Cluster(request) => {
+            matches!(request, ClusterRequest::ChangeLayout(_) | ClusterRequest::Drain { .. })
+        }
+        ClientRequest::Batch(_) | ClientRequest::Access(_) => true,
     }
 }
 
