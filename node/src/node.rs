@@ -164,7 +164,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Returns how much the writers of a cell must be slowed down, from 0 to 1. The higher it is, the shorter
+    /// Returns how much the writers of a cell must be slowed down; 1 is fully. The higher it is, the shorter
     /// are the pauses between flushes.
     #[must_use]
     pub fn storage_pressure(&self, cell: CellId) -> f32 {

@@ -209,7 +209,7 @@ mod tests {
         assert!(memtables.next_piece(Lsn(last.0 - 1)).is_none(), "a part of it is not synced");
 
         fill(&mut memtables, &mut lsns, BUDGET.memtables_bytes_max());
-        assert!(memtables.pressure() >= 1.0);
+        assert!(memtables.pressure() > 1.0, "the last delta went beyond the limit");
 
         let (mut rows_count, mut pieces_count) = (0, 0);
         while let Some(piece) = memtables.next_piece(last) {
