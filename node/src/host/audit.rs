@@ -91,7 +91,7 @@ impl Audit {
         // Requests of native clients are named by their connection and number.
         let name = name.unwrap_or_else(|| format!("{}/{}", of.0.0, of.1.0).into());
         let request = Some(&*name);
-        let by = if by.name.is_empty() { "operator" } else { &by.name };
+        let by = logged_name(&by);
         match (refusal(result), result, change) {
             (Some(error), _, _) => self.refused(now, by, request, error),
             (None, Ok(_), Some(change)) => info!(target: "audit", by, request, "{change}"),
@@ -103,9 +103,11 @@ impl Audit {
     /// Ends the requests of a client that has disconnected. Their changes are logged nevertheless.
     pub(super) fn gone(&mut self, connection: ConnectionId) {
         let all = (connection, RequestId(0))..=(connection, RequestId(u64::MAX));
-        for (_, AuditedRequest { by, change, .. }) in self.under_way.extract_if(all, |_, _| true) {
+        for (_, AuditedRequest { by, change, name }) in self.under_way.extract_if(all, |_, _| true) {
             if let Some(change) = change {
-                info!(target: "audit", by = by.name, "{change}; the client disconnected before the answer");
+                let by = logged_name(&by);
+                let request = name.as_deref();
+                info!(target: "audit", by, request, "{change}; the client disconnected before the answer");
             }
         }
     }
@@ -126,6 +128,10 @@ impl Audit {
             others => warn!(target: "audit", by, request, %error, others, "refused; earlier ones were only counted"),
         }
     }
+}
+
+fn logged_name(principal: &Principal) -> &str {
+    if principal.name.is_empty() { "operator" } else { &principal.name }
 }
 
 /// Returns the refusal in a result, if it is one. For a batch, this is the first refused item.

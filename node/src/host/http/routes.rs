@@ -119,7 +119,9 @@ async fn check_origin(State(site): State<Arc<Site>>, request: Request, next: Nex
         headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, PUT, POST, DELETE"));
         headers.insert(
             ACCESS_CONTROL_ALLOW_HEADERS,
-            HeaderValue::from_static("authorization, content-type, shoal-context, shoal-session, x-request-id"),
+            HeaderValue::from_static(
+                "authorization, content-type, last-event-id, shoal-context, shoal-session, traceparent, x-request-id",
+            ),
         );
     }
     response

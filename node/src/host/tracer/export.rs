@@ -58,7 +58,7 @@ async fn run(collector: Uri, name: String, zero_ns: u128, mut spans: mpsc::Recei
 
 async fn send(collector: &Uri, body: &Json) -> Result<(), Error> {
     let authority = collector.authority().ok_or("no host")?;
-    let stream = TcpStream::connect((authority.host(), authority.port_u16().unwrap_or(80))).await?;
+    let stream = TcpStream::connect(format!("{}:{}", authority.host(), authority.port_u16().unwrap_or(80))).await?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
     let path = format!("{}/v1/traces", collector.path().trim_end_matches('/'));
     let request = Request::post(path).header(HOST, authority.as_str()).header(CONTENT_TYPE, "application/json");

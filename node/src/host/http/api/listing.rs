@@ -89,7 +89,8 @@ async fn list_all(caller: &HttpCaller, info: &KeyspaceInfo, listing: &ListParame
         Some((index, rest)) => {
             (u16::from_be_bytes(*index), Some(Bytes::copy_from_slice(rest)).filter(|rest| !rest.is_empty()))
         }
-        None => (0, None),
+        None if begin.is_empty() => (0, None),
+        None => return Err(Problem::request("cursor: too short")),
     };
 
     let limit = listing.limit.unwrap_or(ROWS_COUNT);
@@ -97,7 +98,8 @@ async fn list_all(caller: &HttpCaller, info: &KeyspaceInfo, listing: &ListParame
     let mut bytes_count = 0;
     while partition < PARTITIONS_COUNT {
         let left = limit.saturating_sub(u32::try_from(all.rows.len()).unwrap_or(limit));
-        if left == 0 || bytes_count >= PAGE_BYTES_MAX {
+        // A limit of 0 is left to the scan, which treats it as it does for a collection.
+        if (left == 0 && !all.rows.is_empty()) || bytes_count >= PAGE_BYTES_MAX {
             all.cursor = Some([&partition.to_be_bytes(), inner.as_deref().unwrap_or_default()].concat().into());
             break;
         }
