@@ -383,8 +383,9 @@ impl Write {
     fn send(&mut self, cx: &mut StepContext<'_>, node: NodeId) {
         let role = match self.stand_ins.primary_of(node) {
             Some(target) => WriteRole::Hold { target },
-            None if self.is_unbound() && node != cx.around.me => WriteRole::Bind,
-            None if self.admitters.at() == Some(node) => WriteRole::Admit,
+            // While a slow replica may still bind the operation, a mint here could make it count twice.
+            None if self.is_unbound() && (node != cx.around.me || self.admitters.has_passed()) => WriteRole::Bind,
+            None if self.admitters.at().is_some() => WriteRole::Admit,
             None => WriteRole::Apply,
         };
         if matches!(role, WriteRole::Bind) {

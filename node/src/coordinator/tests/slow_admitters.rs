@@ -94,3 +94,22 @@ fn an_operation_that_was_never_bound_is_refused_and_not_unknown() {
     assert_eq!(scene.trace.matches("bound").count(), 1);
     assert_eq!(scene.trace.matches("apply").count(), 1, "node 2 takes back its dot: {}", scene.trace);
 }
+
+#[test]
+fn the_own_replica_does_not_mint_while_a_slow_one_may_still_bind() {
+    let mut scene = scene();
+    scene.start(operate());
+    scene.wait(200);
+    scene.wait(200);
+    assert_eq!(scene.trace.lines().last(), Some("ask 1 bind"), "{}", scene.trace);
+}
+
+#[test]
+fn a_slow_replica_that_is_asked_again_must_still_check_the_write() {
+    let mut scene = scene();
+    scene.start(write(None));
+    scene.wait(200);
+    scene.answer(2, PeerResponse::Refused(Refusal::UnknownView));
+    scene.wait(25);
+    assert_eq!(scene.trace.lines().last(), Some("ask 2 admit"), "{}", scene.trace);
+}

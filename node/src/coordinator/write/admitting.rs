@@ -81,7 +81,7 @@ impl Write {
         if self.stand_ins.primary_of(from).is_some() && refusal == Refusal::Full {
             self.stand_ins.note_full();
         }
-        self.is_unfit |= matches!(refusal, Refusal::Behind | Refusal::Malformed);
+        self.is_unfit |= matches!(refusal, Refusal::Behind | Refusal::Malformed | Refusal::Request(_));
         if self.admitters.close(from) {
             return Step::Pending;
         }
