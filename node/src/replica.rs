@@ -178,13 +178,15 @@ impl<T: Clone> Replica<T> {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let unleased = self.unleased.iter().map(|question| question.deadline + PAST);
-        self.slowed.next_deadline().into_iter().chain(self.watches.next_deadline()).chain(unleased).min()
+        let queues = [self.slowed.next_deadline(), self.watches.next_deadline(), self.parked.next_deadline()];
+        queues.into_iter().flatten().chain(unleased).min()
     }
 
     /// Sends the acks that were delayed to slow down writers, and ends watches and mints that have waited long
     /// enough.
     pub fn tick(&mut self, now: Now, out: &mut Vec<ReplicaEffect<T>>) {
         let expired = self.unleased.extract_if(.., |question| question.deadline < now.instant);
+        let expired = expired.chain(self.parked.take_expired(now.instant));
         out.extend(expired.map(|question| ReplicaEffect::Dropped { to: question.from }));
         for (lsn, ack) in self.slowed.due(now.instant) {
             self.leave_at(lsn, ack, out);

@@ -43,7 +43,7 @@ impl<T: Clone> Replica<T> {
 
         let prev = Dot { actor: dot.actor, n: visible.context().max(dot.actor) };
         let is_doubtful = self.refills.is_below_floor(key.partition(), prev);
-        if is_doubtful & operation.counter_path().is_some() {
+        if is_doubtful && operation.counter_path().is_some() {
             // The delta of a counter contains the store's new total. If an earlier total was lost, the new
             // one would be too small, and merges would ignore it. Another replica counts under an actor of
             // its own.

@@ -124,7 +124,7 @@ impl<T: Clone> Replica<T> {
         match served {
             Ok(()) => {}
             Err(Unserved::Expired) => out.push(ReplicaEffect::Dropped { to: question.from }),
-            Err(Unserved::Parked(key)) => self.parked.push(key, question),
+            Err(Unserved::Parked(key)) => self.parked.push(now.instant, key, question),
             Err(Unserved::Unleased) => self.unleased.push(question),
             Err(Unserved::Refused(refusal)) => out.push(refuse(question.from, refusal)),
         }

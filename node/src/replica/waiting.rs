@@ -4,9 +4,11 @@
 //! everything up to its lsn is synced.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use shoal_protocol::id::Lsn;
 use shoal_protocol::peer::ReplicaRequest;
+use shoal_protocol::time::Instant;
 
 use super::{Question, ReplicaEffect};
 use crate::storage::RowKey;
@@ -16,16 +18,18 @@ use crate::storage::RowKey;
 pub(crate) struct Parked<T> {
     by_key: BTreeMap<RowKey, Vec<Question<T>>>,
     count: usize,
+    sweep_at: Option<Instant>,
 }
 
 impl<T> Default for Parked<T> {
     fn default() -> Self {
-        Self { by_key: BTreeMap::new(), count: 0 }
+        Self { by_key: BTreeMap::new(), count: 0, sweep_at: None }
     }
 }
 
 impl<T> Parked<T> {
-    pub(crate) fn push(&mut self, key: RowKey, question: Question<T>) {
+    pub(crate) fn push(&mut self, now: Instant, key: RowKey, question: Question<T>) {
+        self.sweep_at.get_or_insert(now + SWEEP_EVERY);
         self.count += 1;
         self.by_key.entry(key).or_default().push(question);
     }
@@ -39,13 +43,31 @@ impl<T> Parked<T> {
 
     /// Removes and returns the requests that would write, of all keys.
     pub(crate) fn take_writes(&mut self) -> Vec<Question<T>> {
-        let is_write = |question: &mut Question<T>| {
-            matches!(question.request, ReplicaRequest::Admit { .. } | ReplicaRequest::Mint { .. })
-        };
-        let takes = |questions: &mut Vec<Question<T>>| questions.extract_if(.., is_write).collect::<Vec<_>>();
-        let writes: Vec<Question<T>> = self.by_key.values_mut().flat_map(takes).collect();
-        self.count -= writes.len();
-        writes
+        self.take_if(|question| matches!(question.request, ReplicaRequest::Admit { .. } | ReplicaRequest::Mint { .. }))
+    }
+
+    /// Removes and returns the requests that are past their deadline, because an author may never come back.
+    pub(crate) fn take_expired(&mut self, now: Instant) -> Vec<Question<T>> {
+        if self.sweep_at.is_none_or(|at| now < at) {
+            return Vec::new();
+        }
+        self.sweep_at = (self.count > 0).then(|| now + SWEEP_EVERY);
+        self.take_if(|question| question.deadline < now)
+    }
+
+    /// Returns when `take_expired` must be called next.
+    pub(crate) const fn next_deadline(&self) -> Option<Instant> {
+        self.sweep_at
+    }
+
+    fn take_if(&mut self, is_taken: impl Fn(&Question<T>) -> bool) -> Vec<Question<T>> {
+        let mut taken = Vec::new();
+        self.by_key.retain(|_, questions| {
+            taken.extend(questions.extract_if(.., |question| is_taken(question)));
+            !questions.is_empty()
+        });
+        self.count -= taken.len();
+        taken
     }
 
     pub(crate) fn take_all(&mut self) -> Vec<Question<T>> {
@@ -96,3 +118,6 @@ impl<T> Unsynced<T> {
         self.count
     }
 }
+
+/// Pause between two searches for expired requests. Guess: short compared with the usual deadlines.
+const SWEEP_EVERY: Duration = Duration::from_secs(1);
