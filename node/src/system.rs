@@ -37,6 +37,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::KeyspaceInfo;
+use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, NodeId, RequestId, ViewId};
 use shoal_protocol::layout::{Layout, NodeRole};
 use shoal_protocol::peer::StoreGeneration;
@@ -255,6 +256,15 @@ impl System {
     #[must_use]
     pub fn keyspace_by_name(&self, name: &KeyspaceName) -> Option<KeyspaceInfo> {
         self.copies.durable.keyspace_by_name(name)
+    }
+
+    /// Returns a keyspace as clients may see it.
+    ///
+    /// # Errors
+    /// `UnknownKeyspace`. `Unavailable`: this node has created the keyspace, and no majority holds it yet.
+    pub fn show_keyspace(&self, name: KeyspaceName) -> Result<KeyspaceInfo, RequestError> {
+        self.changes.check_established(&name, &self.copies.working)?;
+        self.keyspace_by_name(&name).ok_or(RequestError::UnknownKeyspace { name })
     }
 
     /// Returns whether this node established the keyspace and does not know yet that a majority holds it.

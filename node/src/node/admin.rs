@@ -3,7 +3,6 @@
 
 use shoal_protocol::client::{ClientResponse, KeyspaceRequest};
 use shoal_protocol::cluster::LayoutChange;
-use shoal_protocol::error::RequestError;
 use shoal_protocol::time::Now;
 
 use super::calls::Owner;
@@ -26,13 +25,11 @@ impl Node {
             KeyspaceRequest::Set { name, change } => KeyspaceCommand::Set { name, change },
             KeyspaceRequest::Drop { name } => KeyspaceCommand::Drop { name },
             KeyspaceRequest::Show { name } => {
-                let found = self
-                    .cluster
-                    .system
-                    .keyspace_by_name(&name)
-                    .filter(|info| !self.cluster.system.is_spreading(info.id));
-                let answer = found.map(ClientResponse::Keyspace).ok_or(RequestError::UnknownKeyspace { name });
-                return clients::answer(tag, answer, out);
+                return clients::answer(
+                    tag,
+                    self.cluster.system.show_keyspace(name).map(ClientResponse::Keyspace),
+                    out,
+                );
             }
             KeyspaceRequest::List => {
                 return clients::answer(tag, Ok(ClientResponse::Keyspaces(self.keyspaces_for(&rights))), out);

@@ -260,6 +260,18 @@ impl Changes {
         self.pending.iter().any(|pending| pending.info.id == id && matches!(pending.step, ChangeStage::Establish))
     }
 
+    /// Fails while this store waits for a majority to hold a new keyspace of this name. The keyspace can still be lost,
+    /// but it is not absent, either.
+    pub(super) fn check_established(&self, name: &KeyspaceName, state: &SystemState) -> Result<(), RequestError> {
+        let spreading = self
+            .pending
+            .iter()
+            .find(|pending| pending.info.name == *name && matches!(pending.step, ChangeStage::Establish));
+        let Some(pending) = spreading else { return Ok(()) };
+        let (stored, needed) = state.majority(&pending.stored);
+        Err(RequestError::Unavailable { replied: saturating_u8(stored), needed: saturating_u8(needed) })
+    }
+
     fn create(
         &self,
         name: KeyspaceName,

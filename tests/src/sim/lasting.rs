@@ -139,7 +139,7 @@ impl Sim {
         for _ in 0..TRIES_MAX {
             last = self.ask(node, request.clone(), Duration::from_secs(2));
             match &last {
-                Some(Err(error)) if error.is_retryable() => {}
+                Some(Err(error)) if error.is_retryable() => self.run_for(RETRY_PAUSE),
                 None => {}
                 Some(_) => return last,
             }
@@ -164,3 +164,5 @@ type Answer = Option<Result<ClientResponse, RequestError>>;
 const TOGETHER_MAX: Duration = Duration::from_secs(12);
 /// Attempts for one request, each with its own deadline.
 const TRIES_MAX: usize = 4;
+/// Pause after a refusal that a client would retry.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
