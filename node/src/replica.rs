@@ -19,6 +19,7 @@ mod refills;
 mod repaired;
 mod serving;
 mod slowed;
+mod surplus;
 mod waiting;
 mod watching;
 
@@ -40,6 +41,7 @@ use self::authors::Authors;
 pub(crate) use self::refills::REFILLS_BLOB;
 use self::refills::Refills;
 use self::slowed::Slowed;
+use self::surplus::Surplus;
 use self::waiting::{Parked, Unsynced};
 use self::watching::WatchAskers;
 use crate::storage::{
@@ -108,6 +110,7 @@ pub struct Replica<T> {
     hlc: Hlc,
     refills: Refills,
     authors: Authors,
+    surplus: Surplus,
     repaired: Repaired,
     writes_near_limits: u64,
     parked: Parked<T>,
@@ -134,6 +137,7 @@ impl<T: Clone> Replica<T> {
             hlc: Hlc::default(),
             refills: Refills::open(refills)?,
             authors: Authors::new(process),
+            surplus: Surplus::default(),
             repaired: Repaired::default(),
             writes_near_limits: 0,
             parked: Parked::default(),

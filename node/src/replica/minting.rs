@@ -54,6 +54,7 @@ impl<T: Clone> Replica<T> {
         let delta = bound(operation, observed, visible, Mint { dot, prev, hlc, total: None })?;
         check(visible, &delta, &self.limits, cx.now.wall)?;
         self.check_space(&delta)?;
+        self.surplus.admit(cx.now.instant, delta.weight().saturating_sub(operation.bytes_count()))?;
 
         let bytes = delta.encode();
         let lsn = self.store.apply(key, &delta, bytes.clone(), &mut self.store_effects);
@@ -86,6 +87,7 @@ impl<T: Clone> Replica<T> {
         let delta = bound(operation, observed, visible, Mint { dot, prev, hlc, total: None })?;
         check(visible, &delta, &self.limits, cx.now.wall)?;
         self.check_space(&delta)?;
+        self.surplus.admit(cx.now.instant, delta.weight().saturating_sub(operation.bytes_count()))?;
 
         self.authors.leaves(cx.now.instant, key, dot);
         let response = PeerResponse::Bound { delta: delta.encode(), author: dot.actor };
