@@ -136,7 +136,7 @@ pub fn admit(current: &Object, delta: &Object, limits: &Limits, wall: WallTime) 
     admission.gone(&current.body)?;
     admission.body(&current.body, &delta.body, &mut Vec::new())?;
     let fits = current.weight() + delta.weight() <= limits.object_bytes_max
-        && current.gone.weight() + delta.gone.weight() <= limits.object_bytes_max / GONE_DIVISOR
+        && current.gone.reserved_weight() + delta.gone.reserved_weight() <= limits.object_bytes_max / GONE_DIVISOR
         && current.context.ranges_count() + delta.context.ranges_count() <= limits.session_actors_max
         && current.context.all_gaps_count() + delta.context.all_gaps_count() <= limits.gaps_max;
     if fits { Ok(()) } else { admit_joined(current, delta, limits) }
@@ -159,9 +159,10 @@ fn admit_joined(current: &Object, delta: &Object, limits: &Limits) -> Result<(),
     }
 
     // No delete frees what is gone, so it must not take the room of the content.
-    let bytes = current.gone.weight() - current.gone.touched(&delta.gone).weight() + joined.gone.weight();
+    let before = current.gone.reserved_weight();
+    let bytes = before - current.gone.touched(&delta.gone).reserved_weight() + joined.gone.reserved_weight();
     let bytes_max = limits.object_bytes_max / GONE_DIVISOR;
-    if bytes > with_reserve(bytes_max) && bytes > current.gone.weight() {
+    if bytes > with_reserve(bytes_max) && bytes > before {
         return Err(AdmitError::TooManyRemovals { bytes, bytes_max });
     }
 
@@ -611,5 +612,26 @@ mod tests {
         decoded.detach();
         assert!(frame.is_unique());
         assert_eq!([merged.encode(), decoded.encode()], [frame.clone(), frame]);
+    }
+
+    #[test]
+    fn gaps_that_split_the_waiting_removals_do_not_make_an_object_huge() {
+        let limits = Limits { object_bytes_max: 128 << 10, ..Limits::default() };
+        let mut missing = Context::default();
+        missing.insert_range(Actor::session(20_000, 1), 0, 1_000);
+        let missing = Object::of_context(missing);
+        let removals =
+            (1..1_000).map(|n| delta(2, n, &Operation::SetRemove { element: Element::Int(n as i64) }, &missing));
+        let gaps = (1..64).map(|n| delta(1, 2 * n, &Operation::Disable, &Object::default()));
+
+        let mut object = Object::default();
+        for write in removals.chain(gaps) {
+            if admit(&object, &write, &limits, WallTime(0)).is_ok() {
+                object.merge_into(&write);
+            }
+        }
+        let settled = Object::decode(&object.encode()).unwrap();
+        assert!(settled.context().all_gaps_count() > 60);
+        assert!(settled.weight() <= 2 * limits.object_bytes_max, "{}", settled.weight());
     }
 }

@@ -39,6 +39,8 @@ pub(crate) enum Part {
 pub(crate) struct Gone {
     spots: SortedMap<Spot, Context>,
     weight: usize,
+    /// Ranges in all contexts together.
+    ranges_count: usize,
     /// Merges since it was settled.
     merges_count: usize,
 }
@@ -63,7 +65,9 @@ impl Gone {
     pub(crate) fn add(&mut self, spot: &Spot, context: &Context) {
         let known = self.spots.or_default(spot);
         let before = if known.is_empty() { 0 } else { spot.weight(known) };
+        self.ranges_count -= known.ranges_count();
         known.join(context);
+        self.ranges_count += known.ranges_count();
         self.weight = self.weight + spot.weight(known) - before;
     }
 
@@ -89,6 +93,7 @@ impl Gone {
             !context.is_empty()
         });
         self.weight = self.iter().map(|(spot, context)| spot.weight(context)).sum();
+        self.ranges_count = self.iter().map(|(_, context)| context.ranges_count()).sum();
         self.merges_count = 0;
     }
 
@@ -171,6 +176,12 @@ impl Gone {
     pub(crate) const fn weight(&self) -> usize {
         self.weight
     }
+
+    /// Returns the weight with room for growth. When the object sees writes in the middle of a range, settling splits
+    /// that range at every spot.
+    pub(crate) const fn reserved_weight(&self) -> usize {
+        self.weight + SPLIT_WEIGHT * self.ranges_count
+    }
 }
 
 impl PartialEq for Gone {
@@ -205,6 +216,8 @@ impl Part {
 const NAME_WEIGHT: usize = 24;
 /// Bytes of a spot and a context without their content.
 const SPOT_WEIGHT: usize = 128;
+/// Bytes reserved for the pieces of one range: a third of what they take if their actor has 64 gaps.
+const SPLIT_WEIGHT: usize = 512;
 /// Up to this weight, every merge settles all. Guess: it takes some 10 us.
 const LIGHT_WEIGHT_MAX: usize = 8 << 10;
 /// Above it, all is settled after one merge for each so many bytes. Guess: this adds less than a microsecond to each.
