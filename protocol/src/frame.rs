@@ -85,6 +85,8 @@ pub enum FrameError {
 #[derive(Debug)]
 pub struct FrameReader {
     buffered: BytesMut,
+    /// Whether `buffered` still has the memory of a long frame.
+    is_oversized: bool,
     bytes_max: u32,
 }
 
@@ -92,7 +94,7 @@ impl FrameReader {
     /// Creates a reader that refuses frames longer than `bytes_max`.
     #[must_use]
     pub fn new(bytes_max: u32) -> Self {
-        Self { buffered: BytesMut::new(), bytes_max }
+        Self { buffered: BytesMut::new(), is_oversized: false, bytes_max }
     }
 
     /// Returns the buffer for received data.
@@ -111,8 +113,10 @@ impl FrameReader {
     /// # Errors
     /// The data is not a valid sequence of frames. The connection must end.
     pub fn next_frame(&mut self) -> Result<Option<Frame>, FrameError> {
-        let Some(header) = self.buffered.first_chunk::<4>() else { return Ok(None) };
-        let bytes = u32::from_be_bytes(*header);
+        let Some(bytes) = self.announced() else {
+            self.shrink();
+            return Ok(None);
+        };
         if bytes > self.bytes_max {
             return Err(FrameError::TooLong { bytes, bytes_max: self.bytes_max });
         }
@@ -122,17 +126,26 @@ impl FrameReader {
 
         let whole = 4 + bytes as usize;
         if self.buffered.len() < whole {
+            self.shrink();
             // Reserve no more than has arrived so far, because the announced data may never arrive.
             self.buffered.reserve((whole - self.buffered.len()).min(self.buffered.len()));
             return Ok(None);
         }
 
+        self.is_oversized |= whole > KEPT_BYTES_MAX;
         let mut frame = self.buffered.split_to(whole).freeze();
         frame.advance(4);
         let kind = frame.get_u8();
         let kind = FrameKind::from_number(kind).ok_or(FrameError::UnknownKind { kind })?;
         let request = RequestId(frame.get_u64());
         Ok(Some(Frame { kind, request, body: frame }))
+    }
+
+    /// Gives up the memory of long frames before the reader waits. An idle connection would keep it for ever.
+    fn shrink(&mut self) {
+        if std::mem::take(&mut self.is_oversized) {
+            self.buffered = BytesMut::from(&self.buffered[..]);
+        }
     }
 }
 
@@ -151,6 +164,8 @@ pub fn write_frame(out: &mut BytesMut, kind: FrameKind, request: RequestId, body
 }
 
 const HEADER_BYTES: u32 = 9;
+/// The memory of a frame of up to this size is used again for the next ones.
+const KEPT_BYTES_MAX: usize = 16 << 10;
 
 /// Code for closing a connection normally. The goodbye frame has the reason.
 pub const CLOSE_DONE: u32 = 0;
@@ -201,5 +216,18 @@ mod tests {
         assert_eq!(read(&[0, 0, 0, 8]), Err(FrameError::TooShort { bytes: 8 }));
         assert_eq!(read(&[0, 0, 0, 9, 77, 0, 0, 0, 0, 0, 0, 0, 0]), Err(FrameError::UnknownKind { kind: 77 }));
         assert_eq!(read(&[0, 0]), Ok(None));
+    }
+
+    #[test]
+    fn a_waiting_reader_does_not_keep_the_memory_of_a_long_frame() {
+        for begun in [0, 6] {
+            let mut reader = FrameReader::new(CLIENT_FRAME_BYTES_MAX);
+            reader.buffer().extend_from_slice(&frame(&vec![0; 1 << 20]));
+            reader.buffer().extend_from_slice(&frame(b"next")[..begun]);
+            let long = reader.next_frame().unwrap().unwrap();
+            assert_eq!(reader.next_frame(), Ok(None));
+            assert!(long.body.is_unique());
+            assert_eq!(reader.buffer().len(), begun);
+        }
     }
 }

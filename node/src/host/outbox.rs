@@ -295,6 +295,10 @@ impl Outbox {
 
     /// Writes queued data until the connection ends.
     pub(super) async fn drain_into<W: AsyncWrite + Unpin>(&self, writer: &mut W) -> LinkEnd {
+        let spare_bytes_max = match self.side {
+            RemoteKind::Client => CLIENT_SPARE_BYTES_MAX,
+            RemoteKind::Peer => SPARE_BYTES_MAX,
+        };
         let mut chunk = BytesMut::new();
         loop {
             let ending = self.swap(&mut chunk);
@@ -307,7 +311,7 @@ impl Outbox {
                 inner.waits(left);
                 drop(inner);
                 chunk.clear();
-                if chunk.capacity() > SPARE_BYTES_MAX {
+                if chunk.capacity() > spare_bytes_max {
                     chunk = BytesMut::new();
                 }
             } else if ending {
@@ -360,6 +364,8 @@ const PEER_OUTBOXES: usize = 4;
 /// A buffer with more bytes than this is released after use. Otherwise many connections would each keep a buffer
 /// for their largest answer.
 const SPARE_BYTES_MAX: usize = 1 << 20;
+/// The same for a client, of which a node has thousands.
+const CLIENT_SPARE_BYTES_MAX: usize = 16 << 10;
 
 #[cfg(test)]
 mod tests {
