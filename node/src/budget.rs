@@ -42,6 +42,23 @@ pub struct Hold {
     bytes: usize,
 }
 
+/// A request that counts for its account until this value is dropped.
+#[derive(Debug)]
+pub(crate) struct CountedRequest(Account);
+
+impl CountedRequest {
+    pub(crate) fn new(account: &Account) -> Self {
+        account.began(false);
+        Self(account.clone())
+    }
+}
+
+impl Drop for CountedRequest {
+    fn drop(&mut self) {
+        self.0.ended(false);
+    }
+}
+
 /// Whether a holder with `own` bytes of a pool may take `more`, when `taken` bytes are in use in total.
 ///
 /// An empty pool admits any size, so that a limit below the size of one request delays the request but never

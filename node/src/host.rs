@@ -38,6 +38,7 @@ pub(crate) mod private_files;
 mod rates;
 pub(crate) mod record;
 mod renewal;
+mod request_size;
 pub mod secret;
 mod server;
 mod slots;

@@ -187,7 +187,7 @@ impl<T: Copy> Backlog<T> {
 /// Returns the cost of starting a request: 1 for a short one.
 fn cost(request: &DataRequest) -> usize {
     let bytes_per_cost = if matches!(request, DataRequest::Write(_)) { DELTA_BYTES_PER_COST } else { BYTES_PER_COST };
-    1 + request.written_bytes() / bytes_per_cost
+    1 + request.written_bytes() / bytes_per_cost + request.context_bytes() / DELTA_BYTES_PER_COST
 }
 
 /// Cost of the requests that one turn may start. They take about a millisecond, measured with gets and small
@@ -196,7 +196,7 @@ const TURN_COST: usize = 32;
 /// Bytes of a value that cost as much as a short request. Guess: half of what was measured, because replicas
 /// read them, too.
 const BYTES_PER_COST: usize = 16 << 10;
-/// The same for a delta, which may consist of many small parts. Measured with maps of counters.
+/// The same for a delta or a context, which may consist of many small parts. Measured with maps of counters.
 const DELTA_BYTES_PER_COST: usize = 1 << 10;
 /// Time of the event loop after which a client has to pause. A short request takes a fiftieth of it.
 const LONG: Duration = Duration::from_millis(2);

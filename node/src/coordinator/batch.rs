@@ -7,7 +7,7 @@
 use shoal_protocol::client::ClientResponse;
 use shoal_protocol::error::RequestError;
 
-use super::size::bytes_of;
+use super::size::result_bytes;
 use super::{Step, StepContext};
 
 /// The results of a batch so far.
@@ -33,9 +33,9 @@ impl Batch {
         index: usize,
         mut result: Result<ClientResponse, RequestError>,
     ) -> Step {
-        let (bytes, max) = (result.as_ref().map_or(0, bytes_of), ANSWERS_COUNT * cx.answer_bytes_max);
+        let (bytes, max) = (result_bytes(&result), ANSWERS_COUNT * cx.answer_bytes_max);
         // The client must learn the result of a write, also from a full answer.
-        let is_read = matches!(result, Ok(ClientResponse::Got(_)));
+        let is_read = bytes > 0 && !matches!(result, Ok(ClientResponse::Written(_)));
         if is_read && self.bytes > 0 && self.bytes + bytes > max {
             let (actual, max) = ((self.bytes + bytes) as u64, max as u64);
             let error = RequestError::Limit { limit: "batch_answer".into(), actual, max };

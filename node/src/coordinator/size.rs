@@ -1,6 +1,7 @@
 //! Counts the memory of answers against the client's share.
 
 use shoal_protocol::client::{ClientResponse, Row};
+use shoal_protocol::error::RequestError;
 
 use super::op::Op;
 use super::overloaded;
@@ -12,8 +13,8 @@ use crate::budget::Hold;
 pub(super) fn hold(held: &mut Hold, op: &Op, step: Step) -> (Step, bool) {
     let needed = match &step {
         Step::Pending => op.held_bytes(),
-        Step::Answer(Ok(response)) => bytes_of(response),
-        Step::Answer(Err(_)) => return (step, false),
+        Step::Answer(result) if result.is_ok() || result_bytes(result) > 0 => result_bytes(result),
+        Step::Answer(_) => return (step, false),
     };
     match op {
         // Never refused: there was room for each item, and the client must learn the results of its writes.
@@ -31,12 +32,20 @@ pub(super) fn hold(held: &mut Hold, op: &Op, step: Step) -> (Step, bool) {
 }
 
 /// Returns the approximate size of the objects and contexts in an answer.
-pub(super) fn bytes_of(response: &ClientResponse) -> usize {
+pub(super) fn result_bytes(result: &Result<ClientResponse, RequestError>) -> usize {
+    match result {
+        Ok(response) => bytes_of(response),
+        Err(RequestError::Stale { object } | RequestError::ContextLost { object }) => object.len(),
+        Err(_) => 0,
+    }
+}
+
+fn bytes_of(response: &ClientResponse) -> usize {
     match response {
         ClientResponse::Got(got) => got.object.len(),
         ClientResponse::Page(page) => rows_bytes(&page.rows),
         ClientResponse::Changes(changes) => rows_bytes(&changes.rows),
-        ClientResponse::Batch(results) => results.iter().flatten().map(bytes_of).sum(),
+        ClientResponse::Batch(results) => results.iter().map(result_bytes).sum(),
         ClientResponse::Written(written) => written.context.0.len(),
         ClientResponse::Keyspace(_)
         | ClientResponse::Keyspaces(_)

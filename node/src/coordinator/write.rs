@@ -79,6 +79,7 @@ impl Write {
     /// Creates a write from a delta that the session of the client's connection has bound.
     pub(crate) fn bound(around: ClusterView<'_>, session: Actor, write: client::Write) -> Result<Self, RequestError> {
         let info = validate::keyspace(around, write.place.keyspace)?;
+        write.check_contexts()?;
         let delta = validate::delta(around, session, &write.place, &write.delta, &write.contexts)?;
         let wanted = validate::Wanted { w: write.w, quorum: write.quorum };
         let mut op = Self::new(around, info, write.place, wanted, Payload::Bound { delta: write.delta })?;

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use shoal_protocol::client::{ClientCall, ClientHello, ClientRequest, ClientResponse, ClusterRequest, check_batch};
+use shoal_protocol::client::{ClientCall, ClientHello, ClientRequest, ClientResponse, ClusterRequest};
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::{CLIENT_FRAME_BYTES_MAX, Frame, FrameError, FrameKind, FrameReader, PEER_FRAME_BYTES_MAX};
@@ -27,6 +27,7 @@ use super::connection_limit::ConnectionPermit;
 use super::event::{Event, EventSender};
 use super::load::{RemoteKind, is_long, take_long};
 use super::outbox::{Admission, FrameTooLong, LinkEnd, Outbox};
+use super::request_size::{check_size, list_bytes};
 use super::tls::PeerIdentity;
 use crate::node::{Caller, ConnectionId, Input, LinkId};
 
@@ -233,6 +234,10 @@ async fn take_client_call(
                 outbox.settle(request);
                 return refuse(error);
             }
+            if !outbox.enlarge(request, list_bytes(&call.request)) {
+                outbox.settle(request);
+                return refuse(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS });
+            }
             let caller = caller.clone();
             sender.send(Event::Input(Input::ClientCall { connection, request, caller, call })).await
         }
@@ -243,19 +248,6 @@ async fn take_client_call(
             } else {
                 RequestError::BadRequest { reason: error.to_string() }
             })
-        }
-    }
-}
-
-/// Checks the size of a request before it is queued for the event loop.
-fn check_size(request: &ClientRequest, bytes: usize) -> Result<(), RequestError> {
-    match request {
-        // Decoded items take far more memory than their bytes.
-        ClientRequest::Batch(items) => check_batch(items),
-        ClientRequest::Data(_) => Ok(()),
-        // These requests must be short: they do not wait for their client's turn, and the audit log quotes them.
-        ClientRequest::Keyspace(_) | ClientRequest::Cluster(_) | ClientRequest::Access(_) => {
-            if bytes <= COMMAND_BYTES_MAX as usize { Ok(()) } else { Err(frame_limit(bytes as u64, COMMAND_BYTES_MAX)) }
         }
     }
 }
@@ -418,8 +410,6 @@ const CLIENT_HELLO_BYTES_MAX: u32 = 64 << 10;
 /// Longest hello of a node, in bytes. With two lists of 16 addresses of up to 261 bytes it has fewer than
 /// 10,000.
 pub(super) const PEER_HELLO_BYTES_MAX: u32 = 64 << 10;
-/// Longest request that is not about data, in bytes. Guess: a credential with many long grants.
-const COMMAND_BYTES_MAX: u32 = 128 << 10;
 /// Buffer space reserved before each read, in bytes. Guess: a few full packets.
 const READ_BYTES: usize = 64 << 10;
 /// Longest request for the status, in bytes. While the node is at a limit, longer requests are not decoded.

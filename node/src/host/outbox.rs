@@ -192,6 +192,21 @@ impl Outbox {
         Admission::Admitted
     }
 
+    /// Counts `more` bytes for an open request of a client. Returns whether its share has room for them.
+    pub(super) fn enlarge(&self, request: RequestId, more: usize) -> bool {
+        if more == 0 {
+            return true;
+        }
+        let inner = &mut *self.inner.borrow_mut();
+        let (Some(share), Some(bytes)) = (&mut inner.share, inner.in_flight.get_mut(&request)) else { return true };
+        let has_room = share.requests.grow_to(inner.in_flight_bytes + more);
+        if has_room {
+            *bytes += more;
+            inner.in_flight_bytes += more;
+        }
+        has_room
+    }
+
     /// Removes an answered request from the open ones.
     pub(super) fn settle(&self, request: RequestId) {
         let mut inner = self.inner.borrow_mut();
@@ -390,6 +405,18 @@ mod tests {
         assert_eq!(outbox.admit(RequestId(3), 0), Admission::Overloaded);
         outbox.settle(RequestId(1));
         assert_eq!(outbox.admit(RequestId(3), 60), Admission::Admitted);
+    }
+
+    #[test]
+    fn the_memory_of_a_decoded_request_counts_until_its_answer() {
+        let budget = Budget::new(1_000);
+        let outbox = outbox();
+        outbox.bill(&budget.account("ada"));
+        assert_eq!(outbox.admit(RequestId(1), 10), Admission::Admitted);
+        assert!(outbox.enlarge(RequestId(1), 600) && !outbox.enlarge(RequestId(1), 600));
+        assert_eq!(budget.held(), 610);
+        outbox.settle(RequestId(1));
+        assert_eq!(budget.held(), 0);
     }
 
     #[test]

@@ -24,6 +24,7 @@ use shoal_protocol::time::{Instant, Now};
 
 use super::calls::{Owner, PeerAnswer};
 use super::{ClientTag, Effect, Node, clients};
+use crate::budget::CountedRequest;
 use crate::coordinator::Call;
 use crate::ring::Ring;
 use crate::system::SystemInput;
@@ -33,6 +34,7 @@ use crate::system::SystemInput;
 struct Lookup {
     tag: ClientTag,
     call: Call<ClientRequest>,
+    _counted: CountedRequest,
 }
 
 impl Lookup {
@@ -132,7 +134,7 @@ impl Node {
     /// Lets a request wait until other nodes were asked about the keyspaces that it names.
     pub(super) fn look_up(&mut self, now: Now, tag: ClientTag, call: Call<ClientRequest>, out: &mut Vec<Effect>) {
         let deadline = call.deadline;
-        self.clients.lookups.next.push(Lookup { tag, call });
+        self.clients.lookups.next.push(Lookup { tag, _counted: CountedRequest::new(&call.account), call });
         match &mut self.clients.lookups.round {
             Some(round) => round.look_at = round.look_at.min(deadline),
             None => self.advance_lookups(now, out),

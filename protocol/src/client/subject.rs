@@ -3,6 +3,7 @@
 use super::{BATCH_COUNT_MAX, BatchItem, ClientRequest, DataRequest, ScanScope, Write};
 use crate::access::Right;
 use crate::address::Place;
+use crate::causality::EncodedContext;
 use crate::error::RequestError;
 use crate::id::KeyspaceId;
 use crate::object::{Conflict, Object};
@@ -56,6 +57,17 @@ impl DataRequest {
         }
     }
 
+    /// Returns the bytes of the contexts that the request presents.
+    #[must_use]
+    pub fn context_bytes(&self) -> usize {
+        match self {
+            Self::Get(get) => bytes_of(get.min_ctx.as_slice()),
+            Self::Write(write) => bytes_of(&write.contexts),
+            Self::Operate(operate) => bytes_of(operate.context.as_slice()),
+            Self::Scan(_) | Self::Watch(_) => 0,
+        }
+    }
+
     /// Returns the data that the request concerns.
     #[must_use]
     pub fn subject(&self) -> Subject<'_> {
@@ -104,6 +116,20 @@ impl BatchItem {
 }
 
 impl Write {
+    /// Checks the number and the size of the contexts, because a node must open each one.
+    ///
+    /// # Errors
+    /// `Limit`.
+    pub fn check_contexts(&self) -> Result<(), RequestError> {
+        for (actual, max) in [(self.contexts.len(), CONTEXTS_COUNT_MAX), (bytes_of(&self.contexts), CONTEXTS_BYTES_MAX)]
+        {
+            if actual > max {
+                return Err(RequestError::Limit { limit: "contexts".into(), actual: actual as u64, max: max as u64 });
+            }
+        }
+        Ok(())
+    }
+
     fn brings_content(&self) -> bool {
         // At time 0 no value has expired. A delta that cannot be read is refused in any case.
         self.delta.len() > REMOVAL_BYTES_MAX
@@ -111,6 +137,14 @@ impl Write {
     }
 }
 
+fn bytes_of(contexts: &[EncodedContext]) -> usize {
+    contexts.iter().map(|context| context.0.len()).sum()
+}
+
+/// Most contexts of one write. A native client presents one, and a browser a few.
+const CONTEXTS_COUNT_MAX: usize = 64;
+/// Most bytes of these contexts together: more than 16 of the largest ones have.
+const CONTEXTS_BYTES_MAX: usize = 1 << 20;
 /// A longer delta takes space, even if it only removes content. The largest contexts have 57 KB.
 const REMOVAL_BYTES_MAX: usize = 64 << 10;
 

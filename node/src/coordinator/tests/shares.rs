@@ -269,3 +269,10 @@ fn the_pauses_for_several_costly_inputs_add_up() {
     };
     assert_eq!(pause_after(3), 3 * pause_after(1));
 }
+
+#[test]
+fn a_write_with_too_many_contexts_is_refused_before_they_are_opened() {
+    let BatchItem::Write(mut write) = write(None) else { unreachable!("made as a write") };
+    write.contexts = vec![EncodedContext(Bytes::new()); 1_000];
+    assert_eq!(refused(DataRequest::Write(write)), "limit");
+}

@@ -3,6 +3,7 @@
 
 use axum::Json;
 use axum::http::Uri;
+use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 use shoal_protocol::access::Right;
 use shoal_protocol::client::{ClientRequest, ClientResponse, ClusterRequest};
@@ -51,16 +52,17 @@ pub(super) async fn collections(caller: HttpCaller) -> Result<Json<Value>, Probl
     Ok(Json(json!({ "hottest": hottest.collect::<Vec<_>>(), "largest": largest.collect::<Vec<_>>() })))
 }
 
-pub(super) async fn explain(caller: HttpCaller, uri: Uri) -> Result<Json<Value>, Problem> {
+pub(super) async fn explain(caller: HttpCaller, uri: Uri) -> Result<Response, Problem> {
     let AddressedObject { address, place, .. } = AddressedObject::find(&caller, path(&uri)).await?;
     let answer = caller.ask(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::Explain { place })).await?;
     let ClientResponse::Explained(explanation) = answer else { return Err(Problem::senseless()) };
     // A caller that can read the key may lack the right to see the writes that nodes owe each other.
     let repair = views(&caller).await.unwrap_or_default();
-    let document = move || ExplainedKey::of(&explanation, &repair).map(|known| known.document(&address));
+    let document =
+        move || ExplainedKey::of(&explanation, &repair).map(|known| Json(known.document(&address)).into_response());
     // The size of the explanation does not show how many writes must be compared, so it always runs on
     // another thread.
-    Ok(Json(caller.beside(usize::MAX, document).await?.map_err(Problem::damaged)?))
+    caller.beside(usize::MAX, document).await?.map_err(Problem::damaged)
 }
 
 async fn views(caller: &HttpCaller) -> Result<Vec<RepairView>, Problem> {
