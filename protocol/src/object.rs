@@ -201,6 +201,13 @@ impl Object {
         }
     }
 
+    /// Returns whether the encoding would be far larger than the object. This happens to deltas that were joined
+    /// without their row, if they have many removals and many gaps.
+    #[must_use]
+    pub fn swells_when_encoded(&self) -> bool {
+        !self.gone.settles_within(&self.context, ENCODED_SPLITS_MAX)
+    }
+
     /// Returns what is gone without what this object has seen.
     fn settled_gone(&self) -> Cow<'_, Gone> {
         if self.gone.is_light() {
@@ -301,6 +308,9 @@ pub fn merge(a: &Object, b: &Object) -> Object {
 
 /// Estimated size of one range of a context in bytes: an actor and two bounds.
 const CONTEXT_RANGE_WEIGHT: usize = 24;
+
+/// Most ranges that encoding adds to an ordinary object. Guess: they take a few milliseconds.
+const ENCODED_SPLITS_MAX: usize = 16 << 10;
 
 /// Weight up to which a removal counts as small, in bytes.
 const SMALL_REMOVAL_BYTES_MAX: usize = 4 << 10;

@@ -17,7 +17,7 @@ use super::effect::{
     FeedId, FeedRequest, Ingest, IngestId, ReadEffect, RepairEvent, RowsEffect, ScanId, ScanRequest, StoreEffect,
     StoreEvent,
 };
-use super::feed::join_feed;
+use super::feed::{FeedContent, join_feed};
 use super::hint::all_hints;
 use super::key::{Extent, RowKey};
 use super::rowset::{FeedRows, IngestRow, WriteVolume};
@@ -167,7 +167,8 @@ impl Store {
             return;
         }
         self.memtables.put_in_order(request.partition);
-        let page = join_feed(request, read, self.memtables.tables(), self.feed_limit());
+        let content = if self.watches.is_reading(id) { FeedContent::Keys } else { FeedContent::Objects };
+        let page = join_feed(request, read, self.memtables.tables(), self.feed_limit(), content);
         self.feeds.finish(id);
         if !page.damaged.is_empty() {
             events.push(StoreEvent::Damaged { keys: page.damaged.clone() });

@@ -10,7 +10,9 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use bytes::Bytes;
 use shoal_protocol::id::Lsn;
+use shoal_protocol::object::Object;
 
 use super::effect::{FeedId, FeedPage, FeedRequest};
 use super::key::RowKey;
@@ -47,8 +49,22 @@ impl Feeds {
     }
 }
 
+/// What the reader of a page needs of each change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FeedContent {
+    Objects,
+    /// Only the key and the lsn. The object may be left empty.
+    Keys,
+}
+
 /// Builds the page from `read` and the memtables, with changes up to `limit`.
-pub(super) fn join_feed(request: &FeedRequest, read: FeedRows, memtables: Parts<&Memtable>, limit: Lsn) -> FeedPage {
+pub(super) fn join_feed(
+    request: &FeedRequest,
+    read: FeedRows,
+    memtables: Parts<&Memtable>,
+    limit: Lsn,
+    content: FeedContent,
+) -> FeedPage {
     // If the page of rows is unfinished, later rows were not read yet.
     let horizon = if read.finished { limit } else { read.through.min(limit) };
     let mut changes: BTreeMap<Lsn, FeedChange<'_>> = BTreeMap::new();
@@ -69,7 +85,21 @@ pub(super) fn join_feed(request: &FeedRequest, read: FeedRows, memtables: Parts<
             page.finished = false;
             break;
         }
-        let change = change.encode();
+        let change = match change {
+            FeedChange::Row(change) => change.clone(),
+            FeedChange::Held(key, entry) => {
+                let object = if content == FeedContent::Keys {
+                    Bytes::new()
+                } else if entry.swells_when_encoded() {
+                    // The reader must compare digests, which gets it the whole object.
+                    page.floor = page.floor.max(entry.lsn);
+                    Object::default().encode()
+                } else {
+                    entry.encoded().into_owned().into()
+                };
+                FeedRow { key: (*key).clone(), lsn: entry.lsn, object }
+            }
+        };
         bytes += change.object.len();
         page.changes.push(change);
     }
@@ -84,15 +114,4 @@ pub(super) fn join_feed(request: &FeedRequest, read: FeedRows, memtables: Parts<
 enum FeedChange<'a> {
     Row(FeedRow),
     Held(&'a RowKey, &'a MemtableEntry),
-}
-
-impl FeedChange<'_> {
-    fn encode(&self) -> FeedRow {
-        match self {
-            Self::Row(change) => change.clone(),
-            Self::Held(key, entry) => {
-                FeedRow { key: (*key).clone(), lsn: entry.lsn, object: entry.encoded().into_owned().into() }
-            }
-        }
-    }
 }

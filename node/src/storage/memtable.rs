@@ -210,6 +210,11 @@ impl MemtableEntry {
         }
     }
 
+    /// Returns whether the entry is too large to be encoded without its row.
+    pub(super) fn swells_when_encoded(&self) -> bool {
+        matches!(&self.held, EntryForm::Decoded(object) if object.swells_when_encoded())
+    }
+
     fn join(&mut self, delta: &Object, lost: Option<&mut Context>) {
         self.joined_count = self.joined_count.saturating_add(1);
         let merge_into = |object: &mut Object| {
@@ -223,7 +228,7 @@ impl MemtableEntry {
             EntryForm::Encoded(bytes) => {
                 let mut object = decoded(bytes);
                 merge_into(&mut object);
-                self.held = if self.joined_count <= ENCODED_JOINS_MAX {
+                self.held = if self.joined_count <= ENCODED_JOINS_MAX && !object.swells_when_encoded() {
                     EntryForm::Encoded(object.encode()[..].into())
                 } else {
                     EntryForm::Decoded(Box::new(object))

@@ -83,6 +83,11 @@ impl FeedWatches {
         }
     }
 
+    /// Returns whether a watch has asked for this page.
+    pub(super) fn is_reading(&self, feed: FeedId) -> bool {
+        self.reading.contains_key(&feed)
+    }
+
     /// Drops all watches after the engine has failed.
     pub(super) fn clear(&mut self) {
         *self = Self { next: self.next, ..Self::default() };

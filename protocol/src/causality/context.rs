@@ -75,17 +75,24 @@ impl Context {
     /// Returns the dots that `other` does not include.
     #[must_use]
     pub fn minus(&self, other: &Self) -> Self {
+        self.minus_within(other, &mut { usize::MAX }).unwrap_or_default()
+    }
+
+    /// Does the same as `minus`, and takes one of `splits_left` for each range that it splits. Returns `None` as soon as
+    /// none is left.
+    pub(crate) fn minus_within(&self, other: &Self, splits_left: &mut usize) -> Option<Self> {
         let mut rest = Self::default();
         for (actor, lo, hi) in self.ranges() {
             let known = other.vector.get(&actor).copied().unwrap_or(0);
             let mut from = lo.max(known);
             for (end, start) in other.early_from(actor, from).take_while(|(_, start)| *start < hi) {
+                *splits_left = splits_left.checked_sub(usize::from(from < start && end.n < hi))?;
                 rest.insert_range(actor, from, start);
                 from = from.max(end.n);
             }
             rest.insert_range(actor, from, hi);
         }
-        rest
+        Some(rest)
     }
 
     /// Returns the highest number of `actor`'s dots; 0 if there is none.

@@ -634,4 +634,25 @@ mod tests {
         assert!(settled.context().all_gaps_count() > 60);
         assert!(settled.weight() <= 2 * limits.object_bytes_max, "{}", settled.weight());
     }
+
+    #[test]
+    fn removals_and_gaps_that_are_joined_without_their_row_do_not_multiply() {
+        let mut seen = Context::default();
+        seen.insert_range(Actor::session(20_000, 1), 0, 10_000);
+        let row = Object::of_context(seen);
+        let remove = |n: u64| delta(2, n, &Operation::SetRemove { element: Element::Int(n as i64) }, &row);
+        let gaps = (1..2_000).map(|n| delta(1, 2 * n, &Operation::Disable, &Object::default()));
+        let writes: Vec<_> = (1..200).map(remove).chain(gaps).chain((200..400).map(remove)).collect();
+
+        let mut whole = row.clone();
+        let mut joined = Object::default();
+        for write in &writes {
+            assert_eq!(admit(&whole, write, &Limits::default(), WallTime(0)), Ok(()));
+            whole.merge_into(write);
+            joined.merge_into(write);
+        }
+        assert!(joined.weight() <= writes.iter().map(Object::weight).sum(), "{}", joined.weight());
+        assert!(joined.swells_when_encoded() && !whole.swells_when_encoded());
+        assert_eq!(merge(&row, &joined), whole);
+    }
 }

@@ -43,6 +43,8 @@ pub(crate) struct Gone {
     ranges_count: usize,
     /// Merges since it was settled.
     merges_count: usize,
+    /// Whether a spot was not settled, because that would have split it into many ranges.
+    has_unsplit: bool,
 }
 
 impl Gone {
@@ -75,21 +77,37 @@ impl Gone {
     /// there is much of it, it is settled only now and then: a merge must not cost by what the object holds.
     pub(crate) fn merge(&mut self, other: &Self, seen: &Context) {
         for (spot, context) in other.iter() {
-            let unseen = context.minus(seen);
-            if !unseen.is_empty() {
-                self.add(spot, &unseen);
+            let unseen = context.minus_within(seen, &mut { SPLITS_MAX });
+            self.has_unsplit |= unseen.is_none();
+            let kept = unseen.as_ref().unwrap_or(context);
+            if !kept.is_empty() {
+                self.add(spot, kept);
             }
         }
         self.merges_count += 1;
         if self.is_light() || self.merges_count > self.weight / WEIGHT_PER_MERGE {
-            self.settle(seen);
+            self.settle_within(seen, SPLITS_MAX);
         }
     }
 
     /// Forgets the dots that the object has seen by now.
     pub(crate) fn settle(&mut self, seen: &Context) {
+        self.settle_within(seen, usize::MAX);
+    }
+
+    /// Returns whether `settle` would add at most this many ranges.
+    pub(crate) fn settles_within(&self, seen: &Context, mut splits_max: usize) -> bool {
+        self.is_light() || self.iter().all(|(_, context)| context.minus_within(seen, &mut splits_max).is_some())
+    }
+
+    /// Settles the spots that grow by at most `splits_max` ranges.
+    fn settle_within(&mut self, seen: &Context, splits_max: usize) {
+        self.has_unsplit = false;
         self.spots.retain(|_, context| {
-            *context = context.minus(seen);
+            match context.minus_within(seen, &mut { splits_max }) {
+                Some(unseen) => *context = unseen,
+                None => self.has_unsplit = true,
+            }
             !context.is_empty()
         });
         self.weight = self.iter().map(|(spot, context)| spot.weight(context)).sum();
@@ -99,7 +117,7 @@ impl Gone {
 
     /// Returns whether it is always settled.
     pub(crate) fn is_light(&self) -> bool {
-        self.weight <= LIGHT_WEIGHT_MAX
+        self.weight <= LIGHT_WEIGHT_MAX && !self.has_unsplit
     }
 
     /// Returns the entries that `old` lacks, completely or in part.
@@ -218,6 +236,9 @@ const NAME_WEIGHT: usize = 24;
 const SPOT_WEIGHT: usize = 128;
 /// Bytes reserved for the pieces of one range: a third of what they take if their actor has 64 gaps.
 const SPLIT_WEIGHT: usize = 512;
+/// Most ranges that a merge adds to one spot by settling it. Deltas that are joined without their row can have any
+/// number of gaps, and each gap would split the range of each spot.
+const SPLITS_MAX: usize = 4;
 /// Up to this weight, every merge settles all. Guess: it takes some 10 us.
 const LIGHT_WEIGHT_MAX: usize = 8 << 10;
 /// Above it, all is settled after one merge for each so many bytes. Guess: this adds less than a microsecond to each.
