@@ -169,7 +169,11 @@ impl Outbox {
 
         // Check the limits of this connection.
         let bytes_after = inner.in_flight_bytes + bytes;
-        if inner.in_flight.len() >= self.limits.in_flight_count_max
+        let count_max = match self.side {
+            RemoteKind::Client => self.limits.in_flight_count_max,
+            RemoteKind::Peer => self.limits.in_flight_count_max.saturating_mul(PEER_PLACES),
+        };
+        if inner.in_flight.len() >= count_max
             || (bytes_after > self.limits.in_flight_bytes_max && !inner.in_flight.is_empty())
         {
             return Admission::Overloaded;
@@ -376,6 +380,9 @@ impl Drop for Outbox {
 /// How many times as much data can wait for a node as for a client. This limit is reached only if the other node
 /// has stopped reading.
 const PEER_OUTBOXES: usize = 4;
+/// How many times as many requests a node can have open as a client. With the default limits, these are more than
+/// all clients of that node can have, so one of them cannot take the places of the others.
+const PEER_PLACES: usize = 4;
 /// A buffer with more bytes than this is released after use. Otherwise many connections would each keep a buffer
 /// for their largest answer.
 const SPARE_BYTES_MAX: usize = 1 << 20;

@@ -190,8 +190,11 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
-    use super::super::rig::Rig;
+    use shoal_protocol::object::Operation;
+
+    use super::super::rig::{CLASS, Rig, place_in};
     use super::*;
+    use crate::storage::{LoadedRow, RowKey, RowRead, RowsAt, StoreDone};
 
     /// Old content would bring back what was deleted before the partition was compacted.
     #[test]
@@ -205,5 +208,20 @@ mod tests {
         assert_eq!(rig.refusals, []);
         rig.called(call(COMPACT_EPOCH + 1));
         assert_eq!(rig.refusals, [Refusal::OtherEpoch]);
+    }
+
+    #[test]
+    fn only_a_limited_number_of_requests_waits_for_an_author() {
+        let mut rig = Rig::start(1);
+        let place = place_in(rig.keyspace(), 0, 1);
+        let operation = Box::new(Operation::CounterAdd { by: 1 });
+        let key = RowKey::new(place.partition(CLASS), &place);
+        let bind = PeerRequest::Replica(ReplicaRequest::Bind { place, operation, expires_at: None, observed: None });
+        rig.asked(bind.clone());
+        rig.stored(0, StoreDone::Loaded { rows: vec![LoadedRow { key, row: RowRead::Absent }], at: RowsAt::default() });
+
+        (0..4_096).for_each(|_| rig.asked(bind.clone()));
+        assert!((1..2_048).contains(&rig.node.cells.waiting_count()));
+        assert_eq!(rig.refusals.last(), Some(&Refusal::Overloaded));
     }
 }
