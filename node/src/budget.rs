@@ -111,6 +111,13 @@ impl Budget {
     pub fn answer_bytes_max(&self) -> usize {
         (self.0.bytes_max / (2 * RESERVE_PART * SMALL_PART)).clamp(ANSWER_BYTES_MIN, ANSWER_BYTES_MAX)
     }
+
+    /// Returns the bytes to reserve for one answer and for the rows of replicas from which it is merged. A client that
+    /// holds little has room for them beside its requests.
+    #[must_use]
+    pub fn merged_answer_bytes(&self) -> usize {
+        self.answer_bytes_max() / 4 * 7
+    }
 }
 
 impl Account {

@@ -279,7 +279,11 @@ impl<T: Copy> Coordinator<T> {
         let gone: Vec<OpId> = self.ops.iter().filter(|(_, entry)| is_gone(entry.caller)).map(|(id, _)| *id).collect();
         for id in gone {
             match self.ops.get_mut(&id) {
-                Some(entry) if matches!(entry.op, Op::Write(_)) => entry.origin = None,
+                Some(RunningOp { op: Op::Write(write), origin, held, .. }) => {
+                    *origin = None;
+                    // Until now, the client's connection has counted these bytes.
+                    held.set(OP_BYTES + write.payload_bytes());
+                }
                 Some(_) | None => self.remove(now, id),
             }
         }
@@ -405,7 +409,7 @@ impl<T: Copy> Coordinator<T> {
             if to == around.me {
                 self.unsent.push_back(question);
             } else {
-                self.flow.send(now, question, &mut self.unsent);
+                self.flow.send(now, question, entry.held.account().held(), &mut self.unsent);
             }
         }
         self.questions = questions;

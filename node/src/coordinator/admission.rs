@@ -108,8 +108,7 @@ impl<T: Copy> Coordinator<T> {
 
     /// Starts waiting scans as long as there is memory for their pages.
     pub(super) fn start_waiting(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
-        // Memory for one page, and as much again for the rows of replicas from which it is merged.
-        let bytes = 2 * self.budget.answer_bytes_max();
+        let bytes = self.budget.merged_answer_bytes();
         while let Some(id) = self.waiting.first() {
             if self.ops.get_mut(&id).is_some_and(|entry| !entry.held.grow_to(bytes)) {
                 break;

@@ -1,7 +1,7 @@
 //! Flow control between nodes: limits the bytes under way between this node and each other one.
 //!
 //! Shape: a question that is long, or that can have a long answer, counts with its bytes until it is
-//! answered. Once `WINDOW_BYTES` are under way, further such questions to the node wait here, in order. So no
+//! answered. Once `WINDOW_BYTES` are under way, further such questions to the node wait here. So no
 //! connection has to be closed because its reader is too slow. Short questions never wait: a link that is
 //! busy with scans still carries writes. Units: bytes.
 //! Invariants: one question may always be under way, whatever its size. A question that waits until its
@@ -31,7 +31,10 @@ pub(super) struct Flow<T> {
 #[derive(Debug)]
 struct PeerWindow<T> {
     under_way: usize,
-    waiting: VecDeque<(usize, Ask<T>)>,
+    /// Bytes of all questions that were sent so far.
+    sent_bytes: u64,
+    /// Each question has the value of `sent_bytes` at which it is due, and they are in this order.
+    waiting: VecDeque<(u64, Ask<T>)>,
 }
 
 #[derive(Debug)]
@@ -46,14 +49,17 @@ impl<T> Flow<T> {
         Self { lanes: BTreeMap::new(), open: BTreeMap::new(), look_at: None }
     }
 
-    /// Sends a question now, or as soon as the window has room for it.
-    pub(super) fn send(&mut self, now: Instant, ask: Ask<T>, out: &mut VecDeque<Ask<T>>) {
-        let bytes = weight(&ask.request);
-        if bytes == 0 {
+    /// Sends a question now, or as soon as the window has room for it. Its client holds `held_bytes` of memory.
+    pub(super) fn send(&mut self, now: Instant, ask: Ask<T>, held_bytes: usize, out: &mut VecDeque<Ask<T>>) {
+        if weight(&ask.request) == 0 {
             return out.push_back(ask);
         }
-        let lane = self.lanes.entry(ask.to).or_insert(PeerWindow { under_way: 0, waiting: VecDeque::new() });
-        lane.waiting.push_back((bytes, ask));
+        let lane =
+            self.lanes.entry(ask.to).or_insert(PeerWindow { under_way: 0, sent_bytes: 0, waiting: VecDeque::new() });
+        // The more a client holds, the more bytes of others can pass its question.
+        let due = lane.sent_bytes + held_bytes as u64;
+        let at = lane.waiting.partition_point(|(other, _)| *other <= due);
+        lane.waiting.insert(at, (due, ask));
         self.advance(now, out);
     }
 
@@ -106,10 +112,13 @@ impl<T> Flow<T> {
         self.look_at = None;
         for lane in self.lanes.values_mut() {
             lane.waiting.retain(|(_, ask)| ask.deadline >= now);
-            while let Some((bytes, ask)) =
-                lane.waiting.pop_front_if(|(bytes, _)| lane.under_way == 0 || lane.under_way + *bytes <= WINDOW_BYTES)
+            while let Some((_, ask)) = lane
+                .waiting
+                .pop_front_if(|(_, ask)| lane.under_way == 0 || lane.under_way + weight(&ask.request) <= WINDOW_BYTES)
             {
+                let bytes = weight(&ask.request);
                 lane.under_way += bytes;
+                lane.sent_bytes += bytes as u64;
                 self.open.insert(ask.ask, SentAsk { to: ask.to, bytes, deadline: ask.deadline });
                 out.push_back(ask);
             }
@@ -183,12 +192,12 @@ mod tests {
         let mut flow = Flow::new();
         let mut out = VecDeque::new();
         let late = Instant(60_000_000);
-        (1..=4).for_each(|number| flow.send(Instant(0), scan(number, NODES[0], late), &mut out));
-        flow.send(Instant(0), scan(5, NODES[1], late), &mut out);
+        (1..=4).for_each(|number| flow.send(Instant(0), scan(number, NODES[0], late), 0, &mut out));
+        flow.send(Instant(0), scan(5, NODES[1], late), 0, &mut out);
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
         let request = ReplicaRequest::Admit { place, delta: Bytes::new() };
         let short = Ask { request, ..scan(6, NODES[0], late) };
-        flow.send(Instant(0), short, &mut out);
+        flow.send(Instant(0), short, 0, &mut out);
         assert_eq!(sent(&mut out), [1, 2, 5, 6]);
         flow.answered(Instant(1), RequestId(2), &mut out);
         assert_eq!(sent(&mut out), [3]);
@@ -200,16 +209,26 @@ mod tests {
     fn an_unanswered_question_counts_until_its_deadline_or_until_its_node_is_lost() {
         let mut flow = Flow::new();
         let mut out = VecDeque::new();
-        (1..=2).for_each(|number| flow.send(Instant(0), scan(number, NODES[0], Instant(1_000)), &mut out));
-        flow.send(Instant(0), scan(3, NODES[0], Instant(900)), &mut out);
-        flow.send(Instant(0), scan(4, NODES[0], Instant(1_000_000)), &mut out);
+        (1..=2).for_each(|number| flow.send(Instant(0), scan(number, NODES[0], Instant(1_000)), 0, &mut out));
+        flow.send(Instant(0), scan(3, NODES[0], Instant(900)), 0, &mut out);
+        flow.send(Instant(0), scan(4, NODES[0], Instant(1_000_000)), 0, &mut out);
         assert_eq!(sent(&mut out), [1, 2]);
         let look_at = flow.next_deadline().unwrap();
         flow.tick(look_at, &mut out);
         assert_eq!(sent(&mut out), [4], "the deadline of the third has passed");
         flow.lost(NODES[0]);
-        (5..=6).for_each(|number| flow.send(look_at, scan(number, NODES[0], Instant(1_000_000)), &mut out));
+        (5..=6).for_each(|number| flow.send(look_at, scan(number, NODES[0], Instant(1_000_000)), 0, &mut out));
         assert_eq!(sent(&mut out), [5, 6]);
         assert_eq!(flow.next_deadline(), None);
+    }
+
+    #[test]
+    fn the_question_of_a_client_that_holds_little_passes_those_of_one_that_holds_much() {
+        let mut flow = Flow::new();
+        let mut out = VecDeque::new();
+        (1..=9).for_each(|number| flow.send(Instant(0), scan(number, NODES[0], Instant(9)), 200 << 20, &mut out));
+        flow.send(Instant(0), scan(10, NODES[0], Instant(9)), 8 << 20, &mut out);
+        flow.answered(Instant(1), RequestId(1), &mut out);
+        assert_eq!(sent(&mut out), [1, 2, 10]);
     }
 }

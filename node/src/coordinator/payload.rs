@@ -34,6 +34,14 @@ pub(super) enum WriteRole {
 }
 
 impl Payload {
+    pub(super) fn bytes_count(&self) -> usize {
+        match self {
+            Self::Bound { delta } => delta.len(),
+            Self::Unbound { operation, .. } => operation.bytes_count(),
+            Self::Sent => 0,
+        }
+    }
+
     /// Returns the request for a replica; `None` if every replica was sent the write.
     pub(super) fn request(&self, place: &Place, role: WriteRole) -> Option<ReplicaRequest> {
         let place = place.clone();

@@ -244,6 +244,10 @@ impl Write {
         Step::Answer(verdict)
     }
 
+    pub(crate) fn payload_bytes(&self) -> usize {
+        self.payload.bytes_count()
+    }
+
     pub(crate) fn outstanding(&self) -> usize {
         self.waiting.len()
     }

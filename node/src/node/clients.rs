@@ -199,7 +199,7 @@ impl Node {
         client.rights.check(Right::Read, &info.name, Some(&place.collection))?;
         let partition = place.partition(info.spec.class);
         // The answer contains the object of each replica.
-        let held = client.account.reserve(2 * self.clients.budget.answer_bytes_max());
+        let held = client.account.reserve(self.clients.budget.merged_answer_bytes());
         let held = held.ok_or(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS })?;
         Ok((Topic::Key(place, partition), held))
     }

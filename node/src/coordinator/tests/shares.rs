@@ -276,3 +276,22 @@ fn a_write_with_too_many_contexts_is_refused_before_they_are_opened() {
     write.contexts = vec![EncodedContext(Bytes::new()); 1_000];
     assert_eq!(refused(DataRequest::Write(write)), "limit");
 }
+
+#[test]
+fn a_client_with_an_open_request_can_scan_while_another_one_holds_the_whole_budget() {
+    let mut scene = Scene::with_budget(256 << 20);
+    let _all = scene.coordinator.budget.account("hog").reserve(256 << 20).unwrap();
+    let _request = scene.coordinator.budget.account("bob").reserve(100).unwrap();
+    scene.ask_as("bob", scan());
+    assert!(scene.trace.contains("ask 1 scan"), "{}", scene.trace);
+}
+
+#[test]
+fn the_write_of_a_client_that_left_counts_with_its_content() {
+    let mut scene = Scene::new();
+    let BatchItem::Write(mut write) = write(None) else { unreachable!("made as a write") };
+    write.delta = value(100_000).encode();
+    scene.start(DataRequest::Write(write));
+    scene.run(|coordinator, around, _| coordinator.forget(around.now.instant, |_| true));
+    assert!(scene.held() > 100_000, "{}", scene.trace);
+}
