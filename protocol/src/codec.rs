@@ -90,6 +90,14 @@ pub fn decode_from_stranger<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Code
     decoder::decode(bytes, ITEMS_COUNT_MAX)
 }
 
+/// Decodes a message that takes only microseconds. Returns `None` if it has many values, or is invalid.
+#[must_use]
+pub fn decode_if_simple<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    decoder::decode(bytes, SIMPLE_ITEMS_COUNT_MAX).ok()
+}
+
+/// Most values in a simple message: those of a batch with a few dozen items.
+const SIMPLE_ITEMS_COUNT_MAX: usize = 512;
 /// Deepest nesting of enums, structs and lists. A batch of operations on nested maps needs about 40.
 const DEPTH_MAX: usize = 128;
 /// Most values in one message from a client, counting fields of structs and items of lists.

@@ -23,6 +23,7 @@ use super::limits::{LinkLimits, LoadLimits};
 use super::load::{Load, RemoteKind};
 use super::meter::RequestTimes;
 use super::outbox::{LinkEnd, Outbox};
+use super::slots::FairSlots;
 use crate::budget::{Account, Hold};
 use crate::node::{ConnectionId, Input, LinkId, Measures, Principal};
 
@@ -98,6 +99,8 @@ pub(super) struct EventSender {
     load: Rc<Load>,
     request_times: RequestTimes,
     ids: Rc<Cell<u64>>,
+    /// The thread that decodes large requests.
+    pub(super) decoder: FairSlots,
 }
 
 impl EventSender {
@@ -106,7 +109,7 @@ impl EventSender {
         let (events, receiver) = mpsc::channel(EVENTS_COUNT_MAX);
         let load = Rc::new(Load::new(load));
         let request_times = RequestTimes::new();
-        (Self { events, limits, load, request_times, ids: Rc::default() }, receiver)
+        (Self { events, limits, load, request_times, ids: Rc::default(), decoder: FairSlots::new(1) }, receiver)
     }
 
     /// Creates the outbox of a new connection.

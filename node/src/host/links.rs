@@ -24,10 +24,10 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::timeout;
 
 use super::connection_limit::ConnectionPermit;
+use super::decoding::{decode_call, list_bytes};
 use super::event::{Event, EventSender};
 use super::load::{RemoteKind, is_long, take_long};
 use super::outbox::{Admission, FrameTooLong, LinkEnd, Outbox};
-use super::request_size::{check_size, list_bytes};
 use super::tls::PeerIdentity;
 use crate::node::{Caller, ConnectionId, Input, LinkId};
 
@@ -214,42 +214,36 @@ async fn take_client_call(
     sender: &EventSender,
 ) -> Result<(), LinkEnd> {
     let request = frame.request;
-    let refuse = |error: RequestError| {
+    let refuse = async |error: RequestError| {
+        // A refusal waits for nothing, so a client that sends only refused requests would keep the thread.
+        tokio::task::coop::consume_budget().await;
         sender.request_times().refused(&error);
         send_response(outbox, request, &Err::<ClientResponse, _>(error))
     };
 
     let is_in_doubt = match admit(&frame, outbox)? {
         Capacity::Yes => false,
-        Capacity::No => return refuse(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS }),
+        Capacity::No => return refuse(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS }).await,
         Capacity::OnlyForStatus => true,
     };
 
-    match codec::decode_from_stranger::<ClientCall>(&frame.body) {
-        Ok(call) if is_in_doubt && call.request != ClientRequest::Cluster(ClusterRequest::Status) => {
-            refuse(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS })
+    let has_room = |call: &ClientCall| {
+        if is_in_doubt {
+            call.request == ClientRequest::Cluster(ClusterRequest::Status)
+        } else {
+            outbox.enlarge(request, list_bytes(&call.request))
         }
-        Ok(call) => {
-            if let Err(error) = check_size(&call.request, frame.body.len()) {
-                outbox.settle(request);
-                return refuse(error);
-            }
-            if !outbox.enlarge(request, list_bytes(&call.request)) {
-                outbox.settle(request);
-                return refuse(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS });
-            }
+    };
+    let error = match decode_call(frame.body, &caller.principal.name, &sender.decoder).await {
+        Ok(call) if has_room(&call) => {
             let caller = caller.clone();
-            sender.send(Event::Input(Input::ClientCall { connection, request, caller, call })).await
+            return sender.send(Event::Input(Input::ClientCall { connection, request, caller, call })).await;
         }
-        Err(error) => {
-            outbox.settle(request);
-            refuse(if error.is_unknown_variant() {
-                RequestError::Unsupported
-            } else {
-                RequestError::BadRequest { reason: error.to_string() }
-            })
-        }
-    }
+        Ok(_) => RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS },
+        Err(error) => error,
+    };
+    outbox.settle(request);
+    refuse(error).await
 }
 
 async fn take_peer_call(

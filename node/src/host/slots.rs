@@ -1,4 +1,4 @@
-//! A semaphore at which clients take turns. It limits the long work and the queued commands of HTTP requests.
+//! A semaphore at which clients take turns. It limits long work, and the queued commands of HTTP requests.
 //!
 //! Shape: a free slot goes to the next *client* that waits, not to the next request. So a client that asks for little
 //! waits for one job of each other client at most, however much the others ask for.
@@ -11,6 +11,7 @@ use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
+use tokio::task::{JoinError, spawn_blocking};
 
 use super::connection_limit::ClientKey;
 
@@ -77,6 +78,20 @@ impl SlotQueues {
         }
         self.free_count += 1;
         None
+    }
+}
+
+impl FairSlot {
+    /// Performs `work` on another thread. The slot stays taken until the work ends, even if its client has left.
+    pub(super) async fn run<T: Send + 'static>(
+        self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, JoinError> {
+        spawn_blocking(move || {
+            let _slot = self;
+            work()
+        })
+        .await
     }
 }
 

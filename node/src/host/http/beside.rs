@@ -3,11 +3,8 @@
 //!
 //! Invariant: work keeps its slot until it ends, even if its client has disconnected.
 
-use tokio::task::spawn_blocking;
-
 use super::caller::HttpCaller;
 use super::problem::Problem;
-use crate::host::slots::FairSlot;
 
 impl HttpCaller {
     /// Performs `work`. If it processes many `bytes`, it runs on another thread, when it is the caller's turn.
@@ -19,16 +16,8 @@ impl HttpCaller {
         if bytes <= SHORT_BYTES {
             return Ok(work());
         }
-        in_slot(self.site.long_work.take(self.client()).await, work).await
+        self.site.long_work.take(self.client()).await.run(work).await.map_err(Problem::damaged)
     }
-}
-
-async fn in_slot<T: Send + 'static>(slot: FairSlot, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Problem> {
-    let work = move || {
-        let _slot = slot;
-        work()
-    };
-    spawn_blocking(work).await.map_err(Problem::damaged)
 }
 
 /// Work on up to this many bytes takes less than a millisecond. Guess.
@@ -40,7 +29,6 @@ mod tests {
 
     use futures_util::FutureExt;
 
-    use super::*;
     use crate::host::connection_limit::ClientKey;
     use crate::host::slots::FairSlots;
 
@@ -49,7 +37,7 @@ mod tests {
         let (end, ended) = mpsc::channel::<()>();
         let slots = FairSlots::new(1);
         let client = ClientKey::Stranger(None, 0);
-        let left = in_slot(slots.take(client.clone()).await, move || ended.recv()).now_or_never();
+        let left = slots.take(client.clone()).await.run(move || ended.recv()).now_or_never();
         assert!(left.is_none());
         assert!(slots.take(client.clone()).now_or_never().is_none());
         drop(end);
