@@ -176,7 +176,8 @@ limits! {
     replica_requests_max: node.replica_requests_max, "COUNT", usize::MAX;
     /// Most bytes of other nodes' open requests.
     replica_request_bytes_max: load.replica_request_bytes_max, "BYTES", usize::MAX;
-    /// Most open requests of one connection. Further ones fail with `overloaded`.
+    /// Most open requests of one client connection; a node gets four times as many. Further ones fail with
+    /// `overloaded`.
     link_requests_max: link.in_flight_count_max, "COUNT", usize::MAX;
     /// Most bytes of one connection's open requests. Further ones fail with `overloaded`.
     link_request_bytes_max: link.in_flight_bytes_max, "BYTES", usize::MAX;
