@@ -173,6 +173,12 @@ impl Node {
         let about = |topic, held| GatherRequest { tag, deadline: client.deadline, topic, held };
 
         match request {
+            // Only a client that may ask for the views of all members can make this node ask them.
+            ClusterRequest::Status if client.rights.check_everywhere(Right::Read).is_ok() => {
+                let topic = Topic::Status(Box::new(self.status(now.instant)));
+                let deadline = client.deadline.min(now.instant + STATUS_DEADLINE);
+                self.gather(now, GatherRequest { tag, deadline, topic, held: None }, out);
+            }
             ClusterRequest::Status => answer(tag, Ok(ClientResponse::Status(self.status(now.instant))), out),
             ClusterRequest::MemberViews => self.gather(now, about(Topic::Members, None), out),
             ClusterRequest::Repair => self.gather(now, about(Topic::Repair, None), out),
@@ -282,12 +288,39 @@ fn mac(key: &SessionKey, actor: Actor, principal: &Principal) -> [u8; 16] {
 const MINT_WINDOW_DAYS: u64 = 30;
 /// Longest time that a request may take; longer deadlines are shortened to it.
 const DEADLINE_MS_MAX: u32 = 120_000;
+/// Members have half of this time to confirm a status. Guess: more than a round trip around the world.
+const STATUS_DEADLINE: Duration = Duration::from_secs(1);
 /// Shortest pause suggested to an overloaded client. Guess: a few hundred round trips.
 const RETRY_AFTER_MS: u32 = 50;
 
 #[cfg(test)]
 mod tests {
+    use shoal_protocol::id::{NodeId, RequestId};
+
+    use super::super::rig::{Rig, now};
+    use super::super::{ConnectionId, Input};
     use super::*;
+
+    #[test]
+    fn a_status_does_not_call_a_silent_member_linked_though_its_connection_is_open() {
+        let mut rig = Rig::start(1);
+        let mut hello = rig.node.hello();
+        hello.member.node = NodeId(2);
+        hello.member.name = "b".into();
+        rig.handle(Input::PeerUp { hello });
+        assert!(rig.status().members[1].linked);
+
+        let call = ClientCall { deadline_ms: 60_000, request: ClientRequest::Cluster(ClusterRequest::Status) };
+        let caller = Caller::operator(Actor::session(30_000, 1));
+        rig.handle(Input::ClientCall { connection: ConnectionId(1), request: RequestId(1), caller, call });
+        let mut out = Vec::new();
+        let later = Now { instant: now().instant + STATUS_DEADLINE / 2, ..now() };
+        rig.node.run_operator(later, operator::Input::Tick, &mut out);
+        let Some(Effect::AnswerClient { result: Ok(ClientResponse::Status(status)), .. }) = out.first() else {
+            panic!("{:?}", rig.answers)
+        };
+        assert!(status.members[0].linked && !status.members[1].linked);
+    }
 
     #[test]
     fn a_client_can_ask_so_much_about_the_cluster_in_each_turn_and_others_can_ask_too() {

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{ClientResponse, MemberView};
+use shoal_protocol::client::{ClientResponse, MemberView, Status};
 use shoal_protocol::healing::RepairView;
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::peer::{NodeRequest, PeerRequest, PeerResponse, ReplicaRequest};
@@ -16,6 +16,8 @@ use super::OperatorView;
 /// The data that a client asks for.
 #[derive(Clone, Debug)]
 pub(crate) enum Topic {
+    /// This node's status, in which each member has to confirm its entry.
+    Status(Box<Status>),
     Members,
     Repair,
     Sizes,
@@ -34,7 +36,7 @@ pub(crate) enum NodeQuery {
 impl Topic {
     pub(super) fn query(&self, respondent: Respondent) -> NodeQuery {
         match self {
-            Self::Members => NodeQuery::Members,
+            Self::Status(_) | Self::Members => NodeQuery::Members,
             Self::Repair => NodeQuery::Repair,
             Self::Sizes => NodeQuery::Sizes,
             Self::Key(place, _) => NodeQuery::Object(respondent.request(place)),
@@ -81,6 +83,9 @@ impl OperatorView<'_> {
     /// Returns the nodes to ask about a topic.
     pub(super) fn respondents(&self, topic: &Topic) -> Vec<Respondent> {
         match topic {
+            Topic::Status(status) => {
+                self.known_nodes().into_keys().filter(|node| *node != status.node).map(Respondent::of).collect()
+            }
             Topic::Members | Topic::Repair | Topic::Sizes => {
                 self.known_nodes().into_keys().map(Respondent::of).collect()
             }
@@ -92,6 +97,7 @@ impl OperatorView<'_> {
     pub(super) fn combine(&self, topic: &Topic, answers: &Answers) -> ClientResponse {
         let nodes = self.known_nodes().into_iter();
         match topic {
+            Topic::Status(status) => ClientResponse::Status(confirmed((**status).clone(), answers)),
             Topic::Members => ClientResponse::MemberViews(
                 nodes
                     .map(|(node, name)| {
@@ -118,6 +124,21 @@ impl OperatorView<'_> {
             Topic::Key(_, partition) => ClientResponse::Explained(self.explanation(*partition, answers)),
         }
     }
+}
+
+/// Corrects a status by what the other members say of themselves. The connection to a killed process stays open for
+/// seconds, in which its node may have lost its disk. So a member that has not answered does not count as linked.
+fn confirmed(mut status: Status, answers: &Answers) -> Status {
+    for member in status.members.iter_mut().filter(|member| member.endpoint.node != status.node) {
+        let node = member.endpoint.node;
+        let own = match answers.get(&Respondent::of(node)) {
+            Some(PeerResponse::Members(members)) => members.iter().find(|own| own.endpoint.node == node),
+            Some(_) | None => None,
+        };
+        member.linked &= own.is_some();
+        member.catching_up |= own.is_some_and(|own| own.catching_up);
+    }
+    status
 }
 
 /// Returns the size in bytes of each partition at the holder that has most of it. Other holders may still be
