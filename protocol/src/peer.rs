@@ -255,6 +255,9 @@ pub enum ApplyCause {
     Handoff,
     /// A comparison of hash trees found that this replica was behind.
     Exchange,
+    /// No replica will apply the delta that this one has bound under these dots. It frees the author, and stores
+    /// nothing.
+    Unused,
 }
 
 /// A request for rows of one partition.
@@ -314,7 +317,7 @@ pub enum PeerResponse {
         /// Canonical bytes of the delta.
         delta: Bytes,
         /// The actor of the delta. The answering replica uses this actor for no other operation on the object
-        /// before it has the delta's dot.
+        /// before it has the delta's dot, or is told `ApplyCause::Unused`.
         author: Actor,
     },
     /// The joined, durable system state of the receiver.

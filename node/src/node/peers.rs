@@ -190,11 +190,33 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::object::Operation;
+    use shoal_protocol::causality::Context;
+    use shoal_protocol::id::Actor;
+    use shoal_protocol::object::{Object, Operation};
+    use shoal_protocol::peer::ApplyCause;
 
     use super::super::rig::{CLASS, Rig, place_in};
     use super::*;
     use crate::storage::{LoadedRow, RowKey, RowRead, RowsAt, StoreDone};
+
+    #[test]
+    fn the_dots_of_an_unused_delta_are_not_stored() {
+        let mut rig = Rig::start(1);
+        let place = place_in(rig.keyspace(), 0, 1);
+        let mut dots = Context::default();
+        dots.insert_range(Actor::incarnation(5), 0, 7);
+        let delta = Object::of_context(dots).encode();
+        // The rig never syncs its log, so the ack of a stored delta keeps waiting.
+        for (cause, waiting_count) in [(ApplyCause::Unused, 0), (ApplyCause::Write, 1)] {
+            rig.asked(PeerRequest::Replica(ReplicaRequest::Apply {
+                place: place.clone(),
+                delta: delta.clone(),
+                cause,
+            }));
+            assert_eq!(rig.node.cells.waiting_count(), waiting_count, "{cause:?}");
+        }
+        assert_eq!(rig.refusals, []);
+    }
 
     /// Old content would bring back what was deleted before the partition was compacted.
     #[test]

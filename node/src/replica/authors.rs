@@ -7,7 +7,8 @@
 //! Shape: a process has `AUTHORS_COUNT` such actors, its *authors*. The first one that is not away is taken,
 //! so most keys only ever see one.
 //! Source: docs/decisions/0042. Invariants: an author binds a second operation on a key only when the first
-//! one is in the row. If a delta does not come back, its key gets other authors; the rest of the keys keep theirs,
+//! one is in the row, or will never be applied.
+//! If a delta does not come back, its key gets other authors; the rest of the keys keep theirs,
 //! because each author stays in the context of every key that it has written to. All authors are replaced when the
 //! store fails and when rows are lost, because a row may then lack what they have bound.
 
@@ -76,8 +77,8 @@ impl Authors {
         self.away.entry(key.clone()).or_default().push((dot, now));
     }
 
-    /// Notes that `context` was merged into the row of `key`. Returns whether an author is back because of
-    /// that.
+    /// Notes that `context` was merged into the row of `key`, or stays unused. Returns whether an author is back
+    /// because of that.
     pub(super) fn covered(&mut self, key: &RowKey, context: &Context) -> bool {
         let Some(away) = self.away.get_mut(key) else { return false };
         let before = away.len();

@@ -25,7 +25,7 @@ pub struct RepairCount {
 impl Repaired {
     pub(super) fn count(&mut self, cause: ApplyCause, bytes: usize) {
         let joined = match cause {
-            ApplyCause::Write => return,
+            ApplyCause::Write | ApplyCause::Unused => return,
             ApplyCause::ReadRepair => &mut self.read_repair,
             ApplyCause::Handoff => &mut self.handoff,
             ApplyCause::Exchange => &mut self.exchange,

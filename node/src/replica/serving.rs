@@ -97,6 +97,9 @@ impl<T: Clone> Replica<T> {
         let served = match &mut question.request {
             ReplicaRequest::Get { place, have } => self.read(cx, &key(place), *have),
             ReplicaRequest::Admit { place, delta } => self.admit(cx, &key(place), delta),
+            ReplicaRequest::Apply { place, delta, cause: ApplyCause::Unused } => {
+                self.free_author(cx, &key(place), delta)
+            }
             ReplicaRequest::Apply { place, delta, cause } => self.join(cx, &key(place), take(delta), *cause),
             ReplicaRequest::Mint { place, operation, expires_at, observed } => {
                 operation.expire_by_default(*expires_at);
@@ -200,6 +203,17 @@ impl<T: Clone> Replica<T> {
         // Requests to bind an operation on this key may have waited for this delta; see `authors`.
         if self.authors.covered(key, delta.context()) {
             self.resume_parked(now, key, out);
+        }
+        Ok(())
+    }
+
+    /// Frees the author of an unused delta. Its dots are not stored: the other replicas would lack them, and they may
+    /// cover values that the delta was to replace. The author's next delta on the key covers the unused dot.
+    fn free_author(&mut self, cx: RequestContext<'_, T>, key: &RowKey, dots: &Bytes) -> Result<(), Unserved> {
+        let dots = Object::decode_shared(dots).map_err(|_| Refusal::Malformed)?;
+        cx.out.push(ReplicaEffect::Answer { to: cx.from, response: PeerResponse::Same });
+        if self.authors.covered(key, dots.context()) {
+            self.resume_parked(cx.now, key, cx.out);
         }
         Ok(())
     }

@@ -92,7 +92,8 @@ fn an_operation_that_was_never_bound_is_refused_and_not_unknown() {
     assert_eq!(scene.answered, Some(Err(RequestError::ContextMismatch)), "node 2 cannot have let it in");
     scene.answer(2, bound(2));
     assert_eq!(scene.trace.matches("bound").count(), 1);
-    assert_eq!(scene.trace.matches("apply").count(), 1, "node 2 takes back its dot: {}", scene.trace);
+    assert_eq!(scene.trace.matches("apply").count(), 1, "{}", scene.trace);
+    assert!(scene.trace.contains("apply (Unused)"), "node 2 takes back its dot: {}", scene.trace);
 }
 
 #[test]

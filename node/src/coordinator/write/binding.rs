@@ -47,8 +47,7 @@ impl Write {
 
     /// Handles the late answer of a replica that was asked to bind the operation, after another one has bound
     /// or refused it. The late delta is not used. But `node` binds nothing more for this key under the same
-    /// actor before it sees its dot (`PeerResponse::Bound`), so it gets the dot without content. Then it gets
-    /// the write, like all others.
+    /// actor before it knows that (`PeerResponse::Bound`), so it is told. Then it gets the write, like all others.
     pub(super) fn bound_late(&mut self, cx: &mut StepContext<'_>, node: NodeId, response: &PeerResponse) -> Step {
         if let PeerResponse::Bound { delta, author } = response
             && let Ok(unused) = Object::decode(delta)
@@ -58,7 +57,7 @@ impl Write {
             ranges.for_each(|(actor, lo, hi)| dots.insert_range(actor, lo, hi));
             let place = self.place.clone();
             let delta = Object::of_context(dots).encode();
-            cx.notify(node, ReplicaRequest::Apply { place, delta, cause: ApplyCause::Write });
+            cx.notify(node, ReplicaRequest::Apply { place, delta, cause: ApplyCause::Unused });
         }
         if !self.is_unbound() {
             self.send(cx, node);

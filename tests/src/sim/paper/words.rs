@@ -95,6 +95,7 @@ impl Tale {
                 ApplyCause::Write => format!("store {}", self.object(delta)),
                 ApplyCause::ReadRepair => format!("you are behind, store {}", self.object(delta)),
                 ApplyCause::Handoff => format!("you missed {}", self.object(delta)),
+                ApplyCause::Unused => "what you bound is not used".into(),
                 ApplyCause::Exchange => format!("you lack {}", self.object(delta)),
             },
             ReplicaRequest::Get { place, have } if *place == self.key => match have {
