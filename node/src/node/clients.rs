@@ -173,8 +173,12 @@ impl Node {
         let about = |topic, held| GatherRequest { tag, deadline: client.deadline, topic, held };
 
         match request {
-            // Only a client that may ask for the views of all members can make this node ask them.
-            ClusterRequest::Status if client.rights.check_everywhere(Right::Read).is_ok() => {
+            // Only a client that may ask for the views of all members can make this node ask them. A status is
+            // never refused for load, so a busy node answers with its own view.
+            ClusterRequest::Status
+                if client.rights.check_everywhere(Right::Read).is_ok()
+                    && self.gatherings.len() < STATUS_GATHERINGS_MAX =>
+            {
                 let topic = Topic::Status(Box::new(self.status(now.instant)));
                 let deadline = client.deadline.min(now.instant + STATUS_DEADLINE);
                 self.gather(now, GatherRequest { tag, deadline, topic, held: None }, out);
@@ -290,6 +294,8 @@ const MINT_WINDOW_DAYS: u64 = 30;
 const DEADLINE_MS_MAX: u32 = 120_000;
 /// Members have half of this time to confirm a status. Guess: more than a round trip around the world.
 const STATUS_DEADLINE: Duration = Duration::from_secs(1);
+/// While this many requests wait for all members, no status is confirmed. Guess: more than operators and monitors send.
+const STATUS_GATHERINGS_MAX: usize = 128;
 /// Shortest pause suggested to an overloaded client. Guess: a few hundred round trips.
 const RETRY_AFTER_MS: u32 = 50;
 
