@@ -320,8 +320,10 @@ impl<T: Clone> Replica<T> {
 /// Checks a delta against the stored object. `Behind`: the delta removes additions to a counter that this
 /// replica does not know yet, and another replica may admit it.
 fn check(current: &Object, delta: &Object, limits: &Limits, wall: WallTime) -> Result<(), Refusal> {
-    admit(current, delta, limits, wall).map_err(|refusal| Refusal::Request(refusal.into()))?;
-    if floors_known(current, delta) { Ok(()) } else { Err(Refusal::Behind) }
+    if !floors_known(current, delta) {
+        return Err(Refusal::Behind);
+    }
+    admit(current, delta, limits, wall).map_err(|refusal| Refusal::Request(refusal.into()))
 }
 
 /// Returns whether an object has used more than three quarters of its size limit, or of the sessions that may

@@ -157,6 +157,21 @@ impl Object {
         here.and_then(|body| body.register.iter().map(|(_, entry)| entry.hlc).max()).unwrap_or_default()
     }
 
+    /// Returns whether `operation` resets more than `count_max` cells of counters and fields around them. The work
+    /// depends only on `count_max`.
+    #[must_use]
+    pub fn resets_more_than(&self, operation: &Operation, count_max: usize) -> bool {
+        if !operation.binds_counters() || operation.counter_by().is_some() {
+            return false;
+        }
+        let (mut path, target) = operation.target();
+        if let Operation::MapRemove { field } = target {
+            path.push(field);
+        }
+        let here = path.into_iter().try_fold(&self.body, |body, field| body.map.get(field));
+        here.is_some_and(|body| body.subtract_floors(count_max).is_none())
+    }
+
     /// Estimates the object's size in bytes, in memory and encoded. Every merge keeps the sum up to date, so
     /// the call is cheap.
     #[must_use]
@@ -244,6 +259,15 @@ impl Object {
         part.merge_into(delta);
         part.weight += rest;
         part
+    }
+
+    /// Returns the context and the waiting removals of `outline_with`, without a look at the content.
+    fn history_with(&self, delta: &Self) -> Self {
+        let mut context = self.context.of_actors(delta.reach().actors());
+        context.join(&delta.context);
+        let mut gone = self.gone.touched(&delta.gone);
+        gone.merge(&delta.gone, &context);
+        Self { context, gone, ..Self::default() }
     }
 
     /// Returns the smallest delta that changes `old` as merging all of this object would: it has the content

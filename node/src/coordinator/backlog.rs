@@ -122,7 +122,8 @@ impl<T: Copy> Backlog<T> {
         self.turn_cost_max = 1;
         let is_shared = self.shared_at.is_some_and(|at| now.since(at) < SHARED_FOR);
         if let Some(account) = served.filter(|_| is_shared) {
-            self.pause(account, now, time * PAUSE_FACTOR);
+            // `now` is the time before the input.
+            self.pause(account, now + time, time * PAUSE_FACTOR);
         }
     }
 

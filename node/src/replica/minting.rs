@@ -51,10 +51,11 @@ impl<T: Clone> Replica<T> {
         }
         let prev = if is_doubtful { dot.n.saturating_sub(1) } else { prev.n };
 
+        self.surplus.check(cx.now.instant, operation, visible)?;
         let delta = bound(operation, observed, visible, Mint { dot, prev, hlc, total: None })?;
+        self.surplus.add(cx.now.instant, delta.weight().saturating_sub(operation.bytes_count()))?;
         check(visible, &delta, &self.limits, cx.now.wall)?;
         self.check_space(&delta)?;
-        self.surplus.admit(cx.now.instant, delta.weight().saturating_sub(operation.bytes_count()))?;
 
         let bytes = delta.encode();
         let lsn = self.store.apply(key, &delta, bytes.clone(), &mut self.store_effects);
@@ -88,10 +89,11 @@ impl<T: Clone> Replica<T> {
         let hlc = self.hlc.max(visible.hlc_before(operation).next_write(cx.now.wall));
 
         let prev = visible.context().max(dot.actor);
+        self.surplus.check(cx.now.instant, operation, visible)?;
         let delta = bound(operation, observed, visible, Mint { dot, prev, hlc, total: None })?;
+        self.surplus.add(cx.now.instant, delta.weight().saturating_sub(operation.bytes_count()))?;
         check(visible, &delta, &self.limits, cx.now.wall)?;
         self.check_space(&delta)?;
-        self.surplus.admit(cx.now.instant, delta.weight().saturating_sub(operation.bytes_count()))?;
 
         self.authors.leaves(cx.now.instant, key, dot);
         let response = PeerResponse::Bound { delta: delta.encode(), author: dot.actor };

@@ -1,13 +1,14 @@
 //! Limits how fast a replica binds operations whose deltas are much larger than they are.
 //!
-//! A removal contains the context of its object, and a floor for each counter that it resets. So an operation of a
-//! few bytes can write megabytes, which the coordinator has not counted for its client.
-//! Shape: a leaky bucket for this *surplus*. Units: bytes of weight.
-//! Invariant: an empty bucket takes any delta, and large deltas leave room for smaller ones.
+//! A removal contains its context, and a floor for each counter that it resets. So an operation of a few bytes
+//! can take long and write megabytes, which the coordinator has not counted for its client.
+//! Shape: a leaky bucket for this *surplus*. A delta counts even if it is refused afterwards. Units: bytes of weight.
+//! Invariant: an operation with a small delta is never refused here.
 
 use std::time::Duration;
 
 use shoal_protocol::error::RequestError;
+use shoal_protocol::object::{Object, Operation};
 use shoal_protocol::peer::Refusal;
 use shoal_protocol::time::Instant;
 
@@ -17,44 +18,70 @@ pub(super) struct Surplus {
 }
 
 impl Surplus {
+    /// Checks whether `operation` may be bound on `object` now.
+    ///
+    /// # Errors
+    /// `overloaded`. The client can try again.
+    pub(super) fn check(&self, now: Instant, operation: &Operation, object: &Object) -> Result<(), Refusal> {
+        if object.resets_more_than(operation, FREE_FLOORS_COUNT) { self.check_room(now) } else { Ok(()) }
+    }
+
     /// Counts the bytes by which a delta is larger than its operation.
     ///
     /// # Errors
-    /// `overloaded`: the delta must not be used. The client can try again.
-    pub(super) fn admit(&mut self, now: Instant, bytes: usize) -> Result<(), Refusal> {
-        if bytes <= FREE_BYTES {
+    /// `overloaded`: the delta must not be used.
+    pub(super) fn add(&mut self, now: Instant, bytes: usize) -> Result<(), Refusal> {
+        if bytes > FREE_BYTES {
+            self.check_room(now)?;
+            self.empty_at = self.empty_at.max(now) + Duration::from_micros(bytes as u64 / BYTES_PER_US);
+        }
+        Ok(())
+    }
+
+    fn check_room(&self, now: Instant) -> Result<(), Refusal> {
+        if self.empty_at <= now + BURST {
             return Ok(());
         }
-        let begins = self.empty_at.max(now);
-        let waits = begins.since(now);
-        let takes = Duration::from_micros(bytes as u64 / BYTES_PER_US);
-        if !waits.is_zero() && waits + 2 * takes > BURST {
-            let retry_after_ms = u32::try_from(waits.min(takes).as_millis()).unwrap_or(u32::MAX);
-            return Err(Refusal::Request(RequestError::Overloaded { retry_after_ms }));
-        }
-        self.empty_at = begins + takes;
-        Ok(())
+        let retry_after_ms = u32::try_from(self.empty_at.since(now + BURST).as_millis()).unwrap_or(u32::MAX);
+        Err(Refusal::Request(RequestError::Overloaded { retry_after_ms }))
     }
 }
 
+/// An operation that resets up to this many cells and fields is quick to bind, so its delta decides.
+const FREE_FLOORS_COUNT: usize = 128;
 /// A surplus of this size is not counted. It is that of a key with about a thousand writers.
 const FREE_BYTES: usize = 32 << 10;
 /// The rate, 8 MB a second. Guess: a small part of what a disk writes.
 const BYTES_PER_US: u64 = 8;
 /// The bucket holds the bytes of this time.
-const BURST: Duration = Duration::from_secs(1);
+const BURST: Duration = Duration::from_millis(250);
 
 #[cfg(test)]
 mod tests {
+    use shoal_protocol::causality::Dot;
+    use shoal_protocol::id::Actor;
+    use shoal_protocol::object::{Mint, Totals, bind};
+    use shoal_protocol::time::Hlc;
+
     use super::*;
+
+    fn counter(writers_count: u64) -> Object {
+        let mut counter = Object::default();
+        for actor in (1..=writers_count).map(Actor::incarnation) {
+            let mint = Mint { dot: Dot { actor, n: 1 }, prev: 0, hlc: Hlc(1), total: Some(Totals { p: 1, n: 0 }) };
+            counter.merge_into(&bind(&Operation::CounterAdd { by: 1 }, &mint, &Object::default()).unwrap());
+        }
+        counter
+    }
 
     #[test]
     fn large_deltas_wait_for_each_other_and_smaller_ones_pass() {
         let mut surplus = Surplus::default();
-        let mut admits = |now, bytes| surplus.admit(now, bytes).is_ok();
-        assert_eq!((0..1_000).filter(|_| admits(Instant(0), 4 << 20)).count(), 1);
-        assert!(admits(Instant(0), 256 << 10));
-        assert!((0..1_000).all(|_| admits(Instant(0), FREE_BYTES)));
-        assert!(admits(Instant(0) + BURST, 4 << 20));
+        surplus.add(Instant(0), 4 << 20).unwrap();
+        assert!(surplus.add(Instant(0), 64 << 10).is_err() && surplus.add(Instant(0), FREE_BYTES).is_ok());
+        let may_delete = |ms: u64, object| surplus.check(Instant(1_000 * ms), &Operation::Delete, &object).is_ok();
+        assert!(!may_delete(100, counter(1_000)));
+        assert!(may_delete(100, counter(10)));
+        assert!(may_delete(1_000, counter(1_000)));
     }
 }

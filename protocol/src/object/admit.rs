@@ -144,19 +144,40 @@ pub fn admit(current: &Object, delta: &Object, limits: &Limits, wall: WallTime) 
 
 /// Checks what a merge would make of the object.
 fn admit_joined(current: &Object, delta: &Object, limits: &Limits) -> Result<(), AdmitError> {
+    // Finding the removed content can cost as much as the object holds. A delta that is refused can be sent again and
+    // again, so the other checks come first.
+    admit_history(current, delta, &current.history_with(delta), limits, true)?;
+
     let joined = current.outline_with(delta);
     let cells =
         current.body.counter.live_count_after(&delta.body.counter) + current.body.live_cells_below_after(&delta.body);
     let removes =
         joined.weight < current.weight || (joined.weight == current.weight && cells < current.body.live_cells());
-    let with_reserve = |max: usize| if removes { max.saturating_add(max.div_ceil(RESERVE_DIVISOR)) } else { max };
 
     let known = current.context.of_actors(joined.context.actors());
     let ranges_count = current.context.ranges_count() - known.ranges_count() + joined.context.ranges_count();
     let bytes = joined.weight + CONTEXT_RANGE_WEIGHT * ranges_count;
-    if bytes > with_reserve(limits.object_bytes_max) && bytes > current.weight() - current.gone.weight() {
+    if bytes > limit(limits.object_bytes_max, removes) && bytes > current.weight() - current.gone.weight() {
         return Err(AdmitError::ObjectTooLarge { bytes, bytes_max: limits.object_bytes_max });
     }
+    if removes { Ok(()) } else { admit_history(current, delta, &joined, limits, false) }
+}
+
+/// Returns a limit, with the reserve for a delta that `removes` content.
+const fn limit(max: usize, removes: bool) -> usize {
+    if removes { max.saturating_add(max.div_ceil(RESERVE_DIVISOR)) } else { max }
+}
+
+/// Checks the context and the waiting removals of `joined`, which has those parts of the merge that `delta` changes.
+fn admit_history(
+    current: &Object,
+    delta: &Object,
+    joined: &Object,
+    limits: &Limits,
+    removes: bool,
+) -> Result<(), AdmitError> {
+    let with_reserve = |max| limit(max, removes);
+    let known = current.context.of_actors(joined.context.actors());
 
     // No delete frees what is gone, so it must not take the room of the content.
     let before = current.gone.reserved_weight();

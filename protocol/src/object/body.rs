@@ -38,6 +38,12 @@ impl Body {
         Self { counter: counter.floors(), map: map.counting_parts(Self::floors), ..Self::default() }
     }
 
+    /// Subtracts the cells and fields of `floors` from `count`. Returns `None` as soon as they are more.
+    pub(crate) fn subtract_floors(&self, count: usize) -> Option<usize> {
+        let left = count.checked_sub(self.counter.len())?;
+        self.map.counting().try_fold(left, |left, field| field.subtract_floors(left.checked_sub(1)?))
+    }
+
     /// Returns the content that `dot` wrote, all counter totals of its actor, and all counter floors.
     pub(crate) fn retold(&self, dot: Dot) -> Self {
         Self {

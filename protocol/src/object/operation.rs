@@ -174,7 +174,7 @@ impl Operation {
     }
 
     /// Returns the operation inside all map updates, and the fields that lead to it.
-    fn target(&self) -> (Vec<&String>, &Self) {
+    pub(super) fn target(&self) -> (Vec<&String>, &Self) {
         let mut path = Vec::new();
         let mut operation = self;
         while let Self::MapUpdate { field, operation: inner } = operation {

@@ -122,6 +122,25 @@ fn work(object: &Object, delta: &Object, object_bytes_max: usize) -> (u64, u64) 
 }
 
 #[test]
+fn a_delete_that_is_refused_for_its_gaps_does_not_look_at_the_content() {
+    let set = object(0, 5_000);
+    let mut context = set.context().clone();
+    (1..100).for_each(|n| context.insert(Dot { actor: OTHER, n: 2 * n }));
+    let delete = Object::of_context(context);
+    let many = steps(|| assert!(admit(&set, &delete, &Limits::default(), NOW).is_err()));
+    let few = steps(|| assert!(admit(&Object::default(), &delete, &Limits::default(), NOW).is_err()));
+    assert!(many < few + 1_000, "{many} steps instead of {few}");
+}
+
+#[test]
+fn a_reset_of_many_counters_is_recognized_without_a_look_at_all_of_them() {
+    let counters = object(5, 5_000);
+    assert!(steps(|| assert!(counters.resets_more_than(&Operation::Delete, 10))) < 1_000);
+    assert!(!counters.resets_more_than(&Operation::MapRemove { field: "f1".into() }, 10));
+    assert!(!counters.resets_more_than(&Operation::SetClear, 10));
+}
+
+#[test]
 fn a_small_delta_costs_the_same_in_a_small_and_in_a_large_object() {
     let few = 60;
     let many = 600;
