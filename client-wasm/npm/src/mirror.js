@@ -30,6 +30,7 @@ export class Mirror {
 
   // Asks for all collections again, because another tab leads now.
   askAgain() {
+    for (const rows of this.#collections.values()) rows.included = new WeakSet();
     this.#ask([...this.#collections.keys()].map((id) => JSON.parse(id)));
   }
 
@@ -64,6 +65,9 @@ class Rows extends Observable {
   #rows = new Map();
   // Writes of this tab that are not durable yet, by key. They show on top of the reading until it includes them.
   #own = new Map();
+  // Those of them that a reading of the leading tab has included. A reading no longer names a write once a node has
+  // acknowledged it, and the news that the write is durable may have been lost with an earlier leading tab.
+  included = new WeakSet();
   #sorted = null;
   // Readings that nodes returned for single keys, while the collection was not kept here.
   fetched = new Map();
@@ -107,7 +111,9 @@ class Rows extends Observable {
   #show(key, told) {
     const own = this.#own.get(key) ?? [];
     // A reading names the last writes that it includes. It also includes all earlier writes of this tab.
-    const later = own.slice(own.findLastIndex(({ id }) => told?.writes.includes(id)) + 1);
+    const last = own.findLastIndex((write) => this.included.has(write) || told?.writes.includes(write.id));
+    for (let at = last; at >= 0 && !this.included.has(own[at]); at--) this.included.add(own[at]);
+    const later = own.slice(last + 1);
     const shown = later.length > 0 && (told || this.isComplete) ? previewed(told, later) : told;
     if (shown === this.#rows.get(key)) return;
     shown ? this.#rows.set(key, shown) : this.#rows.delete(key);
