@@ -110,10 +110,10 @@ fn a_set_or_nested_removal_that_covers_only_what_was_shown_is_caught() {
 const MUTANT_SEEDS: u64 = 20_000;
 const REGRESSIONS: [(u64, Mutant); 7] = [
     (1_000_001, Mutant::WholeContextPut),
-    (1_000_071, Mutant::PrevZeroAfterLostRow),
-    (1_000_071, Mutant::OldIncarnationAfterLostRow),
+    (1_000_079, Mutant::PrevZeroAfterLostRow),
+    (1_000_439, Mutant::OldIncarnationAfterLostRow),
     (1_000_005, Mutant::EagerTotal),
-    (1_000_010, Mutant::EarlyDelta),
+    (1_000_033, Mutant::EarlyDelta),
     (1_000_000, Mutant::LimitInMerge),
     (1_000_003, Mutant::WholeContextRemove),
 ];
