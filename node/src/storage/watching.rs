@@ -7,7 +7,8 @@
 //! Invariants: reported changes are synced; the report has all changes of the place between the requested lsn
 //! and `through`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound;
 
 use shoal_protocol::address::Place;
 use shoal_protocol::id::{Class, Lsn, Partition};
@@ -46,6 +47,11 @@ pub(super) struct FeedWatches {
     by_partition: BTreeMap<Partition, BTreeMap<WatchId, FeedWatch>>,
     /// Watches that will read their feed once it is complete up to an lsn.
     due: BTreeSet<(Lsn, WatchId)>,
+    /// Watches that have read a page and need another one.
+    lagging: BTreeMap<Partition, VecDeque<WatchId>>,
+    /// The partition of the lagging watch that has read last.
+    last_lagging: Option<Partition>,
+    is_turn_of_lagging: bool,
     reading: BTreeMap<FeedId, WatchId>,
 }
 
@@ -106,6 +112,31 @@ impl FeedWatches {
         Some(watch)
     }
 
+    /// Returns the watch that reads next, if the feed is complete up to `limit`. Most watches need one page, and a
+    /// lagging one may need hundreds, so both kinds take turns.
+    fn take_next(&mut self, limit: Lsn) -> Option<WatchId> {
+        let due = self.due.range(..(Lsn(limit.0 + 1), WatchId::LEAST)).next_back().copied();
+        self.is_turn_of_lagging = !self.is_turn_of_lagging;
+        match due {
+            Some(due) if self.lagging.is_empty() || !self.is_turn_of_lagging => self.due.take(&due).map(|(_, id)| id),
+            Some(_) | None => self.take_lagging(),
+        }
+    }
+
+    /// Returns a lagging watch of the next partition. So many watches of one collection delay no other partition.
+    fn take_lagging(&mut self) -> Option<WatchId> {
+        let later = (self.last_lagging.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let (&partition, _) = self.lagging.range(later).next().or_else(|| self.lagging.first_key_value())?;
+        self.last_lagging = Some(partition);
+
+        let queue = self.lagging.get_mut(&partition)?;
+        let id = queue.pop_front();
+        if queue.is_empty() {
+            self.lagging.remove(&partition);
+        }
+        id
+    }
+
     /// Checks a page of the feed for a watch. Returns its result, or `None` if the watch continues.
     fn read(&mut self, id: WatchId, page: &FeedPage) -> Option<Changed> {
         let watch = self.by_partition.get_mut(&id.partition)?.get_mut(&id)?;
@@ -126,7 +157,7 @@ impl FeedWatches {
         watch.through = page.next;
         watch.is_asleep = page.finished;
         if !page.finished {
-            self.due.insert((page.next, id));
+            self.lagging.entry(id.partition).or_default().push_back(id);
         }
         None
     }
@@ -163,16 +194,11 @@ impl Store {
     }
 
     /// Starts to read the feeds that are complete enough. Only a few are read at a time, so that other reads
-    /// get their turn. Watches with the highest lsn go first: they finish soon, while an old watch may need
-    /// hundreds of pages.
+    /// get their turn.
     pub(super) fn read_for_watches(&mut self, out: &mut Vec<StoreEffect>) {
         let limit = self.feed_limit();
         while self.watches.reading.len() < READING_MAX {
-            let Some(due) = self.watches.due.range(..(Lsn(limit.0 + 1), WatchId::LEAST)).next_back().copied() else {
-                return;
-            };
-            self.watches.due.remove(&due);
-            let (_, id) = due;
+            let Some(id) = self.watches.take_next(limit) else { return };
             let Some(after) = self.watches.get(id).map(|watch| watch.through) else { continue };
             let partition = id.partition;
             let rows_max = KEYS_MAX;
@@ -197,3 +223,20 @@ const READING_MAX: usize = 2;
 const KEYS_MAX: usize = 256;
 /// Bytes of objects after which a page ends. Only the keys are used.
 const PAGE_BYTES: usize = 1 << 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_watches_of_one_partition_do_not_starve_a_lagging_watch_of_another() {
+        let id = |index, number| WatchId { partition: Partition { index, ..WatchId::LEAST.partition }, number };
+        let mut watches = FeedWatches::default();
+        watches.due.extend((0..100).map(|number| (Lsn(9), id(1, number))));
+        watches.lagging.insert(id(1, 0).partition, (100..200).map(|number| id(1, number)).collect());
+        watches.lagging.insert(id(2, 0).partition, [id(2, 200)].into());
+
+        let order: Vec<u64> = std::iter::from_fn(|| watches.take_next(Lsn(9))).map(|id| id.number).collect();
+        assert_eq!((&order[..4], order.len()), (&[100, 99, 200, 98][..], 201));
+    }
+}
