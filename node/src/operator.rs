@@ -7,6 +7,7 @@
 
 mod explain;
 mod figures;
+mod key_reads;
 mod layouts;
 mod members;
 mod removal;
@@ -22,6 +23,7 @@ use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::time::Instant;
 
 pub use self::figures::Measures;
+use self::key_reads::KeyReads;
 pub(crate) use self::status::formation_progress;
 use self::topic::{Answers, Respondent};
 pub(crate) use self::topic::{NodeQuery, Topic};
@@ -32,6 +34,7 @@ use crate::budget::Hold;
 #[derive(Debug)]
 pub(crate) struct Gatherings<T> {
     open: Vec<Gathering<T>>,
+    key_reads: KeyReads,
     /// The number of the last question to a node.
     asks_count: u64,
 }
@@ -64,7 +67,7 @@ pub(crate) struct GatherRequest<T> {
     pub(crate) tag: T,
     pub(crate) deadline: Instant,
     pub(crate) topic: Topic,
-    /// The memory that the answers take of the client's share.
+    /// The memory that the objects in the answers take of the client's share; `None` if they contain no objects.
     pub(crate) held: Option<Hold>,
 }
 
@@ -78,7 +81,7 @@ struct Gathering<T> {
 
 impl<T> Gatherings<T> {
     pub(crate) const fn new() -> Self {
-        Self { open: Vec::new(), asks_count: 0 }
+        Self { open: Vec::new(), key_reads: KeyReads::new(), asks_count: 0 }
     }
 
     /// Handles one input, and appends the effects to `out` in order.
@@ -105,6 +108,11 @@ impl<T> Gatherings<T> {
         self.open.len()
     }
 
+    /// Returns whether a principal may have another key explained now.
+    pub(crate) fn admits_key(&self, now: Instant, principal: &str) -> bool {
+        self.key_reads.admits(now, principal)
+    }
+
     /// Drops the requests of clients that have gone.
     pub(crate) fn forget(&mut self, is_gone: impl Fn(&T) -> bool) {
         self.open.retain(|gathering| !is_gone(&gathering.request.tag));
@@ -123,11 +131,15 @@ impl<T> Gatherings<T> {
                 waiting.insert(number, respondent);
             }
         }
+        if let Some(held) = &request.held {
+            self.key_reads.began(now, until, held.account(), waiting.keys().copied().collect());
+        }
         self.open.push(Gathering { request, until, waiting, answers: Answers::new() });
     }
 
     /// Notes an answer, if it belongs to one of these questions.
     fn answered(&mut self, from: NodeId, number: u64, response: PeerResponse) {
+        self.key_reads.answered(number);
         let is_asked = |open: &&mut Gathering<T>| open.waiting.get(&number).is_some_and(|asked| asked.node == from);
         let Some(open) = self.open.iter_mut().find(is_asked) else { return };
         let respondent = open.waiting.remove(&number);

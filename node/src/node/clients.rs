@@ -187,7 +187,7 @@ impl Node {
             ClusterRequest::MemberViews => self.gather(now, about(Topic::Members, None), out),
             ClusterRequest::Repair => self.gather(now, about(Topic::Repair, None), out),
             ClusterRequest::WeighLayouts => self.gather(now, about(Topic::Sizes, None), out),
-            ClusterRequest::Explain { place } => match self.topic_of(&client, place) {
+            ClusterRequest::Explain { place } => match self.topic_of(now.instant, &client, place) {
                 Ok((topic, held)) => self.gather(now, about(topic, Some(held)), out),
                 Err(error) => answer(tag, Err(error), out),
             },
@@ -202,7 +202,7 @@ impl Node {
     }
 
     /// Checks that a client may read a key, and reserves memory for what its replicas show.
-    fn topic_of(&self, client: &Call<()>, place: Place) -> Result<(Topic, Hold), RequestError> {
+    fn topic_of(&self, now: Instant, client: &Call<()>, place: Place) -> Result<(Topic, Hold), RequestError> {
         let gone = RequestError::KeyspaceGone { id: place.keyspace };
         let info = self.cluster.system.keyspace_by_id(place.keyspace).ok_or(gone)?;
         names(&place.collection, &place.key)?;
@@ -210,6 +210,7 @@ impl Node {
         let partition = place.partition(info.spec.class);
         // The answer contains the object of each replica.
         let held = client.account.reserve(self.clients.budget.merged_answer_bytes());
+        let held = held.filter(|_| self.gatherings.admits_key(now, client.account.name()));
         let held = held.ok_or(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS })?;
         Ok((Topic::Key(place, partition), held))
     }
