@@ -41,6 +41,7 @@ pub(crate) struct ScanPages {
     rows: Vec<Row>,
     bytes: usize,
     examined: usize,
+    examined_bytes: usize,
     /// Whether a quorum was read for every row. With too few replicas, the scan goes on with those that are left.
     complete: bool,
     answered: bool,
@@ -111,6 +112,7 @@ impl ScanPages {
             rows: Vec::new(),
             bytes: 0,
             examined: 0,
+            examined_bytes: 0,
             complete: true,
             answered: false,
             scan,
@@ -199,7 +201,10 @@ impl ScanPages {
     }
 
     fn is_full(&self, bytes_max: usize) -> bool {
-        self.rows.len() >= self.scan.limit as usize || self.examined >= EXAMINED_ROWS_MAX || self.bytes >= bytes_max
+        self.rows.len() >= self.scan.limit as usize
+            || self.examined >= EXAMINED_ROWS_MAX
+            || self.bytes >= bytes_max
+            || self.examined_bytes >= EXAMINED_PAGES_MAX * bytes_max
     }
 
     /// Returns whether some layout needs more feeds for its quorum.
@@ -267,6 +272,7 @@ impl ScanPages {
         let object = first.filter(|_| is_same).unwrap_or_else(|| self.merge(cx, &next, &shown));
 
         self.examined += 1;
+        self.examined_bytes += object.len();
         self.position = Some(next.clone());
 
         // A row that cannot be decoded counts as missing.
@@ -335,5 +341,7 @@ impl ScanPages {
 
 /// Rows examined for one page. Without this limit a page could spend all its time on deleted rows.
 const EXAMINED_ROWS_MAX: usize = 20_000;
+/// Bytes examined for one page, in full pages. This limits a scan for keys, which returns no objects.
+const EXAMINED_PAGES_MAX: usize = 2;
 /// Rows requested from a replica at a time.
 const FEED_ROWS_MAX: usize = 2_000;

@@ -4,25 +4,41 @@ use shoal_protocol::client::{Scan, ScanScope};
 
 use super::*;
 
+fn keys(limit: u32) -> DataRequest {
+    let scope = ScanScope::Collection("c".into());
+    DataRequest::Scan(Scan {
+        keyspace: KeyspaceId(7),
+        scope,
+        prefix: Bytes::new(),
+        cursor: None,
+        reverse: false,
+        limit,
+        values: false,
+        r: None,
+    })
+}
+
+#[test]
+fn a_page_of_keys_ends_when_it_has_examined_many_bytes() {
+    let mut scene = Scene::new();
+    scene.start(keys(1_000));
+
+    let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+    let long = Operation::AddSibling { value: Value::json("1".repeat(1 << 20)) };
+    let long = bind(&long, &mint, &Object::default()).unwrap().encode();
+    for (ask, _) in std::mem::take(&mut scene.asks) {
+        let rows = (0..20).map(|key| ("c".into(), vec![key].into(), long.clone())).collect();
+        scene.run(|coordinator, around, out| {
+            coordinator.answered(around, ask, PeerResponse::Rows { rows, finished: false }, out)
+        });
+    }
+    assert!(scene.trace.ends_with("answer 9 8 rows, complete true\n"), "{}", scene.trace);
+}
+
 #[test]
 fn a_short_page_passes_many_deleted_rows_in_few_questions() {
     let mut scene = Scene::new();
-    let scope = ScanScope::Collection("c".into());
-    let prefix = Bytes::new();
-    let cursor = None;
-    let reverse = false;
-    let limit = 1;
-    let values = false;
-    scene.start(DataRequest::Scan(Scan {
-        keyspace: KeyspaceId(7),
-        scope,
-        prefix,
-        cursor,
-        reverse,
-        limit,
-        values,
-        r: None,
-    }));
+    scene.start(keys(1));
 
     let (deleted, live) = (Object::of_context(put(1).context().clone()).encode(), put(1).encode());
     let (mut shown, mut rounds) = (0, 0);
