@@ -211,7 +211,7 @@ fn inline_json(bytes: &Bytes) -> Option<Box<RawValue>> {
     if json_depth(bytes) > JSON_DEPTH_MAX {
         return None;
     }
-    let text = str::from_utf8(bytes).ok().filter(|text| !text.contains('\n') && text.trim() == *text)?;
+    let text = str::from_utf8(bytes).ok().filter(|text| !text.contains(['\n', '\r']) && text.trim() == *text)?;
     RawValue::from_string(text.to_owned()).ok()
 }
 

@@ -86,7 +86,7 @@ fn several_live_types_are_several_lines() {
 #[test]
 fn json_that_does_not_fit_into_a_line_is_written_as_base64() {
     let deep = ["[".repeat(100_000), "]".repeat(100_000)].concat();
-    for text in ["{\n}", " 1", "not json", &deep] {
+    for text in ["{\n}", "{\r}", " 1", "not json", &deep] {
         let value = Value::json(text.to_owned());
         let record = JsonRecord { collection: None, key: "k".into(), view: register(vec![value]) };
         assert_eq!(round_trip(&record), record, "{text}");
