@@ -122,9 +122,9 @@ impl Default for RateLimits {
 }
 
 /// Declares the settings for limits. Each has a name, the field of `ServerLimits` that it sets, a unit and a
-/// largest value.
+/// largest value. A flag that was renamed is also accepted under its former name.
 macro_rules! limits {
-    ($($(#[doc = $doc:literal])+ $name:ident: $($field:ident).+, $unit:literal, $max:expr;)+) => {
+    ($($(#[doc = $doc:literal])+ $name:ident: $($field:ident).+, $unit:literal, $max:expr $(, formerly $old:literal)?;)+) => {
         /// One layer of limits. A lower layer provides those that this one does not set.
         #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
         #[cfg_attr(feature = "cli", derive(clap::Args), command(next_help_heading = "Limits (`shoal config show` prints them)"))]
@@ -132,7 +132,7 @@ macro_rules! limits {
         pub struct LimitSettings {
             $(
                 $(#[doc = $doc])+
-                #[cfg_attr(feature = "cli", arg(long, value_name = $unit))]
+                #[cfg_attr(feature = "cli", arg(long, value_name = $unit $(, alias = $old)?))]
                 pub $name: Option<usize>,
             )+
         }
@@ -171,7 +171,7 @@ limits! {
     requests_max: node.requests_max, "COUNT", usize::MAX;
     /// Memory for clients: their requests, and answers until they are read. One client can use all of it
     /// while no other needs any. Beyond it, scans wait and other requests fail with `overloaded`.
-    client_bytes_max: node.client_bytes_max, "BYTES", usize::MAX / 2;
+    client_bytes_max: node.client_bytes_max, "BYTES", usize::MAX / 2, formerly "request-bytes-max";
     /// Most requests of other nodes that wait for this node's replica.
     replica_requests_max: node.replica_requests_max, "COUNT", usize::MAX;
     /// Most bytes of other nodes' open requests.
