@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use indicatif::HumanBytes;
 use shoal_client::Client;
+use shoal_protocol::client::MemberStatus;
 use shoal_protocol::cluster::{LayoutChange, LayoutNode, Layouts, RoleChange};
 use shoal_protocol::id::NodeId;
 use shoal_protocol::layout::NodeRole;
+use shoal_protocol::member::Liveness;
 
 use super::connect::Connect;
 use super::failure::{Failure, NOT_FOUND};
@@ -98,6 +100,7 @@ pub(super) async fn run(command: Command, connect: &Connect, out: &mut Output) -
         }
         Command::Remove(args) => {
             let node = find(&client, &args.node).await?;
+            until_down(&client, node).await?;
             (LayoutChange::Remove { node, accept_data_loss: args.accept_data_loss }, args.wait.wait)
         }
         Command::Commit(args) => (LayoutChange::Commit, args.wait),
@@ -124,6 +127,21 @@ pub(super) async fn find(client: &Client, wanted: &str) -> Result<NodeId, Failur
     let mut known = members.chain(listed);
     let found = known.find(|(node, name)| name == wanted || node.to_string() == wanted);
     found.map(|(node, _)| node).ok_or_else(|| Failure::new(NOT_FOUND, format!("node `{wanted}` not found")))
+}
+
+/// Gives gossip time to find out that a silent node is down, because only such a node can be removed.
+async fn until_down(client: &Client, node: NodeId) -> Result<(), Failure> {
+    let is_undecided = |member: &MemberStatus| {
+        member.endpoint.node == node && !member.linked && matches!(member.liveness, Liveness::Alive | Liveness::Suspect)
+    };
+    let decided = async {
+        while client.status().await?.members.iter().any(is_undecided) {
+            tokio::time::sleep(LOOK_AGAIN).await;
+        }
+        Ok(())
+    };
+    // If other members still reach the node, the removal is refused with that reason.
+    tokio::time::timeout(DOWN_WITHIN, decided).await.unwrap_or(Ok(()))
 }
 
 /// Waits until only one layout is left and returns it.
@@ -266,3 +284,5 @@ fn name(layouts: &Layouts, node: NodeId) -> String {
 const BYTES_COLUMN: usize = 6;
 /// Interval between checks whether the transition is over.
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
+/// Time after which gossip has declared a dead node down. Guess: a multiple of the usual time.
+const DOWN_WITHIN: Duration = Duration::from_secs(30);

@@ -102,6 +102,10 @@ fn a_cluster_grows_from_one_node_to_five_and_shrinks_to_three_under_load_without
     load.end(&servers, &[0, 1, 3]);
     assert_eq!(filled(&servers, 3), 100);
     servers.run(0, &["cluster", "remove", "node1"]).fails("layout_refused", 5);
+
+    // An operator need not wait until gossip has found out that the node is dead.
+    servers.kill(1);
+    servers.run(0, &["cluster", "remove", "node1"]).ok();
 }
 
 #[test]
