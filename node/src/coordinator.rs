@@ -43,7 +43,6 @@ mod write;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use shoal_protocol::client::ClientResponse;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, RequestId, ViewId};
 use shoal_protocol::peer::{PeerResponse, ReplicaRequest};
@@ -401,7 +400,7 @@ impl<T: Copy> Coordinator<T> {
                 entry.asked = Some((entry.asked.map_or(ask, |(first, _)| first), ask));
             }
             let question = Ask { to, ask, deadline, request, caller: entry.caller };
-            if let ReplicaRequest::Watch(WatchAsk::Show { place }) = &question.request
+            if let ReplicaRequest::Watch(WatchAsk::Show { place, .. }) = &question.request
                 && !self.shows.is_first(now, &question, place)
             {
                 continue;
@@ -464,28 +463,6 @@ impl<T: Copy> Coordinator<T> {
             self.watches_count -= usize::from(entry.op.is_watch());
             entry.held.account().ended(entry.op.is_watch());
             self.give_up_questions(now, id, &entry);
-        }
-    }
-
-    /// Sends an answer to the client, or adds it to the answers of its batch.
-    fn deliver(
-        &mut self,
-        around: ClusterView<'_>,
-        reply: ReplySlot<T>,
-        result: Result<ClientResponse, RequestError>,
-        out: &mut Vec<Effect<T>>,
-    ) {
-        let ReplySlot { origin, held, .. } = reply;
-        match origin {
-            Origin::Outside(to) => out.push(Effect::Answer { to, result, held }),
-            Origin::Batch { op, index } => {
-                // The batch counts the bytes of its items' answers itself.
-                drop(held);
-                self.step(around, op, out, |op, cx| match op {
-                    Op::Batch(batch) => batch.record(cx, index, result),
-                    Op::Read(_) | Op::Write(_) | Op::Scan(_) | Op::Watch(_) => Step::Pending,
-                });
-            }
         }
     }
 }

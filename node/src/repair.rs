@@ -418,7 +418,8 @@ impl Repair {
     fn heal(&mut self, step: HealStep, out: &mut Vec<RepairEffect>) {
         match step {
             HealStep::Ask { to, key } => {
-                let request = PeerRequest::Replica(ReplicaRequest::Get { place: key.place(), have: None });
+                let request =
+                    PeerRequest::Replica(ReplicaRequest::Get { place: key.place(), have: None, bytes_max: None });
                 self.ask(to, CallPurpose::Fetch(key), request, out);
             }
             HealStep::Write { key, object } => {

@@ -21,7 +21,7 @@ use crate::layout::StoreMark;
 use crate::member::{Member, StoreLease};
 use crate::object::{Digest, Operation};
 use crate::repair::{RepairAnswer, RepairAsk};
-use crate::time::WallTime;
+use crate::time::{Hlc, WallTime};
 use crate::watch::{WatchAnswer, WatchAsk};
 
 /// The first frame in each direction between two nodes.
@@ -93,7 +93,7 @@ pub enum ReplicaRequest {
         /// Reason for the request.
         cause: ApplyCause,
     },
-    /// Read one object. Answer: `Same` if its digest is `have`, otherwise `State`. Only synced data is
+    /// Read one object. Answer: `Same` if its digest is `have`, otherwise `State` or `TooLong`. Only synced data is
     /// returned.
     #[serde(rename = "G")]
     Get {
@@ -101,6 +101,9 @@ pub enum ReplicaRequest {
         place: Place,
         /// Digest of the sender's own version.
         have: Option<Digest>,
+        /// The longest object that the sender has room for; `None` for any.
+        #[serde(default)]
+        bytes_max: Option<u32>,
     },
     /// Read rows of one partition in order. Answer: `Rows`. Only synced data is returned, including vacant
     /// objects.
@@ -124,6 +127,9 @@ pub enum ReplicaRequest {
         expires_at: Option<WallTime>,
         /// Context of the read that the operation is based on; `None` for the state of this replica.
         observed: Option<Context>,
+        /// The date of a value that other replicas hold. A new value gets a later one.
+        #[serde(default)]
+        dated_after: Hlc,
     },
     /// Bind an operation, and apply nothing. Answer: `Bound` or `Refused`. If no answer comes, another replica
     /// may be asked to bind it.
@@ -136,6 +142,9 @@ pub enum ReplicaRequest {
         expires_at: Option<WallTime>,
         /// The context that the caller had read; `None` for the content of this replica.
         observed: Option<Context>,
+        /// The date of a value that other replicas hold. A new value gets a later one.
+        #[serde(default)]
+        dated_after: Hlc,
     },
     /// A request for a watch. Answer: `Watch`.
     Watch(WatchAsk),
@@ -342,13 +351,26 @@ pub enum PeerResponse {
     Watch(WatchAnswer),
     /// The request was refused, and nothing was done.
     Refused(Refusal),
+    /// The object is longer than the request's `bytes_max`. A request without that field never gets this answer.
+    TooLong {
+        /// The object's key.
+        key: Bytes,
+        /// The object's length.
+        bytes: u32,
+    },
 }
 
 impl PeerResponse {
-    /// Returns whether the answer contains objects, which may be long.
+    /// Returns the bytes of the stored objects that the answer shows.
     #[must_use]
-    pub const fn shows_objects(&self) -> bool {
-        matches!(self, Self::State { .. } | Self::Rows { .. } | Self::Watch(WatchAnswer::Shown { .. }))
+    pub fn shown_bytes(&self) -> usize {
+        if let Self::State { object, .. } | Self::Watch(WatchAnswer::Shown { object, .. }) = self {
+            object.len()
+        } else if let Self::Rows { rows, .. } = self {
+            rows.iter().map(|(collection, key, object)| collection.len() + key.len() + object.len()).sum()
+        } else {
+            0
+        }
     }
 }
 

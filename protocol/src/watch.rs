@@ -57,10 +57,13 @@ pub enum WatchAsk {
         /// The ticket of the `Changes` request.
         ticket: u64,
     },
-    /// Return an object and the position of its last change. Answer: `Shown`.
+    /// Return an object and the position of its last change. Answer: `Shown`, or `PeerResponse::TooLong`.
     Show {
         /// The object.
         place: Place,
+        /// The longest object that the sender has room for; `None` for any.
+        #[serde(default)]
+        bytes_max: Option<u32>,
     },
 }
 
@@ -69,7 +72,7 @@ impl WatchAsk {
     #[must_use]
     pub const fn place(&self) -> &Place {
         match self {
-            Self::Changes { place, .. } | Self::Cancel { place, .. } | Self::Show { place } => place,
+            Self::Changes { place, .. } | Self::Cancel { place, .. } | Self::Show { place, .. } => place,
         }
     }
 }

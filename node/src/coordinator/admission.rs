@@ -69,7 +69,7 @@ impl<T: Copy> Coordinator<T> {
             Origin::Batch { op, .. } if matches!(call.request, DataRequest::Get(_)) => {
                 self.ops.get(&op).and_then(|entry| entry.op.refuses_reads())
             }
-            Origin::Batch { .. } | Origin::Outside(_) => None,
+            Origin::Batch { .. } | Origin::Outside(_) | Origin::Write(_) => None,
         };
         match refusal {
             Some(error) => self.deliver(around, reply, Err(error), out),
@@ -95,10 +95,18 @@ impl<T: Copy> Coordinator<T> {
             Err(error) => self.deliver(around, reply, Err(error), out),
             Ok(op) => {
                 let is_scan = matches!(op, Op::Scan(_));
+                let read = op.read_before(around);
+                let caller = reply.caller;
                 let id = self.insert(around, reply, deadline, op);
                 if is_scan {
                     self.waiting.push(around.now.instant, &account, id);
                     self.start_waiting(around, out);
+                } else if let Some(read) = read {
+                    // The write keeps at least half of the client's time.
+                    let deadline = around.now.instant + deadline.since(around.now.instant) / 2;
+                    let reply = ReplySlot { origin: Origin::Write(id), caller, held: account.hold() };
+                    let id = self.insert(around, reply, deadline, read);
+                    self.step(around, id, out, Op::start);
                 } else {
                     self.step(around, id, out, Op::start);
                 }

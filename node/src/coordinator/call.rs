@@ -1,10 +1,13 @@
 //! A client's request as the coordinator gets it, and where the answer goes.
 
 use shoal_protocol::access::Rights;
-use shoal_protocol::client::DataRequest;
+use shoal_protocol::client::{ClientResponse, DataRequest};
+use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
 use shoal_protocol::time::Instant;
 
+use super::op::Op;
+use super::{ClusterView, Coordinator, Effect, Step};
 use crate::budget::{Account, Hold};
 
 /// Where the answer to a request goes.
@@ -19,6 +22,8 @@ pub enum Origin<T> {
         /// The position of the request in the batch.
         index: usize,
     },
+    /// To a write, which starts when it has the answer to this read.
+    Write(OpId),
 }
 
 /// The place that is reserved for the answer to a request.
@@ -64,5 +69,33 @@ impl Call<()> {
     pub fn with<R>(self, request: R) -> Call<R> {
         let Self { session, rights, account, deadline, request: () } = self;
         Call { session, rights, account, deadline, request }
+    }
+}
+
+impl<T: Copy> Coordinator<T> {
+    /// Sends an answer to the client, or passes it to the operation that waits for it.
+    pub(super) fn deliver(
+        &mut self,
+        around: ClusterView<'_>,
+        reply: ReplySlot<T>,
+        result: Result<ClientResponse, RequestError>,
+        out: &mut Vec<Effect<T>>,
+    ) {
+        let ReplySlot { origin, held, .. } = reply;
+        match origin {
+            Origin::Outside(to) => out.push(Effect::Answer { to, result, held }),
+            Origin::Write(op) => self.step(around, op, out, |op, cx| match op {
+                Op::Write(write) => write.start_after(cx, result.ok()),
+                Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Batch(_) => Step::Pending,
+            }),
+            Origin::Batch { op, index } => {
+                // The batch counts the bytes of its items' answers itself.
+                drop(held);
+                self.step(around, op, out, |op, cx| match op {
+                    Op::Batch(batch) => batch.record(cx, index, result),
+                    Op::Read(_) | Op::Write(_) | Op::Scan(_) | Op::Watch(_) => Step::Pending,
+                });
+            }
+        }
     }
 }

@@ -15,6 +15,8 @@ use crate::ring::Rings;
 #[derive(Clone, Copy, Debug)]
 pub struct ClusterView<'a> {
     pub now: Now,
+    /// Whether the clocks of nodes differ, or did so lately. A stored value may then have a date later than `now`.
+    pub clocks_differ: bool,
     /// This node's id.
     pub me: NodeId,
     /// The holders of each partition, under every active layout.

@@ -1,9 +1,11 @@
 //! Flow control between nodes: limits the bytes under way between this node and each other one.
 //!
-//! Shape: a question that is long, or that can have a long answer, counts with its bytes until it is
-//! answered. Once `WINDOW_BYTES` are under way, further such questions to the node wait here. So no
-//! connection has to be closed because its reader is too slow. Short questions never wait: a link that is
-//! busy with scans still carries writes. Units: bytes.
+//! Shape: a question that is long, or that can have a long answer, counts with its bytes until it is answered. Once
+//! `WINDOW_BYTES` are under way, further such questions to the node wait here. So no connection has to be closed
+//! because its reader is too slow. Short questions never wait, and medium ones have a window of their own: a link that
+//! is busy with scans still carries reads and writes.
+//! The size of an object is unknown until it is read. So a question for an object names the bytes that are counted for
+//! it. If the object is longer, the replica only reports its size, and the question is repeated. Units: bytes.
 //! Invariants: one question may always be under way, whatever its size. A question that waits until its
 //! deadline is dropped. A question that was sent and is never answered counts until its deadline, after which
 //! the other node does not answer it either.
@@ -21,11 +23,18 @@ use super::Ask;
 /// The questions under way to all other nodes, and those that wait.
 #[derive(Debug)]
 pub(super) struct Flow<T> {
-    lanes: BTreeMap<NodeId, PeerWindow<T>>,
+    lanes: BTreeMap<FlowLane, PeerWindow<T>>,
     /// Questions that count and are not answered yet.
     open: BTreeMap<RequestId, SentAsk>,
     /// When to check again whether waiting questions can be sent; `None` if none waits.
     look_at: Option<Instant>,
+}
+
+/// Questions of similar size to one node. They share a window.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct FlowLane {
+    to: NodeId,
+    is_long: bool,
 }
 
 #[derive(Debug)]
@@ -39,7 +48,7 @@ struct PeerWindow<T> {
 
 #[derive(Debug)]
 struct SentAsk {
-    to: NodeId,
+    lane: FlowLane,
     bytes: usize,
     deadline: Instant,
 }
@@ -51,13 +60,15 @@ impl<T> Flow<T> {
 
     /// Sends a question now, or as soon as the window has room for it. Its client holds `held_bytes` of memory.
     pub(super) fn send(&mut self, now: Instant, ask: Ask<T>, held_bytes: usize, out: &mut VecDeque<Ask<T>>) {
-        if weight(&ask.request) == 0 {
+        let bytes = weight(&ask.request);
+        if bytes == 0 {
             return out.push_back(ask);
         }
+        let lane = FlowLane { to: ask.to, is_long: bytes > MEDIUM_BYTES as usize };
         let lane =
-            self.lanes.entry(ask.to).or_insert(PeerWindow { under_way: 0, sent_bytes: 0, waiting: VecDeque::new() });
+            self.lanes.entry(lane).or_insert(PeerWindow { under_way: 0, sent_bytes: 0, waiting: VecDeque::new() });
         // The more a client holds, the more bytes of others can pass its question.
-        let due = lane.sent_bytes + held_bytes as u64;
+        let due = lane.sent_bytes + (held_bytes + bytes) as u64;
         let at = lane.waiting.partition_point(|(other, _)| *other <= due);
         lane.waiting.insert(at, (due, ask));
         self.advance(now, out);
@@ -76,15 +87,15 @@ impl<T> Flow<T> {
 
     /// Drops a question, unless it was sent already.
     pub(super) fn withdraw(&mut self, to: NodeId, ask: RequestId) {
-        if let Some(lane) = self.lanes.get_mut(&to) {
+        for (_, lane) in self.lanes.range_mut(FlowLane { to, is_long: false }..=FlowLane { to, is_long: true }) {
             lane.waiting.retain(|(_, waiting)| waiting.ask != ask);
         }
     }
 
     /// Forgets all questions to `node`, because the connection to it is lost.
     pub(super) fn lost(&mut self, node: NodeId) {
-        self.lanes.remove(&node);
-        self.open.retain(|_, open| open.to != node);
+        self.lanes.retain(|lane, _| lane.to != node);
+        self.open.retain(|_, open| open.lane.to != node);
     }
 
     pub(super) const fn next_deadline(&self) -> Option<Instant> {
@@ -103,23 +114,29 @@ impl<T> Flow<T> {
 
     /// Frees the bytes of a question that was answered or has expired.
     fn arrived(&mut self, open: &SentAsk) {
-        if let Some(lane) = self.lanes.get_mut(&open.to) {
+        if let Some(lane) = self.lanes.get_mut(&open.lane) {
             lane.under_way -= open.bytes;
         }
     }
 
     fn advance(&mut self, now: Instant, out: &mut VecDeque<Ask<T>>) {
         self.look_at = None;
-        for lane in self.lanes.values_mut() {
+        for (id, lane) in &mut self.lanes {
             lane.waiting.retain(|(_, ask)| ask.deadline >= now);
-            while let Some((_, ask)) = lane
+            while let Some((_, mut ask)) = lane
                 .waiting
                 .pop_front_if(|(_, ask)| lane.under_way == 0 || lane.under_way + weight(&ask.request) <= WINDOW_BYTES)
             {
                 let bytes = weight(&ask.request);
                 lane.under_way += bytes;
                 lane.sent_bytes += bytes as u64;
-                self.open.insert(ask.ask, SentAsk { to: ask.to, bytes, deadline: ask.deadline });
+                if matches!(
+                    ask.request,
+                    ReplicaRequest::Get { .. } | ReplicaRequest::Scan(_) | ReplicaRequest::Watch(_)
+                ) {
+                    ask.deadline = ask.deadline.max(now + READ_WITHIN);
+                }
+                self.open.insert(ask.ask, SentAsk { lane: *id, bytes, deadline: ask.deadline });
                 out.push_back(ask);
             }
             if !lane.waiting.is_empty() {
@@ -129,31 +146,39 @@ impl<T> Flow<T> {
     }
 }
 
+/// Returns the `bytes_max` for a question that is repeated because its object has `bytes`. The object may grow
+/// meanwhile.
+pub(super) const fn room_for(bytes: u32) -> u32 {
+    bytes.saturating_add(bytes / 8)
+}
+
 /// Returns the bytes that a question and its answer can have, or 0 if both are short.
 fn weight(request: &ReplicaRequest) -> usize {
-    let long = |bytes: usize| if bytes > SHORT_BYTES { bytes } else { 0 };
+    let long = |bytes: usize| if bytes > SHORT_BYTES as usize { bytes } else { 0 };
     match request {
         ReplicaRequest::Scan(scan) => scan.bytes_max as usize,
-        ReplicaRequest::Watch(WatchAsk::Show { .. }) | ReplicaRequest::Get { have: None, .. } => OBJECT_BYTES,
+        ReplicaRequest::Watch(WatchAsk::Show { bytes_max, .. }) | ReplicaRequest::Get { bytes_max, .. } => {
+            long(bytes_max.map_or(WINDOW_BYTES, |bytes| bytes as usize))
+        }
         ReplicaRequest::Apply { delta, .. }
         | ReplicaRequest::Admit { delta, .. }
         | ReplicaRequest::Hold { delta, .. } => long(delta.len()),
         ReplicaRequest::Mint { operation, .. } | ReplicaRequest::Bind { operation, .. } => {
             long(operation.bytes_count())
         }
-        // If the coordinator holds the object, the usual answer is `Same`, which is short.
-        ReplicaRequest::Get { have: Some(_), .. }
-        | ReplicaRequest::Watch(WatchAsk::Changes { .. } | WatchAsk::Cancel { .. })
-        | ReplicaRequest::Held { .. } => 0,
+        ReplicaRequest::Watch(WatchAsk::Changes { .. } | WatchAsk::Cancel { .. }) | ReplicaRequest::Held { .. } => 0,
     }
 }
 
-/// Bytes under way to one node at a time: half of what a connection buffers for its reader.
-const WINDOW_BYTES: usize = 32 << 20;
+/// Bytes under way in one lane at a time: a quarter of what a connection buffers for its reader.
+const WINDOW_BYTES: usize = 16 << 20;
 /// Questions up to this size do not count.
-const SHORT_BYTES: usize = 16 << 10;
-/// Bytes counted for an object of unknown size. Guess: more than most objects have.
-const OBJECT_BYTES: usize = 64 << 10;
+pub(super) const SHORT_BYTES: u32 = 16 << 10;
+/// Questions up to this size never wait for longer ones. Guess: more than most objects have.
+pub(super) const MEDIUM_BYTES: u32 = 32 << 10;
+/// The least time for which a missing answer with objects counts. Otherwise a client with short deadlines would free
+/// the window while its answers are still under way. Guess: a slow link carries a window in this time.
+const READ_WITHIN: Duration = Duration::from_secs(1);
 /// Pause between two checks of the waiting questions, in case an answer never comes.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(20);
 
@@ -211,13 +236,15 @@ mod tests {
         let mut out = VecDeque::new();
         (1..=2).for_each(|number| flow.send(Instant(0), scan(number, NODES[0], Instant(1_000)), 0, &mut out));
         flow.send(Instant(0), scan(3, NODES[0], Instant(900)), 0, &mut out);
-        flow.send(Instant(0), scan(4, NODES[0], Instant(1_000_000)), 0, &mut out);
+        flow.send(Instant(0), scan(4, NODES[0], Instant(9_000_000)), 0, &mut out);
         assert_eq!(sent(&mut out), [1, 2]);
-        let look_at = flow.next_deadline().unwrap();
+        flow.tick(flow.next_deadline().unwrap(), &mut out);
+        assert!(sent(&mut out).is_empty(), "the answers can be under way, although their client no longer waits");
+        let look_at = Instant(1) + READ_WITHIN;
         flow.tick(look_at, &mut out);
         assert_eq!(sent(&mut out), [4], "the deadline of the third has passed");
         flow.lost(NODES[0]);
-        (5..=6).for_each(|number| flow.send(look_at, scan(number, NODES[0], Instant(1_000_000)), 0, &mut out));
+        (5..=6).for_each(|number| flow.send(look_at, scan(number, NODES[0], Instant(9_000_000)), 0, &mut out));
         assert_eq!(sent(&mut out), [5, 6]);
         assert_eq!(flow.next_deadline(), None);
     }

@@ -36,6 +36,12 @@ impl Op {
         }
     }
 
+    /// Returns the read that this operation waits for, if it needs one and enough replicas can be reached.
+    pub(super) fn read_before(&self, around: ClusterView<'_>) -> Option<Self> {
+        let Self::Write(write) = self else { return None };
+        Some(Self::Read(Box::new(Read::new(around, write.read_before(around)?).ok()?)))
+    }
+
     pub(super) fn start(&mut self, cx: &mut StepContext<'_>) -> Step {
         match self {
             Self::Read(read) => read.start(cx),

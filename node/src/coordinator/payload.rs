@@ -6,7 +6,7 @@ use shoal_protocol::causality::Context;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::object::Operation;
 use shoal_protocol::peer::{ApplyCause, ReplicaRequest};
-use shoal_protocol::time::WallTime;
+use shoal_protocol::time::{Hlc, WallTime};
 
 /// The content of a write, as long as a replica may still need it.
 #[derive(Debug)]
@@ -15,7 +15,7 @@ pub(super) enum Payload {
     Bound { delta: Bytes },
     /// Not bound yet. A replica on another node only binds the operation; this node's own replica binds and
     /// applies it in one step, which is called minting.
-    Unbound { operation: Box<Operation>, observed: Option<Context>, expires_at: Option<WallTime> },
+    Unbound { operation: Box<Operation>, observed: Option<Context>, expires_at: Option<WallTime>, dated_after: Hlc },
     /// Dropped to free memory, because every replica was sent the write.
     Sent,
 }
@@ -54,14 +54,15 @@ impl Payload {
                     WriteRole::Hold { target } => ReplicaRequest::Hold { target, place, delta },
                 })
             }
-            Self::Unbound { operation, observed, expires_at } => {
+            Self::Unbound { operation, observed, expires_at, dated_after } => {
                 let operation = operation.clone();
                 let expires_at = *expires_at;
+                let dated_after = *dated_after;
                 let observed = observed.clone();
                 Some(match role {
-                    WriteRole::Bind => ReplicaRequest::Bind { place, operation, expires_at, observed },
+                    WriteRole::Bind => ReplicaRequest::Bind { place, operation, expires_at, observed, dated_after },
                     WriteRole::Admit | WriteRole::Apply | WriteRole::Hold { .. } => {
-                        ReplicaRequest::Mint { place, operation, expires_at, observed }
+                        ReplicaRequest::Mint { place, operation, expires_at, observed, dated_after }
                     }
                 })
             }

@@ -17,6 +17,7 @@ use shoal_protocol::object::{Conflict, DecodeError, Digest, Object};
 use shoal_protocol::peer::{ApplyCause, PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::sorted::{SortedMap, SortedSet};
 
+use super::flow::{MEDIUM_BYTES, SHORT_BYTES, room_for};
 use super::quorum::{QuorumVerdict, Tally};
 use super::{ClusterView, Step, StepContext, VIEW_RETRY, validate};
 
@@ -42,6 +43,8 @@ pub(crate) struct Read {
     replies: SortedMap<NodeId, Digest>,
     /// The digest of this node's own copy. A replica that has the same one need not send its object.
     have: Option<Digest>,
+    /// The bytes to ask for, once a replica has reported that its object is long.
+    room_bytes: Option<u32>,
     merged: Merged,
     tally: Tally,
     answered: bool,
@@ -110,6 +113,7 @@ impl Read {
             behind: SortedSet::new(),
             replies: SortedMap::new(),
             have: None,
+            room_bytes: None,
             merged: Merged::Same(Bytes::new(), Context::default()),
             answered: false,
         })
@@ -162,6 +166,11 @@ impl Read {
                 }
             }
             (PeerResponse::Same, Some(digest)) => self.reply(cx, from, digest),
+            (PeerResponse::TooLong { bytes, .. }, _) if !self.answered => {
+                self.room_bytes = self.room_bytes.max(Some(room_for(bytes)));
+                self.ask(cx, from);
+                Step::Pending
+            }
             (PeerResponse::Refused(Refusal::UnknownView), _) => {
                 cx.exchange(from);
                 self.behind.insert(from);
@@ -219,13 +228,15 @@ impl Read {
         self.waiting.len()
     }
 
-    /// Returns the size of the objects that replicas have shown; 0 after the answer.
+    /// Returns the size of the objects that replicas have shown, or of a long one that they were asked for; 0 after
+    /// the answer.
     pub(crate) fn held_bytes(&self) -> usize {
-        if self.answered { 0 } else { self.merged.bytes() }
+        if self.answered { 0 } else { self.merged.bytes().max(self.room_bytes.unwrap_or(0) as usize) }
     }
 
     pub(crate) fn is_finished(&self) -> bool {
-        self.answered && self.waiting.is_empty()
+        // Late answers serve only read repair, which is not worth another copy of a long object.
+        self.answered && (self.waiting.is_empty() || self.room_bytes.is_some())
     }
 
     /// Merges the object that a replica has shown. Nothing is decoded as long as all objects are equal.
@@ -381,7 +392,10 @@ impl Read {
 
     fn ask(&mut self, cx: &mut StepContext<'_>, node: NodeId) {
         self.waiting.insert(node, self.have);
-        cx.ask(node, ReplicaRequest::Get { place: self.place.clone(), have: self.have });
+        // If this node holds the object, the usual answer is `Same`.
+        let usual_bytes = if self.have.is_some() { SHORT_BYTES } else { MEDIUM_BYTES };
+        let bytes_max = cx.limit_for(node, self.room_bytes.unwrap_or(usual_bytes));
+        cx.ask(node, ReplicaRequest::Get { place: self.place.clone(), have: self.have, bytes_max });
     }
 }
 

@@ -46,6 +46,11 @@ impl StepContext<'_> {
         self.push(to, request, true);
     }
 
+    /// Returns the `bytes_max` of a question for an object. This node's own replica needs none.
+    pub(crate) fn limit_for(&self, to: NodeId, bytes: u32) -> Option<u32> {
+        (to != self.around.me).then_some(bytes)
+    }
+
     /// Returns the id that the next question will get.
     pub(crate) const fn next_ask(&self) -> RequestId {
         RequestId(*self.next_id + 1)

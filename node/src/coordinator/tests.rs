@@ -15,14 +15,18 @@ use shoal_protocol::peer::{Applied, Refusal, StoreGeneration};
 use shoal_protocol::time::{Hlc, Now, WallTime};
 use shoal_protocol::watch::{WatchAnswer, WatchAsk};
 
+use self::words::{said, verdict, word};
 use super::*;
 use crate::ring::Rings;
 
+mod blind_puts;
+mod long_objects;
 mod missed_writes;
 mod scanning;
 mod shares;
 mod slow_admitters;
 mod watching;
+mod words;
 
 /// A coordinator on node 1 of three, and the trace of its effects.
 struct Scene {
@@ -35,6 +39,7 @@ struct Scene {
     keys: ContextKeys,
     digest_key: DigestKey,
     now: Now,
+    clocks_differ: bool,
     asks: Vec<(RequestId, NodeId)>,
     trace: String,
     /// The last answer to a caller.
@@ -68,6 +73,7 @@ impl Scene {
             keys: ContextKeys(vec![ContextKey { id: 1, key: [1; 32] }]),
             digest_key: DigestKey([2; 32]),
             now: Now { instant: Instant(0), wall: WallTime(1_000_000) },
+            clocks_differ: false,
             asks: Vec::new(),
             trace: String::new(),
             answered: None,
@@ -79,6 +85,7 @@ impl Scene {
     fn run(&mut self, act: impl FnOnce(&mut Coordinator<u8>, ClusterView<'_>, &mut Vec<Effect<u8>>)) {
         let around = ClusterView {
             now: self.now,
+            clocks_differ: self.clocks_differ,
             me: NodeId(1),
             rings: &self.rings,
             view: ViewId(0),
@@ -152,62 +159,6 @@ impl Scene {
 
     fn state(&self, object: &Object) -> PeerResponse {
         PeerResponse::State { object: object.encode(), digest: object.digest(&self.digest_key, &place()) }
-    }
-}
-
-fn word(request: &ReplicaRequest) -> String {
-    match request {
-        ReplicaRequest::Apply { cause, .. } => format!("apply ({cause:?})"),
-        ReplicaRequest::Get { have, .. } => if have.is_some() { "get, have" } else { "get" }.into(),
-        ReplicaRequest::Scan(scan) => format!("scan up to {}", scan.rows_max),
-        ReplicaRequest::Admit { .. } => "admit".into(),
-        ReplicaRequest::Mint { .. } => "mint".into(),
-        ReplicaRequest::Bind { .. } => "bind".into(),
-        ReplicaRequest::Hold { target, .. } => format!("hold for {}", target.0),
-        ReplicaRequest::Held { .. } => "held".into(),
-        ReplicaRequest::Watch(WatchAsk::Changes { after, .. }) => {
-            if after.is_some() { "what changes" } else { "where it is" }.into()
-        }
-        ReplicaRequest::Watch(WatchAsk::Cancel { ticket, .. }) => format!("cancel {ticket}"),
-        ReplicaRequest::Watch(WatchAsk::Show { .. }) => "show".into(),
-    }
-}
-
-fn said(response: &PeerResponse) -> String {
-    match response {
-        PeerResponse::Refused(refusal) => format!("refused: {refusal}"),
-        PeerResponse::Applied(_) => "applied".into(),
-        PeerResponse::Admitted => "admitted".into(),
-        PeerResponse::Minted { .. } => "minted".into(),
-        PeerResponse::Bound { .. } => "bound".into(),
-        PeerResponse::Same => "same".into(),
-        PeerResponse::State { object, .. } if Object::decode(object).unwrap().is_vacant() => "nothing".into(),
-        PeerResponse::State { .. } => "an object".into(),
-        PeerResponse::Rows { rows, finished } => format!("{} rows{}", rows.len(), if *finished { ", all" } else { "" }),
-        PeerResponse::Watch(WatchAnswer::Changed { keys, .. }) => format!("{} keys changed", keys.len()),
-        PeerResponse::Watch(WatchAnswer::Shown { at, .. }) => format!("an object of {}", at.lsn.0),
-        PeerResponse::System { .. }
-        | PeerResponse::Leases { .. }
-        | PeerResponse::Members(_)
-        | PeerResponse::Owed
-        | PeerResponse::Report(_)
-        | PeerResponse::Repair(_) => panic!("no replica answers this: {response:?}"),
-    }
-}
-
-fn verdict(result: &Result<ClientResponse, RequestError>) -> String {
-    match result {
-        Ok(ClientResponse::Got(got)) => format!("got from {}{}", got.replies, if got.weak { ", weak" } else { "" }),
-        Ok(ClientResponse::Written(w)) if w.fallbacks > 0 => {
-            format!("written with {}, {} by fallbacks", w.acks, w.fallbacks)
-        }
-        Ok(ClientResponse::Written(w)) => format!("written with {}{}", w.acks, if w.weak { ", weak" } else { "" }),
-        Ok(ClientResponse::Page(page)) => format!("{} rows, complete {}", page.rows.len(), page.complete),
-        Ok(ClientResponse::Changes(changes)) => {
-            format!("{} changes, cursor {}", changes.rows.len(), changes.cursor.is_some())
-        }
-        Ok(other) => format!("{other:?}"),
-        Err(error) => format!("{}: {error}", error.code()),
     }
 }
 

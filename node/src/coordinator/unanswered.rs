@@ -1,7 +1,8 @@
 //! Questions that replicas have not answered when their operation ends.
 //!
 //! Invariant: a client cannot pile up work at replicas by leaving, or by short deadlines. The questions of a watch are
-//! cancelled. The pages of a scan count against the client's share until they arrive.
+//! cancelled, and those of a read are no longer sent. The pages of a scan count against the client's share until they
+//! arrive.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -48,6 +49,8 @@ impl<T: Copy> Coordinator<T> {
                 let request = watch.cancellation(ask);
                 let ask = RequestId(self.next_id);
                 self.unsent.push_back(Ask { to: asked.to, ask, deadline: now, request, caller: ended.caller });
+            } else if matches!(ended.op, Op::Read(_)) {
+                self.flow.withdraw(asked.to, ask);
             } else if matches!(ended.op, Op::Scan(_)) && is_abandoned {
                 self.flow.withdraw(asked.to, ask);
                 let mut page = ended.held.account().hold();

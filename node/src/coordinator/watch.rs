@@ -23,6 +23,7 @@ use shoal_protocol::object::Conflict;
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::watch::{self, Changes, Mark, WatchAnswer, WatchAsk};
 
+use super::flow::{MEDIUM_BYTES, room_for};
 use super::quorum::{QuorumVerdict, Tally};
 use super::{ClusterView, Step, StepContext, validate};
 
@@ -105,6 +106,15 @@ struct KeyRead {
     tally: Tally,
     /// The different objects that replicas have shown.
     shown: BTreeSet<Bytes>,
+    /// The bytes to ask for; see `flow`.
+    room_bytes: u32,
+}
+
+impl KeyRead {
+    fn ask(&self, cx: &mut StepContext<'_>, node: NodeId, place: Place) {
+        let bytes_max = cx.limit_for(node, self.room_bytes);
+        cx.ask(node, ReplicaRequest::Watch(WatchAsk::Show { place, bytes_max }));
+    }
 }
 
 impl Watch {
@@ -179,6 +189,13 @@ impl Watch {
                 }
                 WatchAnswer::Shown { key, object, at } => self.shown(cx, from, ShownRow { key, object, at }),
             };
+        }
+        if let PeerResponse::TooLong { key, bytes } = response {
+            if let Some(reading) = self.reading.get_mut(&key) {
+                reading.room_bytes = reading.room_bytes.max(room_for(bytes));
+                reading.ask(cx, from, Place { key, ..self.place.clone() });
+            }
+            return Step::Pending;
         }
         // If this node's view is the outdated one, `view_changed` will ask all replicas again.
         if response == PeerResponse::Refused(Refusal::UnknownView) {
@@ -344,10 +361,9 @@ impl Watch {
             let mut tally = self.quorum(cx);
             tally.also(Tally::new(vec![(reporters.keys().copied().collect(), saturating_u8(reporters.len()))]));
             let place = Place { key: key.clone(), ..self.place.clone() };
-            for node in &owners {
-                cx.ask(*node, ReplicaRequest::Watch(WatchAsk::Show { place: place.clone() }));
-            }
-            self.reading.insert(key, KeyRead { reporters, tally, shown: BTreeSet::new() });
+            let reading = KeyRead { reporters, tally, shown: BTreeSet::new(), room_bytes: MEDIUM_BYTES };
+            owners.iter().for_each(|node| reading.ask(cx, *node, place.clone()));
+            self.reading.insert(key, reading);
         }
 
         if !self.reading.is_empty() {
@@ -364,8 +380,7 @@ impl Watch {
         if reading.reporters.get(&from).is_some_and(|reported| at.lsn < *reported) {
             // This is the answer to an earlier question, perhaps of another watch, and lacks the reported
             // change.
-            let place = Place { key, ..self.place.clone() };
-            cx.ask(from, ReplicaRequest::Watch(WatchAsk::Show { place }));
+            reading.ask(cx, from, Place { key, ..self.place.clone() });
             return Step::Pending;
         }
 

@@ -129,7 +129,8 @@ impl Connections {
         // If the asking node reads too slowly, it gets a refusal and asks another replica. Normally its own
         // flow control prevents that.
         let refusal = PeerResponse::Refused(Refusal::Overloaded);
-        let response = if asker.outbox.is_behind() && response.shows_objects() { &refusal } else { response };
+        let response =
+            if asker.outbox.is_behind() && response.shown_bytes() > SHORT_ANSWER_BYTES { &refusal } else { response };
         if let Err(FrameTooLong { bytes }) = asker.outbox.queue(FrameKind::Response, request, response) {
             let refusal = PeerResponse::Refused(Refusal::Request(frame_limit(bytes, PEER_FRAME_BYTES_MAX)));
             let _ = asker.outbox.queue(FrameKind::Response, request, &refusal);
@@ -180,5 +181,8 @@ impl Connections {
     }
 }
 
+/// An answer with objects of up to this size is sent even to a node that reads too slowly. So long answers for one
+/// client cannot make the usual reads of other clients fail.
+const SHORT_ANSWER_BYTES: usize = 4 << 10;
 /// The bit that distinguishes HTTP requests from connections.
 const HTTP_CONNECTION_BIT: u64 = 1 << 63;

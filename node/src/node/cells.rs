@@ -207,7 +207,11 @@ mod tests {
 
     /// Reads, as another node, an object of a partition in this cell.
     fn get_from(rig: &mut Rig, keyspace: KeyspaceId, cell: u8) {
-        rig.asked(PeerRequest::Replica(ReplicaRequest::Get { place: place_in(keyspace, cell, COUNT), have: None }));
+        rig.asked(PeerRequest::Replica(ReplicaRequest::Get {
+            place: place_in(keyspace, cell, COUNT),
+            have: None,
+            bytes_max: None,
+        }));
     }
 
     #[test]
@@ -285,8 +289,9 @@ mod tests {
             operation,
             expires_at: None,
             observed: None,
+            dated_after: Default::default(),
         }));
-        rig.asked(PeerRequest::Replica(ReplicaRequest::Get { place, have: None }));
+        rig.asked(PeerRequest::Replica(ReplicaRequest::Get { place, have: None, bytes_max: None }));
         assert_eq!((rig.refusals.len(), rig.node.cells.waiting_count()), (0, 2));
 
         let role = RoleChange { weight: Some(50), ..RoleChange::default() };

@@ -10,6 +10,7 @@
 //! majority.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use shoal_protocol::id::NodeId;
 use shoal_protocol::time::{Instant, Now, WallTime};
@@ -23,20 +24,25 @@ pub(super) struct Clocks {
     last: WallTime,
     /// How far this node's clock is ahead of the majority's; 0 if the difference is small.
     ahead_ms: i64,
+    /// Whether another node's clock differs from this node's by more than `CLOSE_MS`.
+    differs: bool,
+    /// When that was last so, or this node's clock was set.
+    differed_at: Option<Instant>,
 }
 
 impl Clocks {
     /// Creates the clocks of a process that starts now.
     pub(super) fn started(now: Now) -> Self {
-        let mut clocks = Self::default();
-        clocks.read(now);
-        clocks
+        Self { own: at_zero(now.wall, now.instant), last: now.wall, ..Self::default() }
     }
 
     /// Takes a reading of this node's clocks, and returns the time to use.
     pub(super) fn read(&mut self, now: Now) -> Now {
         let own = at_zero(now.wall, now.instant);
         self.last = now.wall;
+        if self.differs || own.abs_diff(self.own) > CLOSE_MS {
+            self.differed_at = Some(now.instant);
+        }
         if own.abs_diff(self.own) > STEP_MS {
             self.own = own;
             self.compare();
@@ -66,10 +72,17 @@ impl Clocks {
         (self.ahead_ms != 0).then_some(self.ahead_ms)
     }
 
+    /// Returns whether a stored value may have a date that this node's time has not reached.
+    pub(super) fn differed_lately(&self, now: Instant) -> bool {
+        self.differs || self.differed_at.is_some_and(|at| now.since(at) < DATES_AHEAD_FOR)
+    }
+
     /// Compares all clocks, and decides whether to use the majority's time.
     fn compare(&mut self) {
         let mut all: Vec<i64> = self.others.values().copied().chain([self.own]).collect();
         all.sort_unstable();
+        self.differs = all.iter().any(|clock| clock.abs_diff(self.own) > CLOSE_MS);
+
         let middle = all[all.len() / 2];
         let agree = all.iter().filter(|clock| clock.abs_diff(middle) <= OFF_MS).count();
         let is_off = agree * 2 > all.len() && self.own.abs_diff(middle) > OFF_MS;
@@ -93,6 +106,10 @@ fn at_zero(wall: WallTime, instant: Instant) -> i64 {
 /// Largest difference that is ignored. Guess: more than a message takes on busy machines, less than people
 /// notice.
 const OFF_MS: u64 = 5_000;
+/// Largest difference at which clocks count as equal. Guess: more than a message takes between two regions.
+const CLOSE_MS: u64 = 250;
+/// How long a date from a wrong clock can stay ahead. A later date is implausible, and is replaced.
+const DATES_AHEAD_FOR: Duration = Duration::from_secs(60);
 /// If this node's clock is set by more than this, all clocks are compared again.
 const STEP_MS: u64 = 100;
 
@@ -132,5 +149,17 @@ mod tests {
         assert_ne!(alone.read(now(50_000_000)).wall, WallTime(50_000_000));
         alone.forget(NodeId(2));
         assert_eq!(alone.read(now(50_000_000)).wall, WallTime(50_000_000));
+    }
+
+    #[test]
+    fn a_small_difference_is_remembered_until_the_dates_from_that_time_have_passed() {
+        let at = Instant(1_000_000);
+        assert!(!clocks(&[1_000_000, 1_000_100]).differed_lately(at));
+
+        let mut clocks = clocks(&[1_000_000, 1_003_000]);
+        clocks.read(now(1_000_000));
+        clocks.forget(NodeId(3));
+        assert!(clocks.differed_lately(at + DATES_AHEAD_FOR / 2));
+        assert!(!clocks.differed_lately(at + DATES_AHEAD_FOR));
     }
 }

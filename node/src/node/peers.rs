@@ -238,7 +238,13 @@ mod tests {
         let place = place_in(rig.keyspace(), 0, 1);
         let operation = Box::new(Operation::CounterAdd { by: 1 });
         let key = RowKey::new(place.partition(CLASS), &place);
-        let bind = PeerRequest::Replica(ReplicaRequest::Bind { place, operation, expires_at: None, observed: None });
+        let bind = PeerRequest::Replica(ReplicaRequest::Bind {
+            place,
+            operation,
+            expires_at: None,
+            observed: None,
+            dated_after: Default::default(),
+        });
         rig.asked(bind.clone());
         rig.stored(0, StoreDone::Loaded { rows: vec![LoadedRow { key, row: RowRead::Absent }], at: RowsAt::default() });
 

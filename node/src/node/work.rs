@@ -106,6 +106,7 @@ impl Node {
         let (Some(rings), Some(keys)) = (&self.cluster.rings, self.cluster.system.keys()) else { return };
         let view = ClusterView {
             now: turn.now,
+            clocks_differ: self.cluster.peers.clocks.differed_lately(turn.now.instant),
             me: self.config.node,
             rings,
             view: self.cluster.system.view(),

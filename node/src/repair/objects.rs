@@ -175,7 +175,7 @@ impl Objects {
 }
 
 fn get(side: ExchangeSide, number: u32, key: &RowKey, have: Option<Digest>) -> DescentStep {
-    let request = Box::new(PeerRequest::Replica(ReplicaRequest::Get { place: key.place(), have }));
+    let request = Box::new(PeerRequest::Replica(ReplicaRequest::Get { place: key.place(), have, bytes_max: None }));
     DescentStep::Ask { side, question: DescentQuestion::Object(number), request }
 }
 

@@ -96,7 +96,7 @@ impl Side {
     /// Returns what the node's replica answers.
     fn answer(&mut self, request: &PeerRequest) -> PeerResponse {
         match request {
-            PeerRequest::Replica(ReplicaRequest::Get { place, have }) => {
+            PeerRequest::Replica(ReplicaRequest::Get { place, have, .. }) => {
                 let object = self.objects.get(&RowKey::new(place.partition(CLASS), place)).cloned().unwrap_or_default();
                 let digest = object.digest(&DIGEST_KEY, place);
                 if *have == Some(digest) {

@@ -13,10 +13,27 @@ use shoal_protocol::causality::{Context, Dot};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Mint, Object, Operation, bind_seen, own_total};
 use shoal_protocol::peer::{PeerResponse, Refusal};
+use shoal_protocol::time::{Hlc, WallTime};
 
 use super::serving::{RequestContext, Unserved};
 use super::{Replica, ReplicaEffect, check, is_near_limit};
 use crate::storage::RowKey;
+
+/// The earlier writes that an operation follows, in addition to those that this replica holds.
+#[derive(Clone, Copy)]
+pub(super) struct Basis<'a> {
+    /// The context that the client has read.
+    pub(super) observed: Option<&'a Context>,
+    /// The latest date that the coordinator has found at other replicas.
+    pub(super) dated_after: Hlc,
+}
+
+impl Basis<'_> {
+    /// Returns a date with which the operation wins over these writes, and over those in `visible`.
+    fn date(&self, operation: &Operation, visible: &Object, wall: WallTime) -> Hlc {
+        visible.hlc_before(operation).next_write(wall).max(self.dated_after.next_write(wall))
+    }
+}
 
 impl<T: Clone> Replica<T> {
     /// Binds an operation and applies it to the object of `key`. If the store has no dot left that it may use, the
@@ -26,7 +43,7 @@ impl<T: Clone> Replica<T> {
         cx: RequestContext<'_, T>,
         key: &RowKey,
         operation: &Operation,
-        observed: Option<&Context>,
+        basis: Basis<'_>,
     ) -> Result<(), Unserved> {
         // A dot is taken only once the object is in memory.
         cx.load(&mut self.store, key, &mut self.store_effects)?;
@@ -39,7 +56,7 @@ impl<T: Clone> Replica<T> {
         // Only the replica's own clock goes on from write to write. A date in one object may be ahead of it, and must
         // not move the dates of other objects.
         self.hlc = self.hlc.next_write(cx.now.wall);
-        let hlc = self.hlc.max(visible.hlc_before(operation).next_write(cx.now.wall));
+        let hlc = self.hlc.max(basis.date(operation, visible, cx.now.wall));
 
         let prev = Dot { actor: dot.actor, n: visible.context().max(dot.actor) };
         let is_doubtful = self.refills.is_below_floor(key.partition(), prev);
@@ -52,7 +69,7 @@ impl<T: Clone> Replica<T> {
         let prev = if is_doubtful { dot.n.saturating_sub(1) } else { prev.n };
 
         self.surplus.check(cx.now.instant, operation, visible)?;
-        let delta = bound(operation, observed, visible, Mint { dot, prev, hlc, total: None })?;
+        let delta = bound(operation, basis.observed, visible, Mint { dot, prev, hlc, total: None })?;
         self.surplus.add(cx.now.instant, delta.weight().saturating_sub(operation.bytes_count()))?;
         check(visible, &delta, &self.limits, cx.now.wall)?;
         self.check_space(&delta)?;
@@ -71,7 +88,7 @@ impl<T: Clone> Replica<T> {
         cx: RequestContext<'_, T>,
         key: &RowKey,
         operation: &Operation,
-        observed: Option<&Context>,
+        basis: Basis<'_>,
     ) -> Result<(), Unserved> {
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let Some(dot) = self.authors.next(cx.now.instant, key) else {
@@ -86,11 +103,11 @@ impl<T: Clone> Replica<T> {
         let visible = visible.object();
         self.writes_near_limits += u64::from(is_near_limit(visible, &self.limits));
         self.hlc = self.hlc.next_write(cx.now.wall);
-        let hlc = self.hlc.max(visible.hlc_before(operation).next_write(cx.now.wall));
+        let hlc = self.hlc.max(basis.date(operation, visible, cx.now.wall));
 
         let prev = visible.context().max(dot.actor);
         self.surplus.check(cx.now.instant, operation, visible)?;
-        let delta = bound(operation, observed, visible, Mint { dot, prev, hlc, total: None })?;
+        let delta = bound(operation, basis.observed, visible, Mint { dot, prev, hlc, total: None })?;
         self.surplus.add(cx.now.instant, delta.weight().saturating_sub(operation.bytes_count()))?;
         check(visible, &delta, &self.limits, cx.now.wall)?;
         self.check_space(&delta)?;

@@ -14,6 +14,7 @@ use shoal_protocol::peer::{ApplyCause, PeerResponse, PeerScan, Refusal, ReplicaR
 use shoal_protocol::time::{Instant, Now};
 use shoal_protocol::watch::{WatchAnswer, WatchAsk};
 
+use super::minting::Basis;
 use super::watching::WatchEnd;
 use super::{Question, Replica, ReplicaEffect, check, is_near_limit, refuse};
 use crate::storage::{HintKey, ObjectRef, RowKey, Store, StoreEffect, Visible, is_hint_partition};
@@ -95,27 +96,27 @@ impl<T: Clone> Replica<T> {
         let key = |place: &Place| RowKey::new(partition, place);
 
         let served = match &mut question.request {
-            ReplicaRequest::Get { place, have } => self.read(cx, &key(place), *have),
+            ReplicaRequest::Get { place, have, bytes_max } => self.read(cx, &key(place), *have, *bytes_max),
             ReplicaRequest::Admit { place, delta } => self.admit(cx, &key(place), delta),
             ReplicaRequest::Apply { place, delta, cause: ApplyCause::Unused } => {
                 self.free_author(cx, &key(place), delta)
             }
             ReplicaRequest::Apply { place, delta, cause } => self.join(cx, &key(place), take(delta), *cause),
-            ReplicaRequest::Mint { place, operation, expires_at, observed } => {
+            ReplicaRequest::Mint { place, operation, expires_at, observed, dated_after } => {
                 operation.expire_by_default(*expires_at);
-                self.mint(cx, &key(place), operation, observed.as_ref())
+                self.mint(cx, &key(place), operation, Basis { observed: observed.as_ref(), dated_after: *dated_after })
             }
-            ReplicaRequest::Bind { place, operation, expires_at, observed } => {
+            ReplicaRequest::Bind { place, operation, expires_at, observed, dated_after } => {
                 operation.expire_by_default(*expires_at);
-                self.bind(cx, &key(place), operation, observed.as_ref())
+                self.bind(cx, &key(place), operation, Basis { observed: observed.as_ref(), dated_after: *dated_after })
             }
             ReplicaRequest::Hold { target, place, delta } => {
                 self.join(cx, &HintKey { target: *target, place }.row_key(partition), take(delta), ApplyCause::Handoff)
             }
             ReplicaRequest::Held { target, place } => {
-                self.read(cx, &HintKey { target: *target, place }.row_key(partition), None)
+                self.read(cx, &HintKey { target: *target, place }.row_key(partition), None, None)
             }
-            ReplicaRequest::Watch(WatchAsk::Show { place }) => self.show(cx, &key(place)),
+            ReplicaRequest::Watch(WatchAsk::Show { place, bytes_max }) => self.show(cx, &key(place), *bytes_max),
             ReplicaRequest::Watch(WatchAsk::Changes { place, after, wait_ms, ticket }) => {
                 let wait = WatchEnd { until: now.instant + Duration::from_millis((*wait_ms).into()), ticket: *ticket };
                 return self.watch(cx, place, *after, wait);
@@ -134,12 +135,21 @@ impl<T: Clone> Replica<T> {
     }
 
     /// Answers with the object, or with `Same` if the caller has its digest.
-    fn read(&mut self, cx: RequestContext<'_, T>, key: &RowKey, have: Option<Digest>) -> Result<(), Unserved> {
+    fn read(
+        &mut self,
+        cx: RequestContext<'_, T>,
+        key: &RowKey,
+        have: Option<Digest>,
+        bytes_max: Option<u32>,
+    ) -> Result<(), Unserved> {
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let response = match visible.digest() {
             None => PeerResponse::Refused(Refusal::NotSynced),
             Some(digest) if have == Some(digest) => PeerResponse::Same,
-            Some(digest) => PeerResponse::State { object: visible.bytes(), digest },
+            Some(digest) => {
+                let object = visible.bytes();
+                too_long(key, &object, bytes_max).unwrap_or(PeerResponse::State { object, digest })
+            }
         };
         let lsn = visible.lsn();
         self.leave_at(lsn, ReplicaEffect::Answer { to: cx.from, response }, cx.out);
@@ -147,11 +157,14 @@ impl<T: Clone> Replica<T> {
     }
 
     /// Answers a watch with the object and its position in the change feed.
-    fn show(&mut self, cx: RequestContext<'_, T>, key: &RowKey) -> Result<(), Unserved> {
+    fn show(&mut self, cx: RequestContext<'_, T>, key: &RowKey, bytes_max: Option<u32>) -> Result<(), Unserved> {
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let lsn = visible.lsn();
-        let shown = WatchAnswer::Shown { key: key.place().key, object: visible.bytes(), at: self.mark(lsn) };
-        self.leave_at(lsn, ReplicaEffect::Answer { to: cx.from, response: PeerResponse::Watch(shown) }, cx.out);
+        let object = visible.bytes();
+        let response = too_long(key, &object, bytes_max).unwrap_or_else(|| {
+            PeerResponse::Watch(WatchAnswer::Shown { key: key.place().key, object, at: self.mark(lsn) })
+        });
+        self.leave_at(lsn, ReplicaEffect::Answer { to: cx.from, response }, cx.out);
         Ok(())
     }
 
@@ -222,4 +235,10 @@ impl<T: Clone> Replica<T> {
         let id = self.store.scan(scan, &mut self.store_effects);
         self.scans.insert(id, from);
     }
+}
+
+/// Returns the answer for a caller that has no room for `object`; `None` if the object fits.
+fn too_long(key: &RowKey, object: &Bytes, bytes_max: Option<u32>) -> Option<PeerResponse> {
+    let bytes = u32::try_from(object.len()).unwrap_or(u32::MAX);
+    (bytes > bytes_max?).then(|| PeerResponse::TooLong { key: key.place().key, bytes })
 }

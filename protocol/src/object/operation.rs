@@ -113,6 +113,12 @@ impl Operation {
         }
     }
 
+    /// Returns whether only its date decides which values the operation replaces.
+    #[must_use]
+    pub fn is_blind_put(&self) -> bool {
+        matches!(self.target().1, Self::Put { .. })
+    }
+
     /// Returns the amount that a counter operation adds; `None` for every other operation.
     #[must_use]
     pub fn counter_by(&self) -> Option<i64> {

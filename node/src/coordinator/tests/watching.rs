@@ -156,3 +156,13 @@ fn the_open_questions_of_a_watch_are_cancelled_when_its_client_leaves() {
     scene.run(|coordinator, around, _| coordinator.forget(around.now.instant, |_| true));
     assert_eq!(scene.trace.lines().collect::<Vec<_>>(), expected);
 }
+
+#[test]
+fn a_long_object_is_asked_for_again_once_for_all_its_watches() {
+    let mut scene = Scene::new();
+    scene.watch_tenfold();
+    scene.answer_all(1, &shown(&put(1), 11));
+    scene.answer_all(2, &PeerResponse::TooLong { key: "k".into(), bytes: 800_000 });
+    assert_eq!(scene.trace.matches("ask 2 an object of up to 900000 bytes").count(), 1);
+    assert_eq!(scene.answer_all(2, &shown(&put(1), 11)).len(), 10);
+}

@@ -9,12 +9,12 @@
 
 use bytes::Bytes;
 use shoal_protocol::causality::Context;
-use shoal_protocol::client::Operate;
+use shoal_protocol::client::{ClientResponse, Get, Operate};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::object::Object;
 use shoal_protocol::peer::{ApplyCause, PeerResponse, ReplicaRequest};
-use shoal_protocol::time::WallTime;
+use shoal_protocol::time::{Hlc, WallTime};
 
 use super::{Write, validate};
 use crate::coordinator::payload::Payload;
@@ -26,9 +26,33 @@ impl Write {
         let info = validate::keyspace(around, operate.place.keyspace)?;
         let observed = operate.context.map(|context| validate::open(around, &operate.place, &context)).transpose()?;
         let expires_at = info.spec.ttl_s.map(|s| WallTime(around.now.wall.0 + u64::from(s) * 1_000));
-        let payload = Payload::Unbound { operation: Box::new(operate.operation), observed, expires_at };
+        let payload = Payload::Unbound {
+            operation: Box::new(operate.operation),
+            observed,
+            expires_at,
+            dated_after: Hlc::default(),
+        };
         let wanted = validate::Wanted { w: operate.w, quorum: operate.quorum };
         Self::new(around, info, operate.place, wanted, payload)
+    }
+
+    /// Returns the read that must come before this write, if there is one. The replica that dates a put may lack the
+    /// put before it. While clocks differ, only a read can tell which date the new put must exceed.
+    pub(crate) fn read_before(&self, around: ClusterView<'_>) -> Option<Get> {
+        let Payload::Unbound { operation, .. } = &self.payload else { return None };
+        let is_needed = around.clocks_differ && operation.is_blind_put();
+        is_needed.then(|| Get { place: self.place.clone(), r: None, min_ctx: None })
+    }
+
+    /// Starts the write after its `read_before`. If that read has failed, the clock alone dates the put.
+    pub(crate) fn start_after(&mut self, cx: &mut StepContext<'_>, read: Option<ClientResponse>) -> Step {
+        if let Payload::Unbound { operation, dated_after, .. } = &mut self.payload
+            && let Some(ClientResponse::Got(got)) = read
+            && let Ok(object) = Object::decode_shared(&got.object)
+        {
+            *dated_after = object.hlc_before(operation);
+        }
+        self.start(cx)
     }
 
     pub(super) fn is_unbound(&self) -> bool {

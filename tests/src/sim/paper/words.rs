@@ -98,7 +98,7 @@ impl Tale {
                 ApplyCause::Unused => "what you bound is not used".into(),
                 ApplyCause::Exchange => format!("you lack {}", self.object(delta)),
             },
-            ReplicaRequest::Get { place, have } if *place == self.key => match have {
+            ReplicaRequest::Get { place, have, .. } if *place == self.key => match have {
                 Some(_) => "do you have the same?".into(),
                 None => "what do you have?".into(),
             },
@@ -149,6 +149,7 @@ impl Tale {
             PeerResponse::Repair(RepairAnswer::Nodes(hashes)) => format!("{} hashes", hashes.len()),
             PeerResponse::Repair(RepairAnswer::Keys { keys, .. }) => format!("{} key and its digest", keys.len()),
             PeerResponse::Owed => "noted".into(),
+            PeerResponse::TooLong { .. } => "too long".into(),
             PeerResponse::System { .. }
             | PeerResponse::Leases { .. }
             | PeerResponse::Members(_)

@@ -28,7 +28,7 @@ impl World {
         let request = RequestId(self.probes_count);
         if let Some(process) = &self.hosts[node].process {
             let view = Some(process.node.hello().view);
-            let ask = PeerRequest::Replica(ReplicaRequest::Get { place: place.clone(), have: None });
+            let ask = PeerRequest::Replica(ReplicaRequest::Get { place: place.clone(), have: None, bytes_max: None });
             let call = PeerCall::new(Duration::from_secs(10), view, ask);
             self.feed(node, Input::PeerCall { link: PROBE, from: NodeId(0), request, call });
         }

@@ -1,0 +1,33 @@
+//! Puts without a session and without a context, which only their dates put in order.
+
+use super::*;
+
+fn blind_put() -> DataRequest {
+    let operation = Operation::Put { value: Value::json("2") };
+    DataRequest::Operate(client::Operate { place: place(), operation, context: None, w: None, quorum: None })
+}
+
+#[test]
+fn while_clocks_agree_a_put_reads_nothing() {
+    let mut scene = Scene::new();
+    scene.start(blind_put());
+    assert_eq!(scene.trace, "ask 1 mint\n");
+}
+
+#[test]
+fn while_clocks_differ_a_put_is_dated_after_a_value_that_only_other_replicas_hold() {
+    let mut scene = Scene { clocks_differ: true, ..Scene::new() };
+    scene.start(blind_put());
+    scene.answer(1, scene.state(&Object::default()));
+    let (_, other) = *scene.asks.last().unwrap();
+    scene.answer(other.0, scene.state(&put(1)));
+    assert!(scene.trace.ends_with("ask 1 mint after 1\n"), "{}", scene.trace);
+}
+
+#[test]
+fn a_put_goes_on_when_the_read_before_it_fails() {
+    let mut scene = Scene { clocks_differ: true, ..Scene::new() };
+    scene.start(blind_put());
+    scene.wait(500);
+    assert!(scene.trace.ends_with("ask 1 mint\n"), "{}", scene.trace);
+}

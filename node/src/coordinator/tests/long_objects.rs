@@ -1,0 +1,40 @@
+//! Reads of long objects from other nodes, under flow control.
+
+use super::*;
+
+/// Starts 40 reads of an object of 4 MB, which this node cannot read from its own replica.
+fn flood() -> Scene {
+    let mut scene = Scene::new();
+    scene.replaced.insert(NodeId(1), store_generation(1));
+    for _ in 0..40 {
+        scene.now.instant = scene.now.instant + Duration::from_micros(1);
+        scene.start(get(None));
+        [2, 3]
+            .into_iter()
+            .for_each(|node| scene.answer(node, PeerResponse::TooLong { key: "k".into(), bytes: 4_000_000 }));
+    }
+    scene
+}
+
+#[test]
+fn reads_of_a_long_object_count_with_its_size_and_hold_up_no_short_read() {
+    let mut scene = flood();
+    assert_eq!(scene.trace.matches("ask 2 an object of up to 4500000 bytes").count(), 3, "the window has 16 MiB");
+    assert_eq!(scene.coordinator.budget.held(), 40 * 4_500_000);
+
+    scene.principal = "other";
+    scene.start(get(None));
+    [2, 3].into_iter().for_each(|node| scene.answer(node, scene.state(&put(1))));
+    assert!(scene.trace.ends_with("answer 9 got from 2\n"), "{}", scene.trace);
+}
+
+#[test]
+fn waiting_reads_of_a_client_that_has_left_are_not_sent() {
+    let mut scene = flood();
+    scene.run(|coordinator, around, _| coordinator.forget(around.now.instant, |_| true));
+    let state = scene.state(&put(1));
+    for (ask, _) in std::mem::take(&mut scene.asks) {
+        scene.run(|coordinator, around, out| coordinator.answered(around, ask, state.clone(), out));
+    }
+    assert_eq!(scene.asks, []);
+}
