@@ -145,6 +145,12 @@ impl Account {
         self.0.watches_count.load(Relaxed)
     }
 
+    /// Returns whether this principal may hold `more` bytes.
+    #[must_use]
+    pub fn has_room(&self, more: usize) -> bool {
+        admits(self.0.budget.bytes_max, self.0.budget.held.load(Relaxed), self.held(), more)
+    }
+
     /// Creates an empty hold.
     #[must_use]
     pub fn hold(&self) -> Hold {
@@ -190,8 +196,7 @@ impl Hold {
     #[must_use]
     pub fn grow_to(&mut self, bytes: usize) -> bool {
         let more = bytes.saturating_sub(self.bytes);
-        let shared = &self.account.0.budget;
-        let has_room = more == 0 || admits(shared.bytes_max, shared.held.load(Relaxed), self.account.held(), more);
+        let has_room = more == 0 || self.account.has_room(more);
         if has_room && more > 0 {
             self.set(bytes);
         }

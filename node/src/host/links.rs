@@ -63,6 +63,7 @@ where
         send_frame(&outbox, FrameKind::Welcome, &welcome)?;
 
         loop {
+            outbox.until_answers_fit().await;
             let frame = frames.next_within(&outbox).await?;
             expect(&frame, FrameKind::Request)?;
             take_client_call(frame, connection, &caller, &outbox, sender).await?;
@@ -229,7 +230,7 @@ async fn take_client_call(
 
     let has_room = |call: &ClientCall| {
         if is_in_doubt {
-            call.request == ClientRequest::Cluster(ClusterRequest::Status)
+            call.request == ClientRequest::Cluster(ClusterRequest::Status) && outbox.admit_beyond_share(request)
         } else {
             outbox.enlarge(request, list_bytes(&call.request))
         }

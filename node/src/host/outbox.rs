@@ -5,7 +5,8 @@
 //! Source: docs/design/wire.md#frames.
 //! Invariants: `LinkLimits` limits the waiting data and the open requests, and so does the share of a client's
 //! principal (`crate::budget`). A client that reads too slowly, or not at all, loses its connection. Requests
-//! beyond a limit are refused before any work is done for them. Nodes request no more from each other than they
+//! beyond a limit are refused before any work is done for them. A refusal takes memory, too, so a client without
+//! room must read its answers before more of its requests are read. Nodes request no more from each other than they
 //! can read, so more data can wait for a node (`PEER_OUTBOXES`). An outbox is used by one thread only, so it
 //! needs no lock.
 
@@ -37,6 +38,8 @@ pub(super) struct Outbox {
     inner: RefCell<Inner>,
     /// Notified when there is something to write.
     queued: Notify,
+    /// Notified when data was written.
+    written: Notify,
     /// Notified when the connection must end at once.
     dead: Notify,
 }
@@ -54,6 +57,8 @@ struct Inner {
     share: Option<BilledMemory>,
     in_flight: BTreeMap<RequestId, usize>,
     in_flight_bytes: usize,
+    /// The open request that was accepted although the share had no room.
+    beyond_share: Option<RequestId>,
     state: OutboxState,
     /// Why the connection must end, until `until_dead` has returned it.
     end: Option<LinkEnd>,
@@ -141,7 +146,8 @@ pub(super) struct FrameTooLong {
 
 impl Outbox {
     pub(super) fn new(limits: LinkLimits, load: Rc<Load>, side: RemoteKind) -> Self {
-        Self { limits, load, side, inner: RefCell::default(), queued: Notify::new(), dead: Notify::new() }
+        let (inner, queued, written, dead) = Default::default();
+        Self { limits, load, side, inner, queued, written, dead }
     }
 
     /// Counts the memory of this connection in a principal's share from now on.
@@ -163,7 +169,7 @@ impl Outbox {
     /// Adds a request of `bytes` to the open ones, if the limits allow it.
     pub(super) fn admit(&self, request: RequestId, bytes: usize) -> Admission {
         let mut inner = self.inner.borrow_mut();
-        if inner.in_flight.contains_key(&request) {
+        if inner.in_flight.contains_key(&request) || inner.beyond_share == Some(request) {
             return Admission::Duplicate;
         }
 
@@ -196,6 +202,22 @@ impl Outbox {
         Admission::Admitted
     }
 
+    /// Accepts a request for which the share has no room, unless another such request is open. `settle` must be
+    /// called with its id later.
+    pub(super) fn admit_beyond_share(&self, request: RequestId) -> bool {
+        *self.inner.borrow_mut().beyond_share.get_or_insert(request) == request
+    }
+
+    /// Waits while the client has unread answers and no room in its share for more.
+    pub(super) async fn until_answers_fit(&self) {
+        let is_blocked = |inner: &Inner| {
+            inner.waiting_bytes > 0 && inner.share.as_ref().is_some_and(|share| !share.waiting.account().has_room(1))
+        };
+        while is_blocked(&self.inner.borrow()) {
+            self.written.notified().await;
+        }
+    }
+
     /// Counts `more` bytes for an open request of a client. Returns whether its share has room for them.
     pub(super) fn enlarge(&self, request: RequestId, more: usize) -> bool {
         if more == 0 {
@@ -214,6 +236,7 @@ impl Outbox {
     /// Removes an answered request from the open ones.
     pub(super) fn settle(&self, request: RequestId) {
         let mut inner = self.inner.borrow_mut();
+        inner.beyond_share.take_if(|open| *open == request);
         let bytes = inner.in_flight.remove(&request).unwrap_or(0);
         inner.in_flight_bytes -= bytes;
         let left = inner.in_flight_bytes;
@@ -329,6 +352,7 @@ impl Outbox {
                 let left = inner.waiting_bytes.saturating_sub(chunk.len());
                 inner.waits(left);
                 drop(inner);
+                self.written.notify_one();
                 chunk.clear();
                 if chunk.capacity() > spare_bytes_max {
                     chunk = BytesMut::new();
@@ -391,6 +415,8 @@ const CLIENT_SPARE_BYTES_MAX: usize = 16 << 10;
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
     use crate::budget::Budget;
     use crate::host::limits::LoadLimits;
@@ -489,6 +515,25 @@ mod tests {
         third.end_with(&RequestError::DiskFull);
         assert!(matches!(third.drain_into(&mut Writes(Vec::new())).await, LinkEnd::GoodbyeSaid));
         assert_eq!(other.admit(RequestId(2), 1), Admission::Admitted, "the answer was read");
+    }
+
+    #[tokio::test(flavor = "current_thread")]
+    async fn a_client_without_room_has_one_status_open_and_must_read_before_it_asks_again() {
+        let budget = Budget::new(100);
+        let outbox = outbox();
+        outbox.bill(&budget.account("ada"));
+        outbox.queue(FrameKind::Response, RequestId(1), &"fits").unwrap();
+        assert!(outbox.until_answers_fit().now_or_never().is_some());
+
+        let _all = budget.account("ada").reserve(100 - budget.held()).unwrap();
+        assert!(outbox.admit_beyond_share(RequestId(2)) && !outbox.admit_beyond_share(RequestId(3)));
+        outbox.settle(RequestId(2));
+        assert!(outbox.admit_beyond_share(RequestId(3)));
+
+        let mut next = std::pin::pin!(outbox.until_answers_fit());
+        assert!((&mut next).now_or_never().is_none());
+        assert!(outbox.drain_into(&mut Writes(Vec::new())).now_or_never().is_none());
+        assert!(next.now_or_never().is_some());
     }
 
     #[test]

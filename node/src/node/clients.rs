@@ -14,7 +14,7 @@ use shoal_protocol::access::Right;
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{
     AccessRequest, ClientCall, ClientHello, ClientRequest, ClientResponse, ClusterRequest, DataRequest,
-    PROTOCOL_VERSIONS, SessionGrant, Welcome,
+    KeyspaceRequest, PROTOCOL_VERSIONS, SessionGrant, Welcome,
 };
 use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
@@ -217,7 +217,7 @@ impl Node {
 
     /// Returns the reason to refuse a request before any work is done for it, if there is one.
     fn not_now(&mut self, now: Now, Call { account, request, .. }: &Call<ClientRequest>) -> Option<RequestError> {
-        if matches!(request, ClientRequest::Cluster(_))
+        if matches!(request, ClientRequest::Cluster(_) | ClientRequest::Keyspace(KeyspaceRequest::List))
             && !self.clients.quick_answers.admit(now.instant, account.name())
         {
             return Some(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS });
