@@ -94,6 +94,7 @@ pub(super) fn serve(listener: TcpListener, setup: HttpSetup, web: Web, sender: E
         files: site_files,
         commands,
         long_work: FairSlots::new(LONG_WORK_COUNT_MAX),
+        short_work: FairSlots::new(1),
         limit,
         measured,
     });

@@ -1,4 +1,4 @@
-//! A semaphore at which clients take turns. It limits long work, and the queued commands of HTTP requests.
+//! A semaphore at which clients take turns. It limits the work for HTTP requests, and their queued commands.
 //!
 //! Shape: a free slot goes to the next *client* that waits, not to the next request. So a client that asks for little
 //! waits for one job of each other client at most, however much the others ask for.
@@ -9,9 +9,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::task::{JoinError, spawn_blocking};
+use tokio::task::{JoinError, spawn_blocking, yield_now};
+use tokio::time::Instant;
 
 use super::connection_limit::ClientKey;
 
@@ -82,6 +84,16 @@ impl SlotQueues {
 }
 
 impl FairSlot {
+    /// Performs `work` on this thread. If that took a while, the slot stays taken until the other tasks have run.
+    pub(super) async fn run_here<T>(self, work: impl FnOnce() -> T) -> T {
+        let began = Instant::now();
+        let done = work();
+        if began.elapsed() >= NOTICEABLE {
+            yield_now().await;
+        }
+        done
+    }
+
     /// Performs `work` on another thread. The slot stays taken until the work ends, even if its client has left.
     pub(super) async fn run<T: Send + 'static>(
         self,
@@ -104,6 +116,9 @@ impl Drop for FairSlot {
         }
     }
 }
+
+/// Work that takes this long delays other requests more than a pass through all waiting tasks does. Guess.
+const NOTICEABLE: Duration = Duration::from_micros(100);
 
 #[cfg(test)]
 mod tests {
@@ -132,6 +147,19 @@ mod tests {
             drop((second, third));
             assert!(fourth.now_or_never().is_some());
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn noticeable_work_on_this_thread_keeps_its_slot_until_other_tasks_have_run() {
+        let slots = FairSlots::new(1);
+        assert_eq!(slots.take(client("a")).await.run_here(|| 1).now_or_never(), Some(1));
+
+        let work = || tokio::time::advance(NOTICEABLE).now_or_never();
+        let mut running = Box::pin(slots.take(client("a")).await.run_here(work));
+        assert!((&mut running).now_or_never().is_none());
+        assert!(slots.take(client("a")).now_or_never().is_none());
+        running.await;
+        assert!(slots.take(client("a")).now_or_never().is_some());
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! Runs long work, such as writing a large object as JSON, on another thread. On the node's own thread, that work
 //! would delay every other request.
 //!
+//! Short work stays on the node's thread, but clients take turns at it, too: one change can wake thousands of
+//! event streams of one client.
 //! Invariant: work keeps its slot until it ends, even if its client has disconnected.
 
 use super::caller::HttpCaller;
@@ -14,14 +16,14 @@ impl HttpCaller {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Problem> {
         if bytes <= SHORT_BYTES {
-            return Ok(work());
+            return Ok(self.site.short_work.take(self.client()).await.run_here(work).await);
         }
         self.site.long_work.take(self.client()).await.run(work).await.map_err(Problem::damaged)
     }
 }
 
-/// Work on up to this many bytes takes less than a millisecond. Guess.
-const SHORT_BYTES: usize = 32 << 10;
+/// Work on up to this many bytes takes about a millisecond, even if they are nested maps.
+const SHORT_BYTES: usize = 8 << 10;
 
 #[cfg(test)]
 mod tests {

@@ -52,6 +52,8 @@ pub(super) struct Site {
     pub(super) commands: CommandSender,
     /// Slots for long work, which runs beside the node's own thread.
     pub(super) long_work: FairSlots,
+    /// The slot for short work, which runs on the node's own thread.
+    pub(super) short_work: FairSlots,
     /// Permits for WebSockets.
     pub(super) limit: ConnectionLimit,
     /// Metrics that the host itself measures.
