@@ -1,6 +1,9 @@
 //! The JSON API: requests that are accepted, and errors that name the unsupported feature.
 
+use std::net::SocketAddr;
+
 use serde_json::{Value, json};
+use shoal_node::testing::Cluster;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -23,16 +26,19 @@ impl Api {
 
     /// Sends a request; `line` is its method and path.
     async fn send(&self, line: &str, headers: &[(&str, &str)], body: impl AsRef<[u8]>) -> Answer {
-        let address = self.0.address();
-        let host = address.to_string();
-        let headers = [&[("host", &*host)], headers].concat();
-        send_over(TcpStream::connect(address).await.unwrap(), line, &headers, body.as_ref()).await
+        send_to(self.0.address(), line, headers, body).await
     }
 
     /// Reads a key.
     async fn read(&self, place: &str) -> Value {
         document(&self.send(&format!("GET /v1/data/{place}"), &[], "").await)
     }
+}
+
+async fn send_to(address: SocketAddr, line: &str, headers: &[(&str, &str)], body: impl AsRef<[u8]>) -> Answer {
+    let host = address.to_string();
+    let headers = [&[("host", &*host)], headers].concat();
+    send_over(TcpStream::connect(address).await.unwrap(), line, &headers, body.as_ref()).await
 }
 
 fn document(answer: &Answer) -> Value {
@@ -243,4 +249,28 @@ async fn unsupported_parameters_and_headers_are_refused_by_name() {
     for line in ["GET /v1/data/lists/", "GET /v1/data/lists/a/b"] {
         assert_eq!(refusal(&api.send(line, &events, "").await, "accept"), (406, true), "{line}");
     }
+}
+
+/// The next number of a session would be refused until the fallback has delivered the write.
+#[tokio::test]
+async fn a_fallback_does_not_acknowledge_a_numbered_write() {
+    let mut cluster = Cluster::start(4).await.unwrap();
+    let address = cluster.address(0);
+    let settings = r#"{"conflict": "siblings", "layout": "key", "quorum": "sloppy", "r": 1, "w": 3}"#;
+    assert_eq!(send_to(address, "PUT /v1/keyspaces/app", &[], settings).await.status, 201);
+    let granted = document(&send_to(address, "POST /v1/sessions", &[], "").await);
+    let session = format!("{}:1", granted["session"].as_str().unwrap());
+    cluster.kill(3).await;
+    cluster.settled().await.unwrap();
+
+    // Find a key of the dead node.
+    let add = r#"{"counter_add": 1}"#;
+    for key in 0..1_000 {
+        let line = format!("POST /v1/data/app/{key}");
+        if document(&send_to(address, &line, &[], add).await)["fallbacks"] == 1 {
+            let numbered = send_to(address, &line, &[("shoal-session", &session)], add).await;
+            return assert_eq!(document(&numbered)["code"], "unavailable");
+        }
+    }
+    panic!("no write needed a fallback");
 }

@@ -10,7 +10,9 @@ use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 use shoal_protocol::address::{Address, Place};
 use shoal_protocol::causality::EncodedContext;
-use shoal_protocol::client::{self, ClientRequest, ClientResponse, DataRequest, Get, Got, KeyspaceInfo, Operate};
+use shoal_protocol::client::{
+    self, ClientRequest, ClientResponse, DataRequest, Get, Got, KeyspaceInfo, Operate, QuorumMode,
+};
 use shoal_protocol::object::{Object, Operation, View};
 use shoal_protocol::time::WallTime;
 
@@ -138,7 +140,8 @@ impl AddressedObject {
         };
         let delta = caller.beside(got.object.len(), bind).await??;
         let w = writing.w;
-        let quorum = writing.quorum.map(QuorumParameter::mode);
+        // The next number is bound to a read of the primaries, which would not show a write that fallbacks keep.
+        let quorum = Some(writing.quorum.map_or(QuorumMode::Strict, QuorumParameter::mode));
         Ok(client::Write { place: self.place.clone(), delta, contexts: vec![got.context], w, quorum })
     }
 
