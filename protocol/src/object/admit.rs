@@ -2,8 +2,10 @@
 //!
 //! Shape: cheap checks on the delta come first. The merged state is computed only when an object is near a limit.
 //! Expired values do not count, neither as content of another type nor as siblings.
-//! Invariants: a limit refuses only an operation that raises what the limit counts. So an operation that is already
-//! applied is admitted again. A removal adds to the context, so it has a reserve beyond the limits, which is bounded.
+//! Invariants: a limit refuses only an operation that brings more of what the limit counts. So an operation that is
+//! already applied is admitted again. A removal adds to the context, so it has a reserve beyond the limits, which is
+//! bounded. Beyond that reserve, an operation cannot pay for new content by removing other content: several replicas
+//! could admit such exchanges at once, each for the same removal, and the object would grow without end.
 //! `merge` never refuses: the two sides of a split network may exceed a limit together, and must still become
 //! equal.
 
@@ -139,11 +141,15 @@ pub fn admit(current: &Object, delta: &Object, limits: &Limits, wall: WallTime) 
         && current.gone.reserved_weight() + delta.gone.reserved_weight() <= limits.object_bytes_max / GONE_DIVISOR
         && current.context.ranges_count() + delta.context.ranges_count() <= limits.session_actors_max
         && current.context.all_gaps_count() + delta.context.all_gaps_count() <= limits.gaps_max;
-    if fits { Ok(()) } else { admit_joined(current, delta, limits) }
+    if fits {
+        return Ok(());
+    }
+    let adds = TypeTag::ALL.into_iter().any(|tag| admission.adds(tag, &current.body, &delta.body));
+    admit_joined(current, delta, limits, adds)
 }
 
-/// Checks what a merge would make of the object.
-fn admit_joined(current: &Object, delta: &Object, limits: &Limits) -> Result<(), AdmitError> {
+/// Checks what a merge would make of the object. `adds` says whether the delta brings new content.
+fn admit_joined(current: &Object, delta: &Object, limits: &Limits, adds: bool) -> Result<(), AdmitError> {
     // Finding the removed content can cost as much as the object holds. A delta that is refused can be sent again and
     // again, so the other checks come first.
     admit_history(current, delta, &current.history_with(delta), limits, true)?;
@@ -157,7 +163,8 @@ fn admit_joined(current: &Object, delta: &Object, limits: &Limits) -> Result<(),
     let known = current.context.of_actors(joined.context.actors());
     let ranges_count = current.context.ranges_count() - known.ranges_count() + joined.context.ranges_count();
     let bytes = joined.weight + CONTEXT_RANGE_WEIGHT * ranges_count;
-    if bytes > limit(limits.object_bytes_max, removes) && bytes > current.weight() - current.gone.weight() {
+    let grows = bytes > limit(limits.object_bytes_max, removes) && bytes > current.weight() - current.gone.weight();
+    if grows || (adds && bytes > limit(limits.object_bytes_max, true)) {
         return Err(AdmitError::ObjectTooLarge { bytes, bytes_max: limits.object_bytes_max });
     }
     if removes { Ok(()) } else { admit_history(current, delta, &joined, limits, false) }
@@ -202,11 +209,18 @@ fn admit_history(
     for actor in joined.context.actors() {
         let count_max = if is_crowded && actor.is_session() { 1 } else { limits.gaps_max };
         let count = joined.context.gaps_count(actor);
-        if count > with_reserve(count_max) && count > known.gaps_count(actor) {
+        if count > with_reserve(count_max) && (count > known.gaps_count(actor) || opens_gap(&known, delta, actor)) {
             return Err(AdmitError::TooManyGaps { count, count_max });
         }
     }
     Ok(())
+}
+
+/// Returns whether the delta has a range of the actor's dots that touches no known dot at either end.
+fn opens_gap(known: &Context, delta: &Object, actor: Actor) -> bool {
+    let is_known = |n: u64| n == 0 || known.covers(Dot { actor, n });
+    let own = delta.context.of_actors(std::iter::once(actor));
+    own.ranges().any(|(_, lo, hi)| ![lo, lo + 1, hi, hi.saturating_add(1)].into_iter().any(is_known))
 }
 
 /// Checks the bytes of a path that the object does not have yet. A longer path that is stored stays usable.
@@ -343,7 +357,7 @@ impl<'a> Admission<'a> {
         let count_max = self.limits.siblings_max;
         for ((before, kept), count_max) in [(shown, count_max), (all, count_max * EXPIRED_FACTOR)] {
             let count = kept + added;
-            if count > count_max && count > before {
+            if count > count_max && (count > before || count > count_max * SIBLINGS_EXCHANGE_FACTOR) {
                 return Err(AdmitError::TooManySiblings { count, count_max });
             }
         }
@@ -380,6 +394,9 @@ const OBJECT_GAPS_FACTOR: usize = 32;
 /// Most expired values that are passed over in search of live content of another type. If there are more, none is
 /// found, and the write makes a type conflict, as concurrent writes do.
 const EXPIRED_MAX: usize = 1_000;
+/// Up to this many times the limit of siblings, a write may replace some of them. Beyond that, it must replace nearly
+/// all. Guess: more than the sides of a split network admit together.
+const SIBLINGS_EXCHANGE_FACTOR: usize = 4;
 /// A register can have this many times as many siblings if most of them have expired.
 const EXPIRED_FACTOR: usize = 16;
 
@@ -538,6 +555,51 @@ mod tests {
         let remove = Operation::SetRemove { element: Element::Text("e".repeat(1 << 20)) };
         assert_eq!(check(&full, &remove), Ok(()));
         assert_eq!(check(&full, &Operation::SetClear), Ok(()));
+    }
+
+    /// Lets three replicas admit a delta each at the same time, again and again. Returns the object once all are refused.
+    fn grow_concurrently(mut object: Object, limits: &Limits, next: impl Fn(&Object, u64) -> Object) -> Object {
+        for round in 1..1_000 {
+            let deltas = (0..3).map(|replica| next(&object, 3 * round + replica));
+            let admitted: Vec<_> = deltas.filter(|delta| admit(&object, delta, limits, WallTime(0)).is_ok()).collect();
+            if admitted.is_empty() {
+                return object;
+            }
+            admitted.iter().for_each(|delta| object.merge_into(delta));
+        }
+        panic!("the object grows without end");
+    }
+
+    /// Returns `new` together with the removal of the object's first live dot.
+    fn exchange(object: &Object, new: Object) -> Object {
+        merge(&new, &Object::of_context(object.body.dots().take(1).collect()))
+    }
+
+    #[test]
+    fn replicas_that_admit_exchanges_at_the_same_time_cannot_grow_an_object_without_end() {
+        let limits = Limits { object_bytes_max: 64 << 10, siblings_max: 4, gaps_max: 4, ..Limits::default() };
+        let nothing = Object::default();
+
+        let set = grow_concurrently(state(&[element(10_000)]), &limits, |object, n| {
+            exchange(object, delta(n, 1, &element(10_000 - n as usize), &nothing))
+        });
+        assert!(set.weight() < 2 * limits.object_bytes_max);
+        assert_eq!(admit(&set, &delta(2, 1, &Operation::SetClear, &set), &limits, WallTime(0)), Ok(()));
+
+        let register = grow_concurrently(state(&[sibling("1")]), &limits, |object, n| {
+            exchange(object, delta(n, 1, &sibling("1"), &nothing))
+        });
+        assert!(register.siblings().count() < 20);
+
+        let actor = Actor::session(20_000, 1);
+        let gapped = grow_concurrently(with_gaps(nothing.clone(), 1, 2), &limits, |object, n| {
+            let (_, second_lo, _) = object.context.ranges().nth(1).unwrap();
+            let mut moved = Context::default();
+            moved.insert_range(actor, 0, second_lo);
+            moved.insert(Dot { actor, n: 100 * n });
+            Object::of_context(moved)
+        });
+        assert!(gapped.context.gaps_count(actor) < 10);
     }
 
     #[test]
