@@ -248,4 +248,11 @@ impl DotStore for Body {
         let Self { register, flag, set, counter, map } = self;
         register.weight() + flag.weight() + set.weight() + counter.weight() + map.weight()
     }
+
+    fn nested_weight(&self) -> usize {
+        KEYED_WEIGHT * (usize::from(!self.set.is_empty()) + usize::from(!self.map.is_empty()))
+    }
 }
+
+/// Bytes of a set or a map without its entries: its lists, and the allocations that they begin with.
+const KEYED_WEIGHT: usize = 208;

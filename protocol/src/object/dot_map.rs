@@ -148,8 +148,7 @@ impl<V: Payload> DotStore for DotMap<V> {
         for (dot, value) in &other.0 {
             match self.0.get_mut(dot) {
                 Some(mine) if *mine < *value => {
-                    join.lose(mine.weight());
-                    join.gain(value.weight());
+                    join.change(mine.weight(), value.weight());
                     *mine = value.clone();
                 }
                 Some(_) => {}

@@ -23,6 +23,12 @@ impl<'a> Join<'a> {
         self.gained += weight;
     }
 
+    /// Notes that a part of the object has changed its weight.
+    pub(crate) fn change(&mut self, before: usize, after: usize) {
+        self.lose(before);
+        self.gain(after);
+    }
+
     /// Notes that the object has shrunk by `weight` bytes.
     pub(crate) fn lose(&mut self, weight: usize) {
         self.lost += weight;
@@ -58,6 +64,10 @@ pub(crate) trait DotStore: Default {
     fn merge(&mut self, other: &Self, join: &mut Join<'_>, covered: &[Dot]);
     /// Estimates the size in bytes.
     fn weight(&self) -> usize;
+    /// Estimates the bytes that the store takes beside its weight when it is the content of a map's field.
+    fn nested_weight(&self) -> usize {
+        0
+    }
 
     /// Returns the live dots that `context` covers, each once. Costs by the smaller of the two, and by what it finds.
     fn covered_by(&self, context: &Context) -> Vec<Dot> {

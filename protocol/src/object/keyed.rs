@@ -122,7 +122,9 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
     pub(crate) fn shrink(&mut self, join: &mut Join<'_>, mut change: impl FnMut(&mut V, &mut Join<'_>)) {
         let Some(Parts { stores, index, .. }) = self.0.as_deref_mut() else { return };
         for (_, store) in stores.iter_mut() {
+            let nested_before = store.nested_weight();
             change(store, join);
+            join.change(nested_before, store.nested_weight());
         }
 
         stores.retain(|key, store| {
@@ -197,7 +199,8 @@ impl<K: Key, V: DotStore> DotStore for Keyed<K, V> {
 
     fn weight(&self) -> usize {
         let Some(Parts { stores, index, .. }) = self.0.as_deref() else { return 0 };
-        INDEX_WEIGHT * index.len() + stores.iter().map(|(key, store)| key.weight() + store.weight()).sum::<usize>()
+        let entries = stores.iter().map(|(key, store)| key.weight() + store.weight() + store.nested_weight());
+        INDEX_WEIGHT * index.len() + entries.sum::<usize>()
     }
 }
 
@@ -216,7 +219,9 @@ impl<K: Key, V: DotStore> Parts<K, V> {
             let (own_key, mine) = self.stores.slot(key);
             let was_empty = mine.is_empty();
             let cells_before = mine.live_cells();
+            let nested_before = mine.nested_weight();
             mine.merge(theirs, join, &covered);
+            join.change(nested_before, mine.nested_weight());
             self.live_cells = self.live_cells + mine.live_cells() - cells_before;
             if theirs.has_cells() && !self.counting.contains(own_key) {
                 self.counting.insert(Arc::clone(own_key));

@@ -67,7 +67,7 @@ fn no_object_takes_much_more_memory_than_it_weighs() {
         let object = object(operation);
         let memory = memory() - before;
         let weight = object.weight();
-        assert!(memory <= 5 * weight / 2, "{name}: {memory} bytes, but a weight of {weight}");
+        assert!(memory <= 2 * weight, "{name}: {memory} bytes, but a weight of {weight}");
         assert!(weight <= 2 * memory, "{name}: a weight of {weight}, but {memory} bytes");
     }
 }
