@@ -181,16 +181,23 @@ impl Store {
         if !self.progress.serving {
             return Visible::Failed;
         }
-        match self.cache.get(key) {
-            Some(Cached::Object(visible)) => {
-                Visible::Ready(ObjectRef::new(visible, key, self.rules.digest_key.as_ref()))
-            }
-            Some(Cached::Damaged) => Visible::Damaged,
-            None => {
-                self.loads.want(key, out);
-                Visible::Loading
-            }
+        let visible = self.cache.get(key, self.rules.digest_key.as_ref());
+        if matches!(visible, Visible::Loading) {
+            self.loads.want(key, out);
         }
+        visible
+    }
+
+    /// Evicts objects if decoding them has filled the whole budget. Every completion evicts, too, but a refused
+    /// write causes none.
+    pub fn evict(&mut self) {
+        if self.cache.bytes() > self.budget.bytes {
+            self.shrink_cache();
+        }
+    }
+
+    fn shrink_cache(&mut self) {
+        self.cache.shrink_to(self.budget.cache_bytes_max(self.memtables.bytes()));
     }
 
     /// Reads a page of visible objects. `StoreEvent::Scanned` follows with the returned id, once everything
@@ -278,7 +285,7 @@ impl Store {
 
     /// Handles a completion from the engine.
     pub fn handle(&mut self, done: StoreDone, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
-        self.cache.shrink_to(self.budget.cache_bytes_max(self.memtables.bytes()));
+        self.shrink_cache();
         if !self.progress.serving && !matches!(done, StoreDone::Reopened(_)) {
             // A late completion of a failed engine. Reopening finds out what it did.
             return;

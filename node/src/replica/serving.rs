@@ -125,6 +125,7 @@ impl<T: Clone> Replica<T> {
             ReplicaRequest::Scan(scan) => return self.scan(cx.from, scan),
         };
 
+        self.store.evict();
         match served {
             Ok(()) => {}
             Err(Unserved::Expired) => out.push(ReplicaEffect::Dropped { to: question.from }),

@@ -6,7 +6,7 @@
 //! cost of removing is in proportion to what is removed.
 //! Objects are held in canonical bytes, the form that rows, log and readers use; it takes a third of the memory
 //! of a decoded object. A write decodes the object. An object with many small writes stays decoded.
-//! Units: bytes, including a flat cost per slot, updated at each use.
+//! Units: bytes, including a flat cost per slot, updated whenever an object changes its form.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,6 +15,7 @@ use shoal_protocol::causality::Context;
 use shoal_protocol::id::Lsn;
 use shoal_protocol::object::{Digest, DigestKey, Object};
 
+use super::Visible;
 use super::key::{Extent, RowKey};
 use super::memtable::DECODED_BYTES;
 
@@ -84,17 +85,11 @@ pub struct ObjectRef<'a> {
     visible: &'a mut VisibleObject,
     key: &'a RowKey,
     digest_key: Option<&'a DigestKey>,
+    /// The bytes of the whole cache.
+    cache_bytes: &'a mut usize,
 }
 
-impl<'a> ObjectRef<'a> {
-    pub(super) const fn new(
-        visible: &'a mut VisibleObject,
-        key: &'a RowKey,
-        digest_key: Option<&'a DigestKey>,
-    ) -> Self {
-        Self { visible, key, digest_key }
-    }
-
+impl ObjectRef<'_> {
     /// Returns the lsn of the newest delta in the object. The object may be shown once `synced` has reached
     /// it.
     #[must_use]
@@ -104,18 +99,30 @@ impl<'a> ObjectRef<'a> {
 
     /// Returns the object; vacant if there is no row.
     pub fn object(&mut self) -> &Object {
+        self.counted(|held| _ = held.object());
         self.visible.held.object()
     }
 
     pub fn bytes(&mut self) -> Bytes {
-        self.visible.held.bytes()
+        self.counted(CachedForms::bytes)
     }
 
     /// Returns the digest, computed once per change; `None` until the digest key is set.
     pub fn digest(&mut self) -> Option<Digest> {
-        let VisibleObject { held, digest, .. } = &mut *self.visible;
         let digest_key = self.digest_key?;
-        Some(*digest.get_or_insert_with(|| Digest::of_encoded(digest_key, &self.key.place(), &held.bytes())))
+        if self.visible.digest.is_none() {
+            self.visible.digest = Some(Digest::of_encoded(digest_key, &self.key.place(), &self.bytes()));
+        }
+        self.visible.digest
+    }
+
+    /// Lets `change` add or drop a form of the object, and counts the difference.
+    fn counted<T>(&mut self, change: impl FnOnce(&mut CachedForms) -> T) -> T {
+        let held = &mut self.visible.held;
+        let before = held.size();
+        let result = change(held);
+        *self.cache_bytes = *self.cache_bytes - before + held.size();
+        result
     }
 }
 
@@ -137,7 +144,6 @@ pub(super) struct CacheJoin {
 #[derive(Clone, Debug)]
 struct CacheSlot {
     cached: Cached,
-    bytes: usize,
     touched: bool,
     /// Tells this slot from clock entries of earlier slots of the same key.
     number: u64,
@@ -162,13 +168,16 @@ pub(super) struct Cache {
 }
 
 impl Cache {
-    pub(super) fn get(&mut self, key: &RowKey) -> Option<&mut Cached> {
-        let slot = self.slots.get_mut(key)?;
+    /// Returns the object of `key`; `Loading` if it is not cached.
+    pub(super) fn get<'a>(&'a mut self, key: &'a RowKey, digest_key: Option<&'a DigestKey>) -> Visible<'a> {
+        let Some(slot) = self.slots.get_mut(key) else { return Visible::Loading };
         slot.touched = true;
-        // The last use may have changed the object's form.
-        let size = slot.size(key);
-        self.bytes = self.bytes - std::mem::replace(&mut slot.bytes, size) + size;
-        Some(&mut slot.cached)
+        match &mut slot.cached {
+            Cached::Object(visible) => {
+                Visible::Ready(ObjectRef { visible, key, digest_key, cache_bytes: &mut self.bytes })
+            }
+            Cached::Damaged => Visible::Damaged,
+        }
     }
 
     /// Adds an object or a damaged key that was read.
@@ -176,11 +185,10 @@ impl Cache {
         self.numbers_count += 1;
         let number = self.numbers_count;
         // Touched, so that the hand skips it once: the object was read because a request needs it.
-        let mut slot = CacheSlot { cached, bytes: 0, touched: true, number };
-        slot.bytes = slot.size(&key);
-        self.bytes += slot.bytes;
+        let slot = CacheSlot { cached, touched: true, number };
+        self.bytes += slot.size(&key);
         if let Some(old) = self.slots.insert(key.clone(), slot) {
-            self.bytes -= old.bytes;
+            self.bytes -= old.size(&key);
         }
         self.clock.push_back((key, number));
         self.sweep();
@@ -190,6 +198,7 @@ impl Cache {
     pub(super) fn join(&mut self, key: &RowKey, delta: &Object, lsn: Lsn, is_lww: bool) -> Option<CacheJoin> {
         let slot = self.slots.get_mut(key)?;
         let Cached::Object(visible) = &mut slot.cached else { return None };
+        let before = visible.held.size();
         let was_encoded = visible.held.encoded.is_some();
         let object = visible.held.change();
         object.merge_into(delta);
@@ -207,14 +216,13 @@ impl Cache {
         let whole = is_light.then(|| visible.held.bytes_alone());
         visible.lsn = visible.lsn.max(lsn);
         visible.digest = None;
-        let size = slot.size(key);
-        self.bytes = self.bytes - std::mem::replace(&mut slot.bytes, size) + size;
+        self.bytes = self.bytes - before + visible.held.size();
         Some(CacheJoin { whole, lost })
     }
 
     pub(super) fn remove(&mut self, key: &RowKey) {
         if let Some(slot) = self.slots.remove(key) {
-            self.bytes -= slot.bytes;
+            self.bytes -= slot.size(key);
         }
     }
 
@@ -226,7 +234,7 @@ impl Cache {
     /// Removes everything of `extent`.
     pub(super) fn forget_extent(&mut self, extent: &Extent) {
         let gone = self.slots.extract_if(extent.bounds(), |_, _| true);
-        self.bytes -= gone.map(|(_, slot)| slot.bytes).sum::<usize>();
+        self.bytes -= gone.map(|(key, slot)| slot.size(&key)).sum::<usize>();
     }
 
     /// Removes outdated entries from the clock when most of it is outdated.
@@ -254,7 +262,7 @@ impl Cache {
             if std::mem::take(&mut slot.touched) {
                 self.clock.push_back((key, number));
             } else {
-                self.bytes -= slot.bytes;
+                self.bytes -= slot.size(&key);
                 self.slots.remove(&key);
             }
         }
@@ -272,3 +280,32 @@ const WHOLE_WEIGHT_MAX: usize = 2;
 /// An object up to this weight keeps only its bytes once they were needed. Decoding it again takes one or two
 /// µs.
 const ENCODED_WEIGHT_MAX: usize = 4 << 10;
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::address::Place;
+    use shoal_protocol::causality::Dot;
+    use shoal_protocol::id::{Actor, Class, KeyspaceId, Partition};
+    use shoal_protocol::object::{Mint, Operation, bind};
+    use shoal_protocol::time::Hlc;
+
+    use super::*;
+
+    #[test]
+    fn an_object_that_is_decoded_without_a_change_counts_at_once() {
+        let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
+        let key = RowKey::new(Partition { class: Class { n: 3, r: 0, w: 0 }, index: 1 }, &place);
+        let mint = Mint { dot: Dot { actor: Actor(1), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+        let object = bind(&Operation::Enable, &mint, &Object::default()).unwrap();
+        let visible = VisibleObject { held: CachedForms::encoded(object.encode()), lsn: Lsn(1), digest: None };
+        let mut cache = Cache::default();
+        cache.insert(key.clone(), Cached::Object(visible));
+        let encoded = cache.bytes();
+
+        let Visible::Ready(mut found) = cache.get(&key, None) else { panic!("the object was inserted") };
+        found.object();
+        assert_eq!(cache.bytes(), encoded + object.weight() + DECODED_BYTES);
+        cache.shrink_to(encoded);
+        assert_eq!(cache.bytes(), 0);
+    }
+}

@@ -12,7 +12,8 @@ use bytes::Bytes;
 use shoal_protocol::id::Lsn;
 use shoal_protocol::object::Object;
 
-use super::cache::{Cache, Cached};
+use super::Visible;
+use super::cache::Cache;
 use super::effect::{ScanId, ScanPage, ScanRequest, ScanRow};
 use super::key::RowKey;
 use super::memtable::{Memtable, MemtableEntry};
@@ -150,10 +151,8 @@ fn nearer(reverse: bool, a: Option<RowKey>, b: Option<RowKey>) -> Option<RowKey>
 /// Returns an object from the cache, if it has entries in a memtable.
 fn at_hand(key: &RowKey, found: &KeyParts<'_>, cache: &mut Cache) -> Option<(Bytes, Lsn)> {
     let is_joined = found.entries.iter().flatten().next().is_some();
-    match is_joined.then(|| cache.get(key)).flatten()? {
-        Cached::Object(visible) => Some((visible.held.bytes(), visible.lsn)),
-        Cached::Damaged => None,
-    }
+    let Visible::Ready(mut visible) = is_joined.then(|| cache.get(key, None))? else { return None };
+    Some((visible.bytes(), visible.lsn()))
 }
 
 /// Joins a row with its memtable entries and returns canonical bytes. `None` if the row is damaged and no
