@@ -393,13 +393,14 @@ impl<T: Copy> Coordinator<T> {
 
         // Send what the operation has asked for.
         let now = around.now.instant;
-        for (Ask { to, ask, deadline, request, caller: () }, is_awaited) in questions.drain(..) {
+        for (Ask { to, ask, deadline, request, .. }, is_awaited) in questions.drain(..) {
             if is_awaited {
                 let waits_for_changes = matches!(request, ReplicaRequest::Watch(WatchAsk::Changes { .. }));
                 self.asks.insert(ask, OpenAsk { op: id, to, at: now, waits_for_changes });
                 entry.asked = Some((entry.asked.map_or(ask, |(first, _)| first), ask));
             }
-            let question = Ask { to, ask, deadline, request, caller: entry.caller };
+            let partition = entry.op.partition().filter(|_| !matches!(request, ReplicaRequest::Hold { .. }));
+            let question = Ask { to, ask, deadline, request, partition, caller: entry.caller };
             if let ReplicaRequest::Watch(WatchAsk::Show { place, .. }) = &question.request
                 && !self.shows.is_first(now, &question, place)
             {

@@ -218,6 +218,7 @@ impl Place {
 
     /// Writes every part with its length, so that different places have different bytes.
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
+        out.reserve(3 * size_of::<u64>() + self.collection.len() + self.key.len());
         out.extend(self.keyspace.0.to_be_bytes());
         for part in [&self.collection, &self.key] {
             out.extend((part.len() as u64).to_be_bytes());

@@ -304,6 +304,18 @@ impl Object {
         losers
     }
 
+    /// Drops the values of `lww_losers_by`, and returns their dots.
+    pub fn prune_lww_by(&mut self, delta: &Self) -> Context {
+        let mut losers = Vec::new();
+        self.body.each_lww_loser_by(&delta.body, &mut |dot| losers.push(dot));
+        if !losers.is_empty() {
+            let mut join = Join::new(&self.context);
+            self.body.merge(&Body::default(), &mut join, &losers);
+            self.weight = join.finish(self.weight);
+        }
+        losers.into_iter().collect()
+    }
+
     /// Keeps only the winning value of each register, nested ones too: the one with the greatest (hlc, dot).
     /// For `lww` keyspaces. The context still covers the dropped values, so merging removes them from other
     /// replicas, too.

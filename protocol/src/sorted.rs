@@ -225,6 +225,10 @@ impl<K: Ord, V> SortedMap<K, V> {
     /// Inserts an entry and returns its final position.
     fn add(&mut self, number: usize, at: usize, key: K, value: V) -> (usize, usize) {
         let run = self.run_mut(number);
+        if run.capacity() == 0 {
+            // An empty vector would grow to the same size, with twice the work.
+            *run = Vec::with_capacity(4);
+        }
         if run.len() < RUN_MAX {
             run.insert(at, (key, value));
             return (number, at);

@@ -35,6 +35,8 @@ pub struct Ask<T> {
     /// When the answer becomes useless.
     pub deadline: Instant,
     pub request: ReplicaRequest,
+    /// The partition of a read or write for a primary. With it, this node's own replica need not hash the key again.
+    pub partition: Option<Partition>,
     /// The client request that causes the question.
     pub caller: T,
 }

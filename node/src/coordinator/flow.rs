@@ -205,7 +205,7 @@ mod tests {
             rows_max: 1,
             bytes_max: WINDOW_BYTES as u32 / 2,
         });
-        Ask { to, ask: RequestId(number), deadline, request, caller: () }
+        Ask { to, ask: RequestId(number), deadline, request, partition: None, caller: () }
     }
 
     fn sent(out: &mut VecDeque<Ask<()>>) -> Vec<u64> {

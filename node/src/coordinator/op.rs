@@ -3,7 +3,7 @@
 
 use shoal_protocol::client::DataRequest;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{Actor, NodeId};
+use shoal_protocol::id::{Actor, NodeId, Partition};
 use shoal_protocol::peer::PeerResponse;
 
 use super::ClusterView;
@@ -40,6 +40,15 @@ impl Op {
     pub(super) fn read_before(&self, around: ClusterView<'_>) -> Option<Self> {
         let Self::Write(write) = self else { return None };
         Some(Self::Read(Box::new(Read::new(around, write.read_before(around)?).ok()?)))
+    }
+
+    /// Returns the partition of a read or a write.
+    pub(super) fn partition(&self) -> Option<Partition> {
+        match self {
+            Self::Read(read) => Some(read.partition),
+            Self::Write(write) => Some(write.partition),
+            Self::Scan(_) | Self::Watch(_) | Self::Batch(_) => None,
+        }
     }
 
     pub(super) fn start(&mut self, cx: &mut StepContext<'_>) -> Step {

@@ -28,7 +28,7 @@ pub(crate) struct Read {
     conflict: Conflict,
     /// The client has seen this context, and the answer must contain it.
     min_ctx: Option<Context>,
-    partition: Partition,
+    pub(super) partition: Partition,
     r: Option<u8>,
     /// Whether the request asks for a smaller quorum than the keyspace promises.
     weak: bool,

@@ -92,7 +92,14 @@ mod tests {
 
     fn show(to: NodeId, ask: RequestId, deadline: Instant) -> Ask<()> {
         let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: "k".into() };
-        Ask { to, ask, deadline, request: ReplicaRequest::Watch(WatchAsk::Show { place, bytes_max: None }), caller: () }
+        Ask {
+            to,
+            ask,
+            deadline,
+            request: ReplicaRequest::Watch(WatchAsk::Show { place, bytes_max: None }),
+            partition: None,
+            caller: (),
+        }
     }
 
     #[test]

@@ -48,7 +48,14 @@ impl<T: Copy> Coordinator<T> {
                 self.next_id += 1;
                 let request = watch.cancellation(ask);
                 let ask = RequestId(self.next_id);
-                self.unsent.push_back(Ask { to: asked.to, ask, deadline: now, request, caller: ended.caller });
+                self.unsent.push_back(Ask {
+                    to: asked.to,
+                    ask,
+                    deadline: now,
+                    request,
+                    partition: None,
+                    caller: ended.caller,
+                });
             } else if matches!(ended.op, Op::Read(_)) {
                 self.flow.withdraw(asked.to, ask);
             } else if matches!(ended.op, Op::Scan(_)) && is_abandoned {

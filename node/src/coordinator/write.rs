@@ -33,7 +33,7 @@ use super::{ClusterView, Step, StepContext, validate};
 #[derive(Debug)]
 pub(crate) struct Write {
     place: Place,
-    partition: Partition,
+    pub(super) partition: Partition,
     w: Option<u8>,
     payload: Payload,
     /// The delta's context and hlc, known once it is bound.

@@ -39,11 +39,11 @@ impl RequestTimes {
 
     /// Counts a request that was refused before it was decoded.
     pub(super) fn refused(&self, error: &RequestError) {
-        self.observe("unread", error.code(), 0.0);
+        self.of("unread", error.code()).observe(0.0);
     }
 
-    fn observe(&self, operation: &'static str, outcome: &'static str, took_s: f64) {
-        self.0.get_or_create(&[("operation", operation), ("outcome", outcome)]).observe(took_s);
+    fn of(&self, operation: &'static str, outcome: &'static str) -> Histogram {
+        self.0.get_or_create_owned(&[("operation", operation), ("outcome", outcome)])
     }
 }
 
@@ -51,6 +51,8 @@ impl RequestTimes {
 #[derive(Debug)]
 pub(super) struct Meter {
     times: RequestTimes,
+    /// The histograms that were used so far, by operation and outcome. Finding one in `times` hashes both names.
+    used: BTreeMap<(&'static str, &'static str), Histogram>,
     under_way: BTreeMap<(ConnectionId, RequestId), Request>,
 }
 
@@ -64,7 +66,7 @@ struct Request {
 
 impl Meter {
     pub(super) const fn new(times: RequestTimes) -> Self {
-        Self { times, under_way: BTreeMap::new() }
+        Self { times, used: BTreeMap::new(), under_way: BTreeMap::new() }
     }
 
     /// Notes that a request has arrived; `id` is its id over HTTP.
@@ -88,7 +90,8 @@ impl Meter {
         if let Some(Request { operation, began, id }) = self.under_way.remove(&of) {
             let outcome = result.as_ref().map_or_else(RequestError::code, |_| "ok");
             let took = now.since(began);
-            self.times.observe(operation, outcome, took.as_secs_f64());
+            let times = self.used.entry((operation, outcome)).or_insert_with(|| self.times.of(operation, outcome));
+            times.observe(took.as_secs_f64());
             let connection = of.0.0;
             let request = of.1.0;
             let took_us = took.as_micros() as u64;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use shoal_protocol::client::PROTOCOL_VERSIONS;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{Class, KeyspaceId, Partition, ViewId};
+use shoal_protocol::id::{Class, KeyspaceId, ViewId};
 use shoal_protocol::layout::Layout;
 use shoal_protocol::peer::{
     COMPACT_EPOCH, NodeRequest, PeerCall, PeerHello, PeerRequest, PeerResponse, Refusal, ReplicaRequest,
@@ -145,34 +145,41 @@ impl Node {
         !is_overloaded
     }
 
-    /// Passes a request to the cell of its partition, if this node holds that partition.
-    pub(super) fn serve(&mut self, turn: &mut Turn<'_>, asker: Asker, deadline: Instant, request: ReplicaRequest) {
-        match self.owned(turn, &request, asker.is_repair()) {
-            Ok(partition) => self.ask_cell(turn, Question { from: asker, deadline, partition, request }),
-            Err(why) => turn.work.push_back(refused(asker, why)),
+    /// Passes a request to the cell of its partition, if this node may serve it. Hints have partitions of their own.
+    pub(super) fn serve(&mut self, turn: &mut Turn<'_>, from: Asker, deadline: Instant, request: ReplicaRequest) {
+        let partition = if let ReplicaRequest::Hold { target, place, delta } = &request {
+            self.check_hold(turn, *target, place, delta)
+        } else {
+            self.class_of(request.keyspace()).map(|class| request.partition(class))
+        };
+        let question = |partition, request| Question { from, deadline, partition, request };
+        match (partition, request) {
+            (Err(why), _) => turn.work.push_back(refused(from, why)),
+            (Ok(partition), request @ (ReplicaRequest::Hold { .. } | ReplicaRequest::Held { .. })) => {
+                self.ask_cell(turn, question(hint_partition(partition), request));
+            }
+            (Ok(partition), request) => self.serve_partition(turn, question(partition, request)),
         }
     }
 
-    /// Returns the partition of a request for data, if the keyspace exists and this node may serve the
-    /// partition. Hints have partitions of their own.
-    fn owned(&mut self, turn: &mut Turn<'_>, request: &ReplicaRequest, is_repair: bool) -> Result<Partition, Refusal> {
-        if let ReplicaRequest::Hold { target, place, delta } = request {
-            return self.check_hold(turn, *target, place, delta);
+    /// Passes a request for data to its cell, if the keyspace exists and this node may serve the partition.
+    pub(super) fn serve_partition(&mut self, turn: &mut Turn<'_>, question: Question<Asker>) {
+        match self.check_holder(&question) {
+            Ok(()) => self.ask_cell(turn, question),
+            Err(why) => turn.work.push_back(refused(question.from, why)),
         }
-        let class = self.class_of(request.keyspace())?;
-        let partition = request.partition(class);
-        if let ReplicaRequest::Held { .. } = request {
-            return Ok(hint_partition(partition));
-        }
+    }
+
+    fn check_holder(&self, Question { from, partition, request, .. }: &Question<Asker>) -> Result<(), Refusal> {
         // Hints are stored in partitions of other classes. So this also keeps them from being scanned.
-        if partition.class != class {
+        if partition.class != self.class_of(request.keyspace())? {
             return Err(Refusal::Malformed);
         }
         let rings = self.cluster.rings.as_ref().ok_or(Refusal::UnknownView)?;
-        if !rings.is_owner(self.config.node, partition) {
+        if !rings.is_owner(self.config.node, *partition) {
             return Err(Refusal::NotReplica);
         }
-        self.transition.check_may_serve(&self.transition_view(), partition, request, is_repair).map(|()| partition)
+        self.transition.check_may_serve(&self.transition_view(), *partition, request, from.is_repair())
     }
 
     /// Returns the class of a keyspace.

@@ -146,16 +146,20 @@ impl Node {
     }
 
     /// Passes a question of the coordinator to this node's replica, or to another node.
-    fn route_ask(&mut self, turn: &mut Turn<'_>, Ask { to, ask, deadline, request, caller }: Ask<ClientTag>) {
+    fn route_ask(&mut self, turn: &mut Turn<'_>, question: Ask<ClientTag>) {
+        let Ask { to, ask, deadline, request, partition, caller } = question;
         if self.clients.is_traced {
             let what = traced::kind(&request);
             let caller = (caller.connection, caller.request);
             turn.out.push(Effect::Traced(Traced::Asked { ask, to, what, caller }));
         }
-        if to == self.config.node {
-            self.serve(turn, Asker::Coordinator(ask), deadline, request);
-        } else {
+        let from = Asker::Coordinator(ask);
+        if to != self.config.node {
             turn.out.push(self.call(to, ask, deadline.since(turn.now.instant), PeerRequest::Replica(request)));
+        } else if let Some(partition) = partition {
+            self.serve_partition(turn, Question { from, deadline, partition, request });
+        } else {
+            self.serve(turn, from, deadline, request);
         }
     }
 

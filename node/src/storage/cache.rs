@@ -202,10 +202,7 @@ impl Cache {
         let was_encoded = visible.held.encoded.is_some();
         let object = visible.held.change();
         object.merge_into(delta);
-        let lost = if is_lww { object.lww_losers_by(delta) } else { Context::default() };
-        if !lost.is_empty() {
-            object.merge_into(&Object::of_context(lost.clone()));
-        }
+        let lost = if is_lww { object.prune_lww_by(delta) } else { Context::default() };
         let is_light = object.weight() <= WHOLE_WEIGHT_MAX * delta.weight();
         // An object that stays decoded must not keep buffers that its weight does not count.
         if !is_light && was_encoded {

@@ -17,7 +17,7 @@ use smallvec::SmallVec;
 
 /// The place of an object in a store, as bytes that sort in row order. Short keys, which are most, are stored
 /// inline, so that searching a large map reads no other memory for each comparison.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RowKey(SmallVec<[u8; INLINE_BYTES]>);
 
 impl RowKey {
@@ -62,6 +62,13 @@ impl RowKey {
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
+    }
+}
+
+impl Clone for RowKey {
+    /// Copies the bytes at once. The derived function would copy them one by one.
+    fn clone(&self) -> Self {
+        Self(SmallVec::from_slice(&self.0))
     }
 }
 

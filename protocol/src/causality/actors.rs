@@ -38,8 +38,10 @@ impl ActorTable {
     }
 
     pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let mut actors = Vec::new();
-        for _ in 0..reader.array()? {
+        let count = reader.array()?;
+        // The count is not checked yet, so only the usual few actors get their memory in advance.
+        let mut actors = Vec::with_capacity(count.min(4));
+        for _ in 0..count {
             let actor = Actor(reader.uint()?);
             if actors.last().is_some_and(|last| *last >= actor) {
                 return Err(DecodeError::not_canonical("actors must be in ascending order"));

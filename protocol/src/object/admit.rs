@@ -346,7 +346,7 @@ impl<'a> Admission<'a> {
     /// too.
     fn siblings(&self, current: &Body, delta: &Body, path: &[&String]) -> Result<(), AdmitError> {
         let added = delta.register.iter().filter(|(dot, _)| !self.seen.covers(*dot)).count();
-        if added == 0 {
+        if added == 0 || current.register.len() + added <= self.limits.siblings_max {
             return Ok(());
         }
         let end = |dot| self.end_of_removed(dot, TypeTag::Register, path);
@@ -370,7 +370,7 @@ impl<'a> Admission<'a> {
 fn spared(store: &impl DotStore, end: impl Fn(Dot) -> Option<u64>) -> impl Iterator<Item = Dot> {
     let mut last = None;
     std::iter::from_fn(move || {
-        loop {
+        while !store.is_empty() {
             let from = last.unwrap_or(Dot { actor: Actor(0), n: 0 });
             let mut later = store.between(from, Dot { actor: Actor(u64::MAX), n: u64::MAX });
             let dot = later.find(|dot| last.is_none_or(|last| *dot > last))?;
@@ -380,6 +380,7 @@ fn spared(store: &impl DotStore, end: impl Fn(Dot) -> Option<u64>) -> impl Itera
                 return Some(dot);
             }
         }
+        None
     })
 }
 

@@ -44,7 +44,8 @@ impl Object {
             return Err(AuthorError::NoDot);
         }
 
-        for (actor, lo, hi) in self.reach().ranges().filter(|(actor, _, _)| *actor != session) {
+        let gone = self.gone.iter().flat_map(|(_, context)| context.ranges());
+        for (actor, lo, hi) in self.context.ranges().chain(gone).filter(|(actor, _, _)| *actor != session) {
             let mut range = Context::default();
             range.insert_range(actor, lo, hi);
             if !presented.covers_all(&range) {

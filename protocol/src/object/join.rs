@@ -73,7 +73,10 @@ pub(crate) trait DotStore: Default {
     fn covered_by(&self, context: &Context) -> Vec<Dot> {
         let ranges_count = context.ranges_count();
         if self.dots().take(ranges_count + 1).count() <= ranges_count {
-            return self.dots().filter(|dot| context.covers(*dot)).collect();
+            // `collect` would ask a chain of iterators for one dot at a time, which costs several times as much.
+            let mut covered = Vec::new();
+            self.dots().filter(|dot| context.covers(*dot)).for_each(|dot| covered.push(dot));
+            return covered;
         }
         let ranges = context.ranges().map(|(actor, lo, hi)| (Dot { actor, n: lo + 1 }, Dot { actor, n: hi }));
         ranges.flat_map(|(first, last)| self.between(first, last)).collect()
