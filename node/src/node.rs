@@ -28,6 +28,7 @@ mod peers;
 mod repair;
 #[cfg(test)]
 mod rig;
+mod sweeping;
 mod system;
 mod traced;
 mod transition;
@@ -327,6 +328,7 @@ impl Node {
             self.clients.coordinator.next_deadline(),
             self.clients.lookups.next_deadline(),
             self.cells.next_deadline(),
+            self.cells.next_sweep(),
             self.cluster.system.next_deadline(),
             self.cluster.peers.gossip.next_deadline(),
             self.repairs.next_deadline(),
@@ -361,6 +363,7 @@ impl Node {
         let mut work = VecDeque::new();
         self.cells.tick(now, &mut work);
         self.route(Turn { now, work, out });
+        self.sweep(now.instant, out);
         self.advance_lookups(now, out);
         if self.gatherings.next_deadline().is_some_and(|at| at <= now.instant) {
             self.run_operator(now, crate::operator::Input::Tick, out);

@@ -44,6 +44,8 @@ mod progress;
 mod row;
 mod rowset;
 mod scan;
+mod stock;
+mod sweeping;
 mod watching;
 
 use std::collections::BTreeSet;
@@ -57,7 +59,6 @@ use shoal_protocol::peer::PeerScan;
 
 use cache::{Cache, Cached, CachedForms, VisibleObject};
 use effect::push_load;
-use exchange::pass_on;
 use feed::Feeds;
 use joining::Logged;
 use lease::LeaseBook;
@@ -65,6 +66,7 @@ use loads::Loads;
 use memtables::Memtables;
 use progress::StoreProgress;
 use scan::{ScanMemtables, Scans, join_page};
+use sweeping::Sweeper;
 use watching::FeedWatches;
 
 pub use budget::{StoreBudget, slowdown};
@@ -88,6 +90,8 @@ pub use rowset::{
     BucketDigest, BucketKeys, CommittedChunk, FeedRow, FeedRows, IngestRow, LoadedRow, PartitionDigests, RowRead,
     ScannedRow, ScannedRows, StoredRow, VerifyReport, WriteVolume,
 };
+pub use stock::{RowTally, Stock};
+pub use sweeping::{Sweep, Swept};
 pub use watching::{Changed, WatchId};
 
 /// The visible state of an object.
@@ -115,6 +119,7 @@ pub struct Store {
     scans: Scans,
     feeds: Feeds,
     watches: FeedWatches,
+    sweeper: Sweeper,
     room: DiskSpace,
     /// Totals written by flushes and ingests since this store was created.
     written: WriteVolume,
@@ -149,6 +154,7 @@ impl Store {
             scans: Scans::default(),
             feeds: Feeds::default(),
             watches: FeedWatches::default(),
+            sweeper: Sweeper::default(),
             room: DiskSpace::default(),
             written: WriteVolume::default(),
             persists_count: 0,
@@ -313,14 +319,16 @@ impl Store {
             StoreDone::Loaded { rows, at } => self.loaded(rows, at, out, events),
             StoreDone::Scanned(read) => self.scanned(&read, out, events),
             StoreDone::FeedRead { id, read } => self.feed_read(id, read, out, events),
-            StoreDone::Repair(event) => pass_on(event, events),
+            StoreDone::Repair(event) => self.pass_on(event, events),
             StoreDone::Flushed { replay_from, written } => {
                 self.written.add(&written);
+                self.sweeper.rows_changed();
                 self.flushed(replay_from, out);
                 events.push(StoreEvent::Repair(RepairEvent::Flushed));
             }
             StoreDone::Ingested { id, keys, written } => {
                 self.written.add(&written);
+                self.sweeper.rows_changed();
                 self.progress.ingested();
                 self.cache.forget(keys.iter());
                 let partitions = keys.iter().map(RowKey::partition).collect();
@@ -328,6 +336,7 @@ impl Store {
                 self.reveal(events);
             }
             StoreDone::Dropped { work, written } => self.dropped(work, &written, events),
+            StoreDone::Swept(swept) => self.swept(*swept, out, events),
             StoreDone::Persisted { ticket } => events.push(StoreEvent::Persisted { ticket }),
             StoreDone::Space(room) => {
                 self.room = room;
@@ -447,6 +456,7 @@ impl Store {
         let last = memtable.last().max(rows.replay_from).max(rows.ingested);
         self.leases = LeaseBook::new(leases, last);
         self.progress = StoreProgress::new(last, rows);
+        self.sweeper.opened(!memtable.is_empty());
         self.memtables = Memtables::new(self.budget, memtable);
         self.cache.clear();
         self.loads.clear();

@@ -28,6 +28,7 @@ pub mod silence;
 mod standing_in;
 pub mod stories;
 pub mod story;
+pub mod sweeps;
 pub mod trace;
 mod watcher;
 mod workload;

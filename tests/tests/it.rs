@@ -26,5 +26,6 @@ mod it {
     mod sim;
     mod storage;
     mod stories;
+    mod sweeps;
     mod traces;
 }

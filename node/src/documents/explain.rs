@@ -13,6 +13,7 @@ use shoal_protocol::causality::Dot;
 use shoal_protocol::healing::{Explanation, HintView, RepairView, ReplicaRole, ReplicaView};
 use shoal_protocol::id::{Actor, NodeId};
 use shoal_protocol::object::{Content, DecodeError, Live, Object, Writer};
+use shoal_protocol::time::WallTime;
 
 use super::gone::{Gone, Range};
 use super::value::{element_json, plain};
@@ -173,6 +174,7 @@ fn may_have_seen(dot: Dot, old: Dot) -> bool {
 
 pub(crate) fn content(piece: &Live<'_>) -> String {
     let what = match &piece.content {
+        Content::Value(value, _) if value.is_expired(WallTime(0)) => "expired".to_owned(),
         Content::Value(value, _) => plain(value),
         Content::On => "on".to_owned(),
         Content::Element(element) => element_json(element).to_string(),

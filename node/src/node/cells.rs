@@ -142,6 +142,7 @@ impl Cells {
             log_bytes: 0,
             memory: Memory::default(),
             repaired: Repaired::default(),
+            keyspaces: BTreeMap::new(),
         };
 
         for cell in &self.cells {
@@ -150,12 +151,19 @@ impl Cells {
             sum.log_bytes += log_bytes;
             sum.memory.add(&cell.store().memory());
             sum.repaired.add(cell.repaired());
+            for (keyspace, tally) in &cell.store().stock().keyspaces {
+                sum.keyspaces.entry(*keyspace).or_default().add(tally);
+            }
         }
         sum
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.cells.iter().filter_map(Replica::next_deadline).min()
+    }
+
+    pub(super) fn next_sweep(&self) -> Option<Instant> {
+        self.cells.iter().filter_map(|cell| cell.store().next_sweep()).min()
     }
 
     /// Sets the view that requests are checked against. If it has changed, waiting writes are refused, because

@@ -28,6 +28,8 @@ pub(super) struct Clocks {
     differs: bool,
     /// When that was last so, or this node's clock was set.
     differed_at: Option<Instant>,
+    /// When this node's clock last jumped ahead by more than `OFF_MS`.
+    jumped_at: Option<Instant>,
 }
 
 impl Clocks {
@@ -42,6 +44,9 @@ impl Clocks {
         self.last = now.wall;
         if self.differs || own.abs_diff(self.own) > CLOSE_MS {
             self.differed_at = Some(now.instant);
+        }
+        if own - self.own > OFF_MS.cast_signed() {
+            self.jumped_at = Some(now.instant);
         }
         if own.abs_diff(self.own) > STEP_MS {
             self.own = own;
@@ -77,6 +82,19 @@ impl Clocks {
         self.differs || self.differed_at.is_some_and(|at| now.since(at) < DATES_AHEAD_FOR)
     }
 
+    /// Returns a time that has certainly passed: the clocks of a majority of `members_count` nodes have reached it.
+    /// Returns `None` if too few clocks are known, or if this node's clock has just jumped ahead. Hiding a value too
+    /// early can be undone, but taking its bytes cannot.
+    pub(super) fn passed(&self, now: Instant, members_count: usize) -> Option<WallTime> {
+        if self.jumped_at.is_some_and(|at| now.since(at) < JUMP_DOUBTED_FOR) {
+            return None;
+        }
+        let mut all: Vec<i64> = self.others.values().copied().chain([self.own]).collect();
+        all.sort_unstable();
+        let reached = all.iter().rev().nth(members_count.max(all.len()) / 2)?;
+        Some(WallTime((now.0 / 1_000).saturating_add_signed(*reached)))
+    }
+
     /// Compares all clocks, and decides whether to use the majority's time.
     fn compare(&mut self) {
         let mut all: Vec<i64> = self.others.values().copied().chain([self.own]).collect();
@@ -110,6 +128,8 @@ const OFF_MS: u64 = 5_000;
 const CLOSE_MS: u64 = 250;
 /// How long a date from a wrong clock can stay ahead. A later date is implausible, and is replaced.
 const DATES_AHEAD_FOR: Duration = Duration::from_secs(60);
+/// How long a clock that has jumped ahead takes no value's bytes. Guess: time services correct a mistake sooner.
+const JUMP_DOUBTED_FOR: Duration = Duration::from_secs(600);
 /// If this node's clock is set by more than this, all clocks are compared again.
 const STEP_MS: u64 = 100;
 
@@ -137,6 +157,23 @@ mod tests {
         assert_eq!(clocks.read(now(1_000_100)).wall, WallTime(1_000_100));
         assert_eq!(clocks.is_off_by_ms(), None);
         assert_eq!(clocks.read(now(10)).wall, WallTime(1_000_000), "a clock may be behind, too");
+    }
+
+    #[test]
+    fn a_time_has_passed_only_when_a_majority_of_the_members_has_reached_it() {
+        let at = Instant(1_000_000);
+        assert_eq!(clocks(&[9_000_000, 999_000]).passed(at, 3), Some(WallTime(1_000_000)));
+        assert_eq!(clocks(&[9_000_000]).passed(at, 3), Some(WallTime(1_000_000)));
+        assert_eq!(clocks(&[9_000_000]).passed(at, 5), None);
+        assert_eq!(clocks(&[]).passed(at, 1), Some(WallTime(1_000_000)));
+    }
+
+    #[test]
+    fn a_clock_that_has_jumped_ahead_is_doubted_for_a_while() {
+        let mut alone = clocks(&[]);
+        let at = alone.read(now(9_000_000)).instant;
+        assert_eq!(alone.passed(at, 1), None);
+        assert!(alone.passed(at + JUMP_DOUBTED_FOR, 1).is_some());
     }
 
     #[test]

@@ -157,8 +157,8 @@ impl Node {
         out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
     }
 
-    /// Ends the jobs of a store that was reopened, and searches it for hints again.
-    pub(super) fn handoff_reopened(&mut self, now: Now, cell: CellId, out: &mut Vec<Effect>) {
+    /// Ends the jobs of a store and searches it for hints again, because it was reopened or has lost hints.
+    pub(super) fn restart_handoff(&mut self, now: Now, cell: CellId, out: &mut Vec<Effect>) {
         let calls = &mut self.repairs.handoff_calls;
         calls.feeds.retain(|(of, _), _| *of != cell);
         calls.scans.retain(|(of, _), _| *of != cell);
@@ -198,6 +198,7 @@ impl Node {
             | RepairEvent::Keys { .. }
             | RepairEvent::Flushed
             | RepairEvent::Ingested { .. }
+            | RepairEvent::Purged { .. }
             | RepairEvent::Verified { .. } => {}
         }
         self.perform_handoff(turn, effects);

@@ -247,6 +247,10 @@ impl Node {
                     self.notify_repair(turn, RepairInput::Ingested { ask });
                 }
             }
+            RepairEvent::Purged { partitions } => {
+                partitions.iter().for_each(|partition| server.changed(cell, Some(*partition)));
+                self.purged(turn, cell, &partitions);
+            }
             RepairEvent::Verified { partition, report } => {
                 if !report.digests_wrong.is_empty() || !report.counts_wrong.is_empty() {
                     server.changed(cell, Some(partition));

@@ -3,9 +3,10 @@
 //! Shape: `notify_system` passes an input to the system state and performs the effects: questions to other
 //! nodes, writes to the home store, answers to clients.
 //! Invariant: when the durable system state changes, everything that follows from it changes at once (the
-//! rings, the digest key, the `lww` keyspaces).
+//! rings, the digest key, the `lww` and the dropped keyspaces).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_protocol::client::ClientResponse;
@@ -162,14 +163,16 @@ impl Node {
             self.forget_missed_writes();
         }
 
-        // Tell the stores how to merge and hash objects.
+        // Tell the stores how to merge and hash objects, and which ones to remove.
         let keyspaces = self.cluster.system.keyspaces().values();
         let lww: BTreeSet<_> =
             keyspaces.filter(|info| info.spec.conflict == Conflict::Lww).map(|info| info.id).collect();
+        let dropped = Arc::new(self.cluster.system.state().dropped());
         for (cell, replica) in self.cells.iter_mut() {
             let mut effects = Vec::new();
             let store = replica.store_mut();
             store.set_lww(lww.clone());
+            store.set_dropped(&dropped);
             if let Some(keys) = self.cluster.system.keys() {
                 store.set_digest_key(keys.digest.clone(), &mut effects);
             }

@@ -209,7 +209,7 @@ impl Node {
             }
             ReplicaEffect::Reopened { damaged_records } => {
                 self.cluster.peers.alive.insert(self.config.node);
-                self.handoff_reopened(turn.now, cell, turn.out);
+                self.restart_handoff(turn.now, cell, turn.out);
                 self.notify_transition(turn, transition::Input::StoreReopened);
                 if cell.is_home() {
                     self.persist_again(turn.out);

@@ -1,6 +1,7 @@
 //! The figures of this node: requests, storage, repair and transfers of partitions.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::Status;
@@ -12,7 +13,7 @@ use super::{ReportView, StoreFigures};
 use crate::coordinator::{CoordinatorFigures, HotCollection};
 use crate::repair::Moved;
 use crate::replica::RepairCount;
-use crate::storage::{Census, DiskSpace, SizedCollection};
+use crate::storage::{Census, DiskSpace, RowTally, SizedCollection};
 
 /// The figures of a node, for operators.
 #[derive(Clone, Debug)]
@@ -25,6 +26,8 @@ pub struct Measures {
     pub hottest: Vec<(KeyspaceName, HotCollection)>,
     /// The largest collections on this node, as far as the scrub has found them since the start.
     pub largest: Vec<(KeyspaceName, SizedCollection)>,
+    /// The rows on this node of each keyspace that has any, in the order of the names.
+    pub keyspaces: BTreeMap<KeyspaceName, RowTally>,
 }
 
 impl<T: Copy> ReportView<'_, T> {
@@ -41,6 +44,7 @@ impl<T: Copy> ReportView<'_, T> {
             requests: self.coordinator.figures().clone(),
             hottest: hottest.collect(),
             largest: largest.take(LARGEST_COUNT).collect(),
+            keyspaces: self.stores.keyspaces.iter().filter_map(|(id, tally)| Some((name(*id)?, *tally))).collect(),
         }
     }
 
@@ -113,10 +117,26 @@ impl<T: Copy> ReportView<'_, T> {
         ];
         figures.extend(storage.map(|(name, figure)| (name.to_owned(), figure)));
 
+        figures.extend(self.row_figures().map(|(name, figure)| (name.to_owned(), figure)));
         figures.extend(self.repair_figures());
         figures.extend(allocations);
         figures.extend(self.handoff_figures(now).map(|(name, figure)| (name.to_owned(), figure)));
         figures
+    }
+
+    fn row_figures(&self) -> [(&'static str, u64); 5] {
+        let (mut kept, mut dropped) = (RowTally::default(), RowTally::default());
+        for (keyspace, tally) in &self.stores.keyspaces {
+            let sum = if self.view.system.state().is_dropped(*keyspace) { &mut dropped } else { &mut kept };
+            sum.add(tally);
+        }
+        [
+            ("live_rows", kept.live),
+            ("tombstones", kept.tombstones),
+            ("expired_rows", kept.expired),
+            ("dropped_rows", dropped.rows()),
+            ("rows_bytes", kept.bytes + dropped.bytes),
+        ]
     }
 
     fn repair_figures(&self) -> Vec<(String, u64)> {
@@ -141,7 +161,6 @@ impl<T: Copy> ReportView<'_, T> {
             ("repair_pulls_wanted", pulls.wanted_count as u64),
             ("repair_pulls_done", pulls.done_count as u64),
             ("scrub_partitions", figures.scrubbed_count),
-            ("tombstones", self.repair.censuses().map(|census| census.tombstones_count).sum()),
             ("damaged_rows", figures.damaged_count - figures.healed_count),
         ];
         named.map(|(name, value)| (name.to_owned(), value)).into()

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_gossip::Gossip;
-use shoal_protocol::id::{Actor, ClusterId, NodeId};
+use shoal_protocol::id::{Actor, ClusterId, KeyspaceId, NodeId};
 use shoal_protocol::member::{Presence, StoreLease};
 use shoal_protocol::peer::StoreGeneration;
 
@@ -12,7 +12,7 @@ use crate::coordinator::Coordinator;
 use crate::repair::{Handoff, Repair};
 use crate::replica::Repaired;
 use crate::ring::Rings;
-use crate::storage::{DiskSpace, Memory, WriteVolume};
+use crate::storage::{DiskSpace, Memory, RowTally, WriteVolume};
 use crate::system::System;
 use crate::transition::Transition;
 
@@ -105,4 +105,6 @@ pub(crate) struct StoreFigures {
     pub(crate) log_bytes: u64,
     pub(crate) memory: Memory,
     pub(crate) repaired: Repaired,
+    /// The rows of each keyspace, also of dropped ones that are not removed yet.
+    pub(crate) keyspaces: BTreeMap<KeyspaceId, RowTally>,
 }

@@ -1,4 +1,4 @@
-//! Statistics gathered while a partition is verified: its tombstones, and its largest collection.
+//! Statistics gathered while a partition is verified: its largest collection.
 //!
 //! Shape: rows arrive in key order, so the rows of a collection follow each other. Units: bytes of rows as
 //! stored.
@@ -10,8 +10,6 @@ use shoal_protocol::id::KeyspaceId;
 /// Statistics of the verified rows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Census {
-    /// Rows that contain only deletions.
-    pub tombstones_count: u64,
     /// The largest collection before the current one.
     largest: Option<SizedCollection>,
     /// The collection of the latest rows. It may continue with the next row.

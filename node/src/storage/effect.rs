@@ -21,6 +21,7 @@ use super::progress::RowsAt;
 use super::rowset::{
     BucketKeys, FeedRow, FeedRows, IngestRow, LoadedRow, PartitionDigests, ScannedRows, VerifyReport, WriteVolume,
 };
+use super::sweeping::{Sweep, Swept};
 use super::watching::Changed;
 
 /// Work for the engine, grouped by lane.
@@ -68,6 +69,8 @@ pub enum RowsEffect {
     Ingest(Ingest),
     /// Remove rows for good, with their digests and feed entries. `Dropped` answers.
     Drop(DropRows),
+    /// Remove rows of dropped keyspaces, find expired values, and count the rows. `Swept` answers.
+    Sweep(Sweep),
     /// Compute the digests of a partition's rows again and compare them. `RepairEvent::Verified` answers.
     Verify { partition: Partition, digest_key: DigestKey },
 }
@@ -208,6 +211,8 @@ pub enum StoreDone {
         /// Amount of data written.
         written: WriteVolume,
     },
+    /// A sweep has ended. The rows that it has removed are removed durably.
+    Swept(Box<Swept>),
     /// Digests, partitions or keys were read, or a partition was verified. The store passes the result on.
     Repair(RepairEvent),
     /// The room left on the disk changed.
@@ -297,8 +302,8 @@ pub enum RepairEvent {
         id: KeysId,
         keys: BucketKeys,
     },
-    /// The rows changed through a flush, so `flushed_through()` may have grown. (`Ingested`, `Dropped` and
-    /// `Verified` report other changes.)
+    /// The rows changed through a flush, so `flushed_through()` may have grown. (`Ingested`, `Dropped`,
+    /// `Purged` and `Verified` report other changes.)
     Flushed,
     /// The objects are durable and visible.
     Ingested {
@@ -314,6 +319,8 @@ pub enum RepairEvent {
         /// The partition of the rows.
         partition: Partition,
     },
+    /// A sweep has removed rows of dropped keyspaces from these partitions.
+    Purged { partitions: BTreeSet<Partition> },
     /// Result of `verify`.
     Verified { partition: Partition, report: Box<VerifyReport> },
 }

@@ -148,6 +148,7 @@ impl Store {
 
     pub(super) fn dropped(&mut self, work: DropRows, written: &WriteVolume, events: &mut Vec<StoreEvent>) {
         self.written.add(written);
+        self.sweeper.rows_changed();
         self.progress.dropped();
         // Rows read in between may have been read before the removal.
         self.cache.forget_extent(&work.extent);
@@ -168,7 +169,9 @@ impl Store {
         }
         self.memtables.put_in_order(request.partition);
         let content = if self.watches.is_reading(id) { FeedContent::Keys } else { FeedContent::Objects };
-        let page = join_feed(request, read, self.memtables.tables(), self.feed_limit(), content);
+        let mut page = join_feed(request, read, self.memtables.tables(), self.feed_limit(), content);
+        // A sweep removes the rows of a dropped keyspace before their entries in the feed.
+        page.damaged.retain(|key| !self.sweeper.is_dropped(key));
         self.feeds.finish(id);
         if !page.damaged.is_empty() {
             events.push(StoreEvent::Damaged { keys: page.damaged.clone() });
@@ -177,16 +180,19 @@ impl Store {
             events.push(StoreEvent::Repair(RepairEvent::Feed { id, page }));
         }
     }
-}
 
-/// Passes on a result of the engine, after the damaged rows that a listing of keys has met.
-pub(super) fn pass_on(event: RepairEvent, events: &mut Vec<StoreEvent>) {
-    if let RepairEvent::Keys { keys, .. } = &event
-        && !keys.damaged.is_empty()
-    {
-        events.push(StoreEvent::Damaged { keys: keys.damaged.clone() });
+    /// Passes on a result of the engine, after the damaged rows that a listing of keys has met.
+    pub(super) fn pass_on(&mut self, event: RepairEvent, events: &mut Vec<StoreEvent>) {
+        if let RepairEvent::Keys { keys, .. } = &event
+            && !keys.damaged.is_empty()
+        {
+            events.push(StoreEvent::Damaged { keys: keys.damaged.clone() });
+        }
+        if matches!(&event, RepairEvent::Verified { report, .. } if !report.uncounted.is_empty()) {
+            self.sweeper.rows_changed();
+        }
+        events.push(StoreEvent::Repair(event));
     }
-    events.push(StoreEvent::Repair(event));
 }
 
 /// Most rows in a page of hints.

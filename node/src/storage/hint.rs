@@ -96,6 +96,12 @@ pub const fn is_hint_partition(partition: Partition) -> bool {
     partition.class.n & HINT != 0
 }
 
+/// Returns the keyspace of the object that a row holds, or that a hint changes.
+pub(super) fn keyspace_of(row: &RowKey) -> KeyspaceId {
+    let hinted = is_hint_partition(row.partition()).then(|| HintKey::place_of(row)).flatten();
+    hinted.map_or(row.keyspace(), |place| place.keyspace)
+}
+
 /// Returns the range of all hints of a store.
 pub(super) fn all_hints() -> RowRange {
     RowRange {

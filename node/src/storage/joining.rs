@@ -56,6 +56,7 @@ impl Store {
         };
 
         self.watches.joined(key, lsn);
+        self.sweeper.joined(delta);
         let record = LogRecord { lsn, key: key.clone(), delta: bytes, heals };
         out.push(StoreEffect::Log(LogEffect::Append(record)));
 

@@ -21,6 +21,7 @@ pub(super) enum SealedKind {
     Digests = 5,
     Feed = 6,
     Counts = 7,
+    Tally = 8,
 }
 
 /// Joins the parts of a body and puts their checksum first.

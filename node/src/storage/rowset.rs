@@ -144,6 +144,8 @@ pub struct VerifyReport {
     pub digests_wrong: Vec<(Partition, u16)>,
     /// Partitions with unreadable or wrong counts.
     pub counts_wrong: Vec<Partition>,
+    /// Partitions with wrong tallies or missing expiries. This is not damage: version 0.1.0 keeps neither.
+    pub uncounted: Vec<Partition>,
     /// Number of entries in the change feeds, including outdated ones.
     pub feed_entries: u64,
     /// Number of unreadable entries.
@@ -169,7 +171,7 @@ pub struct WriteVolume {
     pub rows: u64,
     pub rows_bytes: u64,
     pub digests_bytes: u64,
-    /// Bytes of the change feed and its counts.
+    /// Bytes of the change feed, counts, tallies and expiries.
     pub feed_bytes: u64,
 }
 
@@ -181,6 +183,13 @@ pub struct CommittedChunk {
     pub bytes: u64,
     /// Whether it is the first chunk of its flush.
     pub is_first: bool,
+}
+
+impl CommittedChunk {
+    /// Describes a chunk by what it has written.
+    pub(super) const fn of(written: &WriteVolume, is_first: bool) -> Self {
+        Self { rows: written.rows, bytes: written.rows_bytes + written.digests_bytes + written.feed_bytes, is_first }
+    }
 }
 
 /// One row of a bulk load: a whole object, or the state of another replica.

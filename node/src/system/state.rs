@@ -175,6 +175,12 @@ impl SystemState {
         self.keyspaces.dropped.contains(&id)
     }
 
+    /// Returns all keyspaces for which `is_dropped` holds.
+    #[must_use]
+    pub fn dropped(&self) -> BTreeSet<KeyspaceId> {
+        self.keyspaces.dropped.read()
+    }
+
     /// Returns the credentials, by id.
     #[must_use]
     pub const fn credentials(&self) -> &BTreeMap<CredentialId, Credential> {

@@ -1,7 +1,7 @@
 //! Values by dot, in order: the siblings of a register, or the dots of a flag or of a set element.
 //!
-//! Invariant: two values under one dot happen only when a session reused the dot; the greater one stays, so that
-//! replicas still agree.
+//! Invariant: of two values under one dot the greater one stays, so that replicas agree. There are two only when a
+//! value was emptied (`expiry`), or when a session reused the dot.
 
 use crate::causality::{Context, Dot};
 use crate::object::join::{DotStore, Join};
@@ -90,6 +90,16 @@ impl<V: Payload> DotMap<V> {
             }
             kept
         });
+    }
+
+    /// Replaces each value for which `new` returns another one.
+    pub(crate) fn replace(&mut self, join: &mut Join<'_>, new: impl Fn(&V) -> Option<V>) {
+        for (_, value) in self.0.iter_mut() {
+            if let Some(new) = new(value) {
+                join.change(value.weight(), new.weight());
+                *value = new;
+            }
+        }
     }
 
     /// Returns the entries that `old` lacks: those that `seen`, its context, does not cover, and greater values of

@@ -34,11 +34,14 @@ pub(super) struct Admin {
     leaving: BTreeSet<usize>,
     /// Keyspaces known to be dropped.
     pub(super) dropped: Vec<KeyspaceId>,
+    /// Keys to which a value with an expiry may have been written.
+    pub(super) expiring: Vec<Place>,
 }
 
 impl Admin {
     pub(super) fn new(index: usize) -> Self {
-        Self { index, grant: None, next: 0, inbox: BTreeMap::new(), leaving: BTreeSet::new(), dropped: Vec::new() }
+        let (inbox, leaving, dropped, expiring) = Default::default();
+        Self { index, grant: None, next: 0, inbox, leaving, dropped, expiring }
     }
 
     pub(super) fn answered(&mut self, attempt: u64, outcome: Outcome) {
@@ -71,7 +74,7 @@ impl Sim {
     }
 
     /// Tries once to create a keyspace, or to find that it exists.
-    fn make(&mut self, name: &KeyspaceName, spec: KeyspaceSpec) -> Option<KeyspaceInfo> {
+    pub(super) fn make(&mut self, name: &KeyspaceName, spec: KeyspaceSpec) -> Option<KeyspaceInfo> {
         let node = self.world.dice.index(self.world.nodes());
         let create = ClientRequest::Keyspace(KeyspaceRequest::Create { name: name.clone(), spec });
         match self.ask(node, create, Duration::from_secs(3)) {
@@ -200,7 +203,11 @@ impl Sim {
 
     /// Does something with a keyspace that no client uses.
     pub(super) fn meddle(&mut self) {
-        if self.world.dice.percent(50) { self.rivals() } else { self.drop_and_make_again() }
+        match self.world.dice.index(3) {
+            0 => self.rivals(),
+            1 => self.drop_and_make_again(),
+            _ => self.write_expiring(),
+        }
     }
 
     /// Asks two nodes at the same time to create keyspaces with one name.

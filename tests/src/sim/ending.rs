@@ -72,6 +72,7 @@ impl Sim {
             self.rot(&objects);
         }
         self.check_keyspaces();
+        self.check_swept();
         if self.scenario.dark_end {
             self.lose_power(&held);
         }

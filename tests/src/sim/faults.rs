@@ -44,6 +44,8 @@ pub enum Act {
     Freeze(usize, Duration),
     /// A wall clock jumps.
     Skew(usize),
+    /// A wall clock is set ahead by this time.
+    SetClock(usize, Duration),
     /// A fault of a disk.
     Disk(usize, DiskAct),
 }

@@ -203,6 +203,7 @@ const FAULTS: &[&str] = &[
     "opens failed",
     "rivals",
     "drops",
+    "expiring writes",
     "third dead",
     "third apart",
     "third deaf",

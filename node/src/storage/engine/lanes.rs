@@ -150,7 +150,7 @@ impl<D: Disk> LogWork<D> {
     }
 }
 
-/// Flushes, ingests, drops and verifies rows.
+/// Flushes, ingests, drops, sweeps and verifies rows.
 pub struct RowsLane {
     rows: Mortal<RowsWriter>,
     rest: Rest,
@@ -204,12 +204,15 @@ impl Lane for RowsLane {
                         let written = rows.drop_rows(&work, rest)?;
                         StoreDone::Dropped { work, written }
                     }
+                    RowsEffect::Sweep(work) => StoreDone::Swept(Box::new(rows.sweep(&work, rest)?)),
                     RowsEffect::Verify { partition, digest_key } => {
                         let mut report = Box::<VerifyReport>::default();
                         rows.reader().snapshot().verify(partition, Some(&digest_key), &mut report)?;
                         if !report.digests_wrong.is_empty() || !report.counts_wrong.is_empty() {
                             // Digests and counts can be computed again from the rows.
                             rows.rebuild(partition)?;
+                        } else if !report.uncounted.is_empty() {
+                            rows.recount(partition)?;
                         }
                         StoreDone::Repair(RepairEvent::Verified { partition, report })
                     }

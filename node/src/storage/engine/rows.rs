@@ -1,10 +1,10 @@
 //! The rows file: rows, their digests, and the order of their changes.
 //!
-//! Shape: five tables. `rows` (row key -> row), `digests` (partition, group -> 64 bucket digests), `feed`
-//! (partition, lsn -> row key), `counts` (partition -> rows, feed entries, feed floor), `state` (name ->
-//! number). One `RowsWriter` joins frozen memtables (`flush`) and bulk loads (`ingest`) into them, in row
-//! order, with one transaction for each chunk. `RowsReader`s read the last commit without waiting. The bytes
-//! are described in docs/formats/rows.md.
+//! Shape: seven tables. `rows` (row key -> row), `digests` (partition, group -> 64 bucket digests), `feed`
+//! (partition, lsn -> row key), `counts` (partition -> rows, feed entries, feed floor), `tallies` (partition,
+//! keyspace -> rows by kind), `expiries` (time, row key), `state` (name -> number). One `RowsWriter` joins frozen
+//! memtables (`flush`) and bulk loads (`ingest`) into them, in row order, with one transaction for each chunk.
+//! `RowsReader`s read the last commit without waiting. The bytes are described in docs/formats/rows.md.
 //! Invariants: at every commit digests, feed and counts describe exactly the rows; repeated work changes
 //! nothing; every value is sealed, and a damaged one is never returned. Damaged digests, feeds and counts are
 //! computed again from the rows; damaged rows are reported.
@@ -13,6 +13,7 @@
 mod counts;
 mod digests;
 mod dropping;
+mod expiries;
 mod feed;
 mod flush;
 mod join;
@@ -21,6 +22,8 @@ mod read;
 mod rebuild;
 mod snapshot;
 mod sorted;
+mod sweep;
+mod tallies;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -29,8 +32,8 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use redb::{Database, ReadableDatabase, ReadableTableMetadata, TableDefinition, WriteTransaction};
-use shoal_protocol::id::KeyspaceId;
+use redb::{Database, ReadableDatabase, ReadableTableMetadata, TableDefinition, TableError, WriteTransaction};
+use shoal_protocol::id::{KeyspaceId, Partition};
 use shoal_protocol::object::DigestKey;
 
 use crate::storage::effect::StoreFailure;
@@ -39,7 +42,7 @@ use crate::storage::progress::RowsAt;
 use crate::storage::row::{SealedKind, seal, unseal};
 
 use super::failed;
-use flush::Bounds;
+use flush::{Bounds, RowTables};
 pub(super) use marks::Marks;
 use snapshot::Snapshot;
 
@@ -48,6 +51,8 @@ use snapshot::Snapshot;
 pub(super) struct RowsWriter {
     shared: Arc<SharedDatabase>,
     bounds: Bounds,
+    /// Partitions that a sweep has counted again since the file was opened.
+    recounted: BTreeSet<Partition>,
 }
 
 /// Reads the rows file as of the last commit. It keeps the file open: drop it before opening the file again.
@@ -76,13 +81,22 @@ struct SharedDatabase {
 /// Creates the tables in an empty file of the store `store_id`.
 pub(super) fn begin(database: &Database, store_id: u64) -> Result<(), StoreFailure> {
     let transaction = write(database)?;
-    transaction.open_table(ROWS).map_err(failed)?;
-    transaction.open_table(DIGESTS).map_err(failed)?;
-    transaction.open_table(FEED).map_err(failed)?;
-    transaction.open_table(COUNTS).map_err(failed)?;
+    RowTables::open(&transaction)?;
     put_state(&transaction, STORE_ID, store_id)?;
     put_state(&transaction, REPLAY_FROM, 0)?;
     put_state(&transaction, INGESTED, 0)?;
+    transaction.commit().map_err(failed)
+}
+
+/// Creates the tables that a file of version 0.1.0 lacks. They are filled by sweeps.
+fn add_tables(database: &Database) -> Result<(), StoreFailure> {
+    let tallies = database.begin_read().map_err(failed)?.open_table(TALLIES);
+    if !matches!(tallies, Err(TableError::TableDoesNotExist(_))) {
+        return Ok(());
+    }
+    let transaction = write(database)?;
+    transaction.open_table(TALLIES).map_err(failed)?;
+    transaction.open_table(EXPIRIES).map_err(failed)?;
     transaction.commit().map_err(failed)
 }
 
@@ -96,6 +110,7 @@ impl RowsWriter {
     /// Opens the rows in `database`, which must belong to the store `store_id`. `cache_bytes` is the size of
     /// redb's page cache.
     pub(super) fn open(database: Database, store_id: u64, cache_bytes: usize) -> Result<Self, StoreFailure> {
+        add_tables(&database)?;
         let snapshot = Snapshot::take(&database)?;
         if snapshot.store_id != store_id {
             return Err(StoreFailure::Damaged {
@@ -103,7 +118,7 @@ impl RowsWriter {
             });
         }
         let shared = SharedDatabase { current: Mutex::new(Arc::new(snapshot)), database };
-        Ok(Self { shared: Arc::new(shared), bounds: Bounds::within(cache_bytes) })
+        Ok(Self { shared: Arc::new(shared), bounds: Bounds::within(cache_bytes), recounted: BTreeSet::new() })
     }
 
     /// Returns a reader that works in parallel to this writer.
@@ -180,6 +195,10 @@ const DIGESTS: Pairs = TableDefinition::new("digests");
 const FEED: Pairs = TableDefinition::new("feed");
 /// Partition -> counts.
 const COUNTS: Pairs = TableDefinition::new("counts");
+/// Partition, keyspace -> rows by kind.
+const TALLIES: Pairs = TableDefinition::new("tallies");
+/// Time, row key -> nothing.
+const EXPIRIES: Pairs = TableDefinition::new("expiries");
 /// Name -> number.
 const STATE: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("state");
 /// Log records through this lsn are in the rows.

@@ -44,6 +44,7 @@ impl World {
                 *until = (*until).max(self.now + time);
             }
             Act::Skew(node) => self.hosts[node].skew_ms = self.skew(),
+            Act::SetClock(node, ahead) => self.hosts[node].skew_ms = ahead.as_millis().try_into().unwrap_or(i64::MAX),
             Act::Disk(node, disk) => self.act_on_disk(node, disk),
         }
     }

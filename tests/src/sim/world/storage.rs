@@ -104,6 +104,7 @@ fn kind(done: &StoreDone) -> u8 {
         StoreDone::Repair(RepairEvent::Partitions { .. }) => 13,
         StoreDone::Repair(_) => 14,
         StoreDone::Dropped { .. } => 15,
+        StoreDone::Swept(_) => 16,
     }
 }
 
@@ -127,6 +128,7 @@ pub(super) fn describe(done: &StoreDone) -> String {
         StoreDone::Ingested { id, .. } => format!("ingested {}", id.0),
         StoreDone::Repair(RepairEvent::Verified { partition, report }) => format!("verified {partition:?} {report:?}"),
         StoreDone::Dropped { work, .. } => format!("dropped {}", work.id.0),
+        StoreDone::Swept(swept) => format!("swept {:?} {}", swept.purged, swept.expired.len()),
         StoreDone::Space(room) => format!("space {room:?}"),
         StoreDone::Repair(RepairEvent::Partitions { partitions }) => format!("partitions {}", partitions.len()),
         StoreDone::Repair(RepairEvent::Keys { id, keys }) => format!("keys {} {}", id.0, keys.keys.len()),
@@ -144,6 +146,7 @@ pub(super) fn describe_effect(effect: &StoreEffect) -> String {
         StoreEffect::Rows(RowsEffect::Flush(flush)) => format!("flush {:?}", flush.replay_from),
         StoreEffect::Rows(RowsEffect::Ingest(ingest)) => format!("ingest {} {}", ingest.id.0, ingest.rows.len()),
         StoreEffect::Rows(RowsEffect::Drop(work)) => format!("drop {} {:?} {}", work.id.0, work.extent, work.through.0),
+        StoreEffect::Rows(RowsEffect::Sweep(sweep)) => format!("sweep {:?}", sweep.expired_by),
         StoreEffect::Rows(RowsEffect::Verify { partition, .. }) => format!("verify {partition:?}"),
         StoreEffect::Reads(ReadEffect::Load { keys }) => format!("load {}", keys.len()),
         StoreEffect::Reads(ReadEffect::Scan(request)) => format!("scan {}", request.id.0),

@@ -235,6 +235,7 @@ impl World {
                 StoreDone::Ingested { .. } => 8,
                 StoreDone::Repair(RepairEvent::Verified { .. }) => 9,
                 StoreDone::Dropped { .. } => 11,
+                StoreDone::Swept(_) => 13,
                 StoreDone::Space(_) => 10,
                 StoreDone::Repair(RepairEvent::Partitions { .. }) => 11,
                 StoreDone::Repair(_) => 12,

@@ -317,7 +317,7 @@ pub(super) fn check(image: &SimDisk, history: &History, what: &str) {
 pub(super) fn verify(image: &SimDisk, what: &str) {
     let store = StoppedStore::open(image).unwrap_or_else(|error| panic!("{what}: does not open for looking: {error}"));
     let found = store.verify(Some(&DIGEST_KEY), &mut |_, _| {}).unwrap();
-    assert_eq!(found.first_damage(), None, "{what}: {found:?}");
+    assert_eq!((found.first_damage(), &found.rows.uncounted[..]), (None, &[][..]), "{what}: {found:?}");
 }
 
 /// Checks that the visible objects are the result of some prefix of the applied deltas that includes all

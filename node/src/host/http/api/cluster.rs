@@ -12,6 +12,7 @@ use shoal_protocol::healing::RepairView;
 use super::{AddressedObject, HttpCaller, Problem, path};
 use crate::documents::{self, ExplainedKey, Transfer};
 use crate::host::record::Name;
+use crate::storage::RowTally;
 
 pub(super) async fn status(caller: HttpCaller) -> Result<Json<Value>, Problem> {
     let answer = caller.ask(None, ClientRequest::Cluster(ClusterRequest::Status)).await?;
@@ -38,7 +39,8 @@ pub(super) async fn repair(caller: HttpCaller) -> Result<Json<Value>, Problem> {
     Ok(Json(documents::repair(&views(&caller).await?)))
 }
 
-/// Returns the collections that receive most requests on this node, and the largest ones that it holds.
+/// Returns the collections that receive most requests on this node, the largest ones that it holds, and its rows of
+/// each keyspace.
 pub(super) async fn collections(caller: HttpCaller) -> Result<Json<Value>, Problem> {
     caller.authorize(Some(Right::Read)).await?;
     let measures = caller.site.measures(caller.client()).await.ok_or_else(Problem::stopping)?;
@@ -49,7 +51,18 @@ pub(super) async fn collections(caller: HttpCaller) -> Result<Json<Value>, Probl
         let name = Name::of(&one.collection);
         json!({ "keyspace": keyspace, "collection": name, "keys": one.rows_count, "bytes": one.bytes })
     });
-    Ok(Json(json!({ "hottest": hottest.collect::<Vec<_>>(), "largest": largest.collect::<Vec<_>>() })))
+    let keyspaces = measures.keyspaces.iter().map(|(keyspace, tally)| {
+        let RowTally { live, tombstones, expired, hints, bytes } = tally;
+        json!({
+            "keyspace": keyspace, "live": live, "tombstones": tombstones, "expired": expired, "hints": hints,
+            "bytes": bytes,
+        })
+    });
+    Ok(Json(json!({
+        "hottest": hottest.collect::<Vec<_>>(),
+        "largest": largest.collect::<Vec<_>>(),
+        "keyspaces": keyspaces.collect::<Vec<_>>(),
+    })))
 }
 
 pub(super) async fn explain(caller: HttpCaller, uri: Uri) -> Result<Response, Problem> {

@@ -8,22 +8,40 @@
 
 use std::ops::Bound;
 
-use redb::{ReadableTable, WriteTransaction};
+use redb::ReadableTable;
 use shoal_protocol::id::Partition;
+use shoal_protocol::object::Digest;
 
 use crate::storage::dropping::DropRows;
 use crate::storage::effect::StoreFailure;
 use crate::storage::engine::failed;
-use crate::storage::key::{RowKey, encode_partition, successor};
+use crate::storage::key::{Extent, RowKey, encode_partition, successor};
 use crate::storage::row::Row;
 use crate::storage::rowset::{CommittedChunk, WriteVolume};
 
 use super::counts::RowCounts;
 use super::digests::bucket_of;
-use super::flush::{RowTables, put_counts};
+use super::flush::{Bounds, RowTables, put_counts};
 use super::marks::mark_dropped;
 use super::rebuild::rebuild;
+use super::tallies::{self, FactsChange, RowFacts};
 use super::{DROPS, RowsWriter, digests, feed, put_state, with_range};
+
+/// The rows that one chunk may remove.
+pub(super) struct Removal<'a> {
+    pub(super) extent: Extent,
+    /// The least key to look at.
+    pub(super) start: &'a [u8],
+    /// Takes the stored key and value.
+    pub(super) is_unwanted: &'a dyn Fn(&[u8], &[u8]) -> bool,
+}
+
+struct RemovedRow {
+    key: RowKey,
+    /// `None` if the row was unreadable.
+    digest: Option<Digest>,
+    facts: RowFacts,
+}
 
 impl RowsWriter {
     /// Removes rows. `throttle` is called after each committed chunk, and may sleep.
@@ -32,104 +50,111 @@ impl RowsWriter {
         work: &DropRows,
         throttle: &mut dyn FnMut(CommittedChunk),
     ) -> Result<WriteVolume, StoreFailure> {
-        let mut written = WriteVolume::default();
-        let mut from = Some(work.extent.prefix());
+        let DropRows { extent, through, .. } = *work;
+        let is_unwanted = |key: &[u8], value: &[u8]| Row::decode(key, value).is_none_or(|row| row.lsn <= through);
         let drops = self.reader().at().drops + 1;
+
+        let mut written = WriteVolume::default();
+        let mut from = Some(extent.prefix());
         while let Some(start) = from {
-            let rows_max = self.bounds.rows_max;
             let is_first = written.chunks == 0;
-            let (next, chunk) = self.commit(|transaction| {
+            let mut chunk = WriteVolume { chunks: 1, ..WriteVolume::default() };
+            from = self.commit(|transaction| {
                 if is_first {
-                    mark_dropped(transaction, &work.extent, work.through)?;
+                    mark_dropped(transaction, &extent, through)?;
                 }
-                let (next, chunk) = drop_chunk(transaction, work, &start, rows_max)?;
+                let mut tables = RowTables::open(transaction)?;
+                let removal = Removal { extent, start: &start, is_unwanted: &is_unwanted };
+                let next = remove_rows(&mut tables, &removal, self.bounds, &mut chunk)?;
+
+                // The feed starts again from this lsn, even if the partition was empty.
+                let mut counts = counted(&tables, extent.partition)?.unwrap_or_default();
+                feed::cut(&mut tables.feed, &mut counts, extent.partition, through)?;
+                chunk.feed_bytes += put_counts(&mut tables.counts, extent.partition, counts)?;
                 if next.is_none() {
                     put_state(transaction, DROPS, drops)?;
                 }
-                Ok((next, chunk))
+                Ok(next)
             })?;
             written.add(&chunk);
-            let bytes = chunk.rows_bytes + chunk.digests_bytes + chunk.feed_bytes;
-            throttle(CommittedChunk { rows: chunk.rows, bytes, is_first });
-            from = next;
+            throttle(CommittedChunk::of(&chunk, is_first));
         }
         Ok(written)
     }
 }
 
-/// Removes up to `rows_max` rows from `start` on. Returns the start of the next chunk, or `None` after the
-/// last.
-fn drop_chunk(
-    transaction: &WriteTransaction,
-    work: &DropRows,
-    start: &[u8],
-    rows_max: usize,
-) -> Result<(Option<Vec<u8>>, WriteVolume), StoreFailure> {
-    let mut tables = RowTables::open(transaction)?;
-    let mut written = WriteVolume { chunks: 1, ..WriteVolume::default() };
+/// Removes rows with their digests, counts, tallies and expiries, until `chunk` is full. Their feed entries stay.
+/// Returns the start of the next chunk, or `None` after the last.
+pub(super) fn remove_rows(
+    tables: &mut RowTables<'_>,
+    removal: &Removal<'_>,
+    bounds: Bounds,
+    chunk: &mut WriteVolume,
+) -> Result<Option<Vec<u8>>, StoreFailure> {
+    let partition = removal.extent.partition;
     let mut gone = Vec::new();
-    let mut gone_bytes = 0;
-    let next = extract(&mut tables, work, start, rows_max, |key, value| {
-        written.rows += 1;
-        written.rows_bytes += key.len() as u64;
+    let next = extract(tables, removal, |key, value| {
+        chunk.rows += 1;
+        chunk.rows_bytes += (key.len() + value.len()) as u64;
         // A row with an invalid key is in no bucket.
-        if let Some(row_key) = RowKey::decode(key) {
-            gone.push((bucket_of(&row_key.place()), Row::decode(key, value).map(|row| row.digest)));
-            gone_bytes += (key.len() + value.len()) as u64;
+        if let Some(key) = RowKey::decode(key) {
+            let digest = Row::decode(key.as_bytes(), value).map(|row| row.digest);
+            gone.push(RemovedRow { facts: RowFacts::of_stored(&key, value), key, digest });
         }
+        chunk.rows >= bounds.rows_max as u64 || chunk.rows_bytes >= bounds.bytes_max as u64
     })?;
 
-    let partition = work.extent.partition;
-    let Some(digests_bytes) = digests::remove(&mut tables.digests, partition, &gone)? else {
-        rebuild(&mut tables, partition, &mut written)?;
-        return cut(&mut tables, work, None, &mut written).map(|()| (next, written));
-    };
-    written.digests_bytes += digests_bytes;
-
-    match counted(&tables, partition)? {
-        Some(counts) if counts.rows >= gone.len() as u64 && counts.bytes >= gone_bytes => {
-            let rows = counts.rows - gone.len() as u64;
-            let bytes = counts.bytes - gone_bytes;
-            let counts = RowCounts { rows, bytes, ..counts };
-            cut(&mut tables, work, Some(counts), &mut written)?;
-        }
-        // The partition is empty. Its feed still starts again from this lsn.
-        None if is_empty(&tables, partition)? => cut(&mut tables, work, None, &mut written)?,
-        Some(_) | None => {
-            rebuild(&mut tables, partition, &mut written)?;
-            cut(&mut tables, work, None, &mut written)?;
-        }
+    let facts = gone.iter().map(|row| FactsChange { key: &row.key, before: Some(row.facts), after: None });
+    chunk.feed_bytes += tallies::update(tables, partition, facts)?;
+    if !uncount(tables, partition, &gone, chunk)? {
+        rebuild(tables, partition, chunk)?;
     }
-    Ok((next, written))
+    Ok(next)
 }
 
-/// Removes up to `rows_max` matching rows from `start` on and calls `each` for every one. Returns where to
-/// continue.
+/// Removes the unwanted rows and calls `is_full` with each, until it returns true. Returns where to continue.
 fn extract(
     tables: &mut RowTables<'_>,
-    work: &DropRows,
-    start: &[u8],
-    rows_max: usize,
-    mut each: impl FnMut(&[u8], &[u8]),
+    removal: &Removal<'_>,
+    mut is_full: impl FnMut(&[u8], &[u8]) -> bool,
 ) -> Result<Option<Vec<u8>>, StoreFailure> {
-    let end = successor(work.extent.prefix());
-    let range = (Bound::Included(start), end.as_deref().map_or(Bound::Unbounded, Bound::Excluded));
-    let is_unwanted = |key: &[u8], value: &[u8]| Row::decode(key, value).is_none_or(|row| row.lsn <= work.through);
-    let mut count = 0;
-    let mut last = Vec::new();
+    let end = successor(removal.extent.prefix());
+    let range = (Bound::Included(removal.start), end.as_deref().map_or(Bound::Unbounded, Bound::Excluded));
+    let mut next = None;
     // Calling `remove` for each row would write the same page many times.
-    let mut rows = tables.rows.extract_from_if::<&[u8], _>(range, is_unwanted).map_err(failed)?;
-    for row in rows.by_ref().take(rows_max) {
+    let mut rows = tables.rows.extract_from_if::<&[u8], _>(range, removal.is_unwanted).map_err(failed)?;
+    for row in rows.by_ref() {
         let (key, value) = row.map_err(failed)?;
-        each(key.value(), value.value());
-        count += 1;
-        last.clear();
-        last.extend_from_slice(key.value());
+        if is_full(key.value(), value.value()) {
+            // This makes the smallest key after the last one.
+            next = Some([key.value(), &[0]].concat());
+            break;
+        }
     }
     rows.close().map_err(failed)?;
-    // This makes the smallest key after the last one.
-    last.push(0);
-    Ok((count == rows_max).then_some(last))
+    Ok(next)
+}
+
+/// Subtracts removed rows from digests and counts. Returns false if the stored data is inconsistent.
+fn uncount(
+    tables: &mut RowTables<'_>,
+    partition: Partition,
+    gone: &[RemovedRow],
+    chunk: &mut WriteVolume,
+) -> Result<bool, StoreFailure> {
+    let digests: Vec<_> = gone.iter().map(|row| (bucket_of(&row.key.place()), row.digest)).collect();
+    let Some(digests_bytes) = digests::remove(&mut tables.digests, partition, &digests)? else { return Ok(false) };
+    chunk.digests_bytes += digests_bytes;
+
+    let Some(counts) = counted(tables, partition)? else {
+        // Without counts, the feed can only be trusted if there is nothing to list.
+        return Ok(gone.is_empty() && is_empty(tables, partition)?);
+    };
+    let rows = counts.rows.checked_sub(gone.len() as u64);
+    let bytes = counts.bytes.checked_sub(gone.iter().map(|row| row.facts.tally.bytes).sum());
+    let Some((rows, bytes)) = rows.zip(bytes) else { return Ok(false) };
+    chunk.feed_bytes += put_counts(&mut tables.counts, partition, RowCounts { rows, bytes, ..counts })?;
+    Ok(true)
 }
 
 fn is_empty(tables: &RowTables<'_>, partition: Partition) -> Result<bool, StoreFailure> {
@@ -138,23 +163,8 @@ fn is_empty(tables: &RowTables<'_>, partition: Partition) -> Result<bool, StoreF
     Ok(rows.next().is_none())
 }
 
-fn counted(tables: &RowTables<'_>, partition: Partition) -> Result<Option<RowCounts>, StoreFailure> {
+pub(super) fn counted(tables: &RowTables<'_>, partition: Partition) -> Result<Option<RowCounts>, StoreFailure> {
     let key = encode_partition(partition);
     let sealed = tables.counts.get(key.as_slice()).map_err(failed)?;
     Ok(sealed.and_then(|sealed| RowCounts::decode(&key, sealed.value())))
-}
-
-/// Cuts off the feed and writes the counts: `counts`, or the ones that a rebuild has just written.
-fn cut(
-    tables: &mut RowTables<'_>,
-    work: &DropRows,
-    counts: Option<RowCounts>,
-    written: &mut WriteVolume,
-) -> Result<(), StoreFailure> {
-    let partition = work.extent.partition;
-    let rebuilt = if counts.is_some() { None } else { counted(tables, partition)? };
-    let mut counts = counts.or(rebuilt).unwrap_or_default();
-    feed::cut(&mut tables.feed, &mut counts, partition, work.through)?;
-    written.feed_bytes += put_counts(&mut tables.counts, partition, counts)?;
-    Ok(())
 }

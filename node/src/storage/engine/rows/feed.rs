@@ -125,6 +125,24 @@ pub(super) fn cut(
     Ok(())
 }
 
+/// Removes the entries of the rows that `is_gone` selects. The floor stays, because the other rows keep theirs.
+pub(super) fn remove(
+    feed: &mut sorted::Bytes<'_>,
+    counts: &mut RowCounts,
+    partition: Partition,
+    is_gone: impl Fn(&RowKey) -> bool,
+) -> Result<(), StoreFailure> {
+    let mut removed = 0;
+    let is_kept = |key: &[u8], sealed: &[u8]| {
+        let is_gone = row_key(key, sealed).is_some_and(|row| is_gone(&row));
+        removed += u64::from(is_gone);
+        !is_gone
+    };
+    with_range(&encode_partition(partition), |range| feed.retain_in::<&[u8], _>(range, is_kept)).map_err(failed)?;
+    counts.entries = counts.entries.saturating_sub(removed);
+    Ok(())
+}
+
 impl Snapshot {
     /// Returns the rows of `partition` that changed after `after`, in order: at least one, at most
     /// `rows_max`, up to the row with which the page has `bytes_max` bytes of objects.

@@ -22,8 +22,10 @@ use super::join::{Before, FrozenEntry, JoinSource, RowChange};
 use super::marks::{forget_marks, ingested};
 use super::rebuild::rebuild;
 use super::sorted::{Bytes, write_sorted};
+use super::tallies::{self, FactsChange};
 use super::{
-    COUNTS, DIGESTS, FEED, INGESTED, PIECES, REPLAY_FROM, ROWS, RowRules, RowsWriter, digests, put_state, with_range,
+    COUNTS, DIGESTS, EXPIRIES, FEED, INGESTED, PIECES, REPLAY_FROM, ROWS, RowRules, RowsWriter, TALLIES, digests,
+    put_state, with_range,
 };
 
 /// Limits of chunks and feeds.
@@ -114,14 +116,8 @@ impl RowsWriter {
             })?;
             rest = &rest[done..];
 
-            written.chunks += 1;
-            written.rows += chunk.rows;
-            written.rows_bytes += chunk.rows_bytes;
-            written.digests_bytes += chunk.digests_bytes;
-            written.feed_bytes += chunk.feed_bytes;
-
-            let bytes = chunk.rows_bytes + chunk.digests_bytes + chunk.feed_bytes;
-            throttle(CommittedChunk { rows: chunk.rows, bytes, is_first: written.chunks == 1 });
+            written.add(&WriteVolume { chunks: 1, ..chunk });
+            throttle(CommittedChunk::of(&chunk, written.chunks == 1));
             if rest.is_empty() {
                 return Ok(written);
             }
@@ -135,6 +131,8 @@ pub(super) struct RowTables<'txn> {
     pub(super) digests: Bytes<'txn>,
     pub(super) feed: Bytes<'txn>,
     pub(super) counts: Bytes<'txn>,
+    pub(super) tallies: Bytes<'txn>,
+    pub(super) expiries: Bytes<'txn>,
 }
 
 impl<'txn> RowTables<'txn> {
@@ -144,6 +142,8 @@ impl<'txn> RowTables<'txn> {
             digests: transaction.open_table(DIGESTS).map_err(failed)?,
             feed: transaction.open_table(FEED).map_err(failed)?,
             counts: transaction.open_table(COUNTS).map_err(failed)?,
+            tallies: transaction.open_table(TALLIES).map_err(failed)?,
+            expiries: transaction.open_table(EXPIRIES).map_err(failed)?,
         })
     }
 }
@@ -168,6 +168,12 @@ fn write_chunk<T: JoinSource>(
     })?;
     for changes in changes.chunk_by(|a, b| a.key.partition() == b.key.partition()) {
         let partition = changes[0].key.partition();
+        let facts = changes.iter().map(|change| FactsChange {
+            key: change.key,
+            before: change.facts_before,
+            after: Some(change.facts),
+        });
+        written.feed_bytes += tallies::update(&mut tables, partition, facts)?;
         if !follow(&mut tables, changes, bounds, &mut written)? {
             rebuild(&mut tables, partition, &mut written)?;
         }
@@ -199,7 +205,7 @@ fn follow(
     let Some(digests_bytes) = digests::update(&mut tables.digests, partition, changes)? else { return Ok(false) };
     written.digests_bytes += digests_bytes;
     counts.rows += added as u64;
-    counts.bytes = counts.bytes.saturating_add_signed(changes.iter().map(|change| change.grown).sum());
+    counts.bytes = counts.bytes.saturating_add_signed(changes.iter().map(RowChange::growth).sum());
 
     let listed = changes.iter().filter(|change| change.lsn > counts.floor);
     let entries = listed.map(|change| FeedEntry::new(change.key, change.lsn)).collect();

@@ -5,7 +5,6 @@
 
 use std::borrow::Cow;
 
-use bytes::Bytes;
 use shoal_protocol::id::Lsn;
 use shoal_protocol::object::{Digest, Object};
 
@@ -17,6 +16,7 @@ use crate::storage::rowset::IngestRow;
 
 use super::RowRules;
 use super::sorted::KeyValue;
+use super::tallies::RowFacts;
 
 /// Something to be joined into a row.
 pub(super) trait JoinSource: KeyValue {
@@ -39,8 +39,16 @@ pub(super) struct RowChange<'a> {
     pub(super) before: Before,
     pub(super) digest: Digest,
     pub(super) lsn: Lsn,
-    /// Growth of key and value in bytes.
-    pub(super) grown: i64,
+    /// `None` if there was no row.
+    pub(super) facts_before: Option<RowFacts>,
+    pub(super) facts: RowFacts,
+}
+
+impl RowChange<'_> {
+    /// Returns the growth of key and value in bytes.
+    pub(super) fn growth(&self) -> i64 {
+        self.facts.tally.bytes.cast_signed() - self.facts_before.map_or(0, |facts| facts.tally.bytes).cast_signed()
+    }
 }
 
 /// The row before the change.
@@ -66,17 +74,10 @@ impl KeyValue for FrozenEntry<'_> {
 
 impl JoinSource for FrozenEntry<'_> {
     fn join(&self, rules: &RowRules<'_>, beneath: Option<&[u8]>) -> Result<Option<JoinedRow<'_>>, StoreFailure> {
-        let lww = rules.lww.contains(&self.key.keyspace());
         let mut row = Beneath::read(self.key, beneath);
         row.partial &= !self.entry.heals;
-        let object = if row.before == Before::Absent && !lww {
-            self.entry.encoded()
-        } else {
-            let mut object = std::mem::take(&mut row.object);
-            object.merge_into(&self.entry.object());
-            Cow::Owned(encode(object, lww).into())
-        };
-        Ok(Some(row.replaced_by(self.key, &object, self.entry.lsn, rules)))
+        let bytes = row.merge(self.entry.object(), rules).map_or_else(|| self.entry.encoded(), Cow::Owned);
+        Ok(Some(row.replaced_by(&bytes, self.entry.lsn, rules)))
     }
 }
 
@@ -88,69 +89,78 @@ impl KeyValue for IngestRow {
 
 impl JoinSource for IngestRow {
     fn join(&self, rules: &RowRules<'_>, beneath: Option<&[u8]>) -> Result<Option<JoinedRow<'_>>, StoreFailure> {
-        let lww = rules.lww.contains(&self.key.keyspace());
-        let mut row = Beneath::read(&self.key, beneath);
-        if row.before == Before::Absent && !lww {
-            return Ok(Some(row.replaced_by(&self.key, &self.object, self.lsn, rules)));
-        }
-        let incoming = Object::decode(&self.object).map_err(|_| StoreFailure::Damaged {
+        let incoming = Object::decode_shared(&self.object).map_err(|_| StoreFailure::Damaged {
             reason: format!("the data loaded for {:?} is not a valid object", self.key),
         })?;
-        let mut object = std::mem::take(&mut row.object);
-        object.merge_into(&incoming);
-        let object = encode(object, lww);
+        let mut row = Beneath::read(&self.key, beneath);
+        let merged = row.merge(Cow::Owned(incoming), rules);
+        let bytes = merged.as_deref().unwrap_or(&self.object);
         // A resumed transfer sends many objects that are already stored.
-        Ok((row.stored != Some(&object[..])).then(|| row.replaced_by(&self.key, &object, self.lsn, rules)))
+        Ok((row.stored != Some(bytes)).then(|| row.replaced_by(bytes, self.lsn, rules)))
     }
 }
 
 /// The stored row.
-struct Beneath<'a> {
+struct Beneath<'k, 'v> {
+    key: &'k RowKey,
     before: Before,
-    /// Bytes of key and value.
-    bytes: usize,
+    facts: Option<RowFacts>,
     /// Canonical bytes, if they are readable.
-    stored: Option<&'a [u8]>,
+    stored: Option<&'v [u8]>,
     object: Object,
     lsn: Lsn,
     partial: bool,
 }
 
-impl<'a> Beneath<'a> {
-    fn read(key: &RowKey, value: Option<&'a [u8]>) -> Self {
+impl<'k, 'v> Beneath<'k, 'v> {
+    fn read(key: &'k RowKey, value: Option<&'v [u8]>) -> Self {
         let object = Object::default();
         let lsn = Lsn::default();
-        let absent = Self { before: Before::Absent, bytes: 0, stored: None, object, lsn, partial: false };
+        let absent = Self { key, before: Before::Absent, facts: None, stored: None, object, lsn, partial: false };
         let Some(value) = value else { return absent };
-        let bytes = key.as_bytes().len() + value.len();
         let row = Row::decode(key.as_bytes(), value);
         match row.and_then(|row| Some((Object::decode(row.object).ok()?, row))) {
             Some((object, row)) => Self {
+                key,
                 before: Before::Row(row.digest),
-                bytes,
+                facts: Some(RowFacts::of(key, value.len(), Some(&object))),
                 stored: Some(row.object),
                 object,
                 lsn: row.lsn,
                 partial: row.partial,
             },
-            None => Self { before: Before::Unreadable, bytes, partial: true, ..absent },
+            None => Self {
+                before: Before::Unreadable,
+                facts: Some(RowFacts::of(key, value.len(), None)),
+                partial: true,
+                ..absent
+            },
         }
     }
 
-    fn replaced_by<'k>(&self, key: &'k RowKey, object: &[u8], lsn: Lsn, rules: &RowRules<'_>) -> JoinedRow<'k> {
+    /// Merges `incoming` into the object. Returns the new canonical bytes; `None` if they are those of `incoming`.
+    fn merge(&mut self, incoming: Cow<'_, Object>, rules: &RowRules<'_>) -> Option<Vec<u8>> {
+        let is_lww = rules.lww.contains(&self.key.keyspace());
+        if self.before == Before::Absent {
+            self.object = incoming.into_owned();
+        } else {
+            self.object.merge_into(&incoming);
+        }
+        if is_lww {
+            self.object.prune_lww();
+        }
+        (is_lww || self.before != Before::Absent).then(|| self.object.encode().into())
+    }
+
+    /// Returns the row that stores the merged object, whose canonical bytes are `bytes`.
+    fn replaced_by(&self, bytes: &[u8], lsn: Lsn, rules: &RowRules<'_>) -> JoinedRow<'k> {
+        let Self { key, before, facts: facts_before, partial, .. } = *self;
         let place = key.place();
         let lsn = self.lsn.max(lsn);
-        let digest = Digest::of_encoded(rules.digest_key, &place, object);
-        let value = Row { lsn, digest, object, partial: self.partial }.encode(key.as_bytes());
+        let digest = Digest::of_encoded(rules.digest_key, &place, bytes);
+        let value = Row { lsn, digest, object: bytes, partial }.encode(key.as_bytes());
         let bucket = super::digests::bucket_of(&place);
-        let grown = (key.as_bytes().len() + value.len()) as i64 - self.bytes as i64;
-        JoinedRow { value, change: RowChange { key, bucket, before: self.before, digest, lsn, grown } }
+        let facts = RowFacts::of(key, value.len(), Some(&self.object));
+        JoinedRow { value, change: RowChange { key, bucket, before, digest, lsn, facts_before, facts } }
     }
-}
-
-fn encode(mut object: Object, lww: bool) -> Bytes {
-    if lww {
-        object.prune_lww();
-    }
-    object.encode()
 }

@@ -1,7 +1,7 @@
-//! Rebuilding digests, feed and counts of a partition from its rows.
+//! Rebuilding digests, feed, counts and tallies of a partition from its rows.
 //!
 //! This happens when they are damaged or contradict the rows: the chunk that notices it rebuilds them, or a
-//! scrub does. It takes one pass over the partition. Afterwards the feed has exactly one entry for each
+//! scrub does. It takes two passes over the partition. Afterwards the feed has exactly one entry for each
 //! readable row above its floor.
 
 use std::collections::BTreeMap;
@@ -20,10 +20,10 @@ use super::counts::RowCounts;
 use super::digests::BucketSums;
 use super::feed::{self, FeedEntry};
 use super::flush::{RowTables, put_counts};
-use super::{RowsWriter, with_range};
+use super::{RowsWriter, tallies, with_range};
 
 impl RowsWriter {
-    /// Rebuilds digests, feed and counts of `partition`, after a scrub found them wrong.
+    /// Rebuilds digests, feed, counts and tallies of `partition`, after a scrub found them wrong.
     pub(in crate::storage) fn rebuild(&mut self, partition: Partition) -> Result<WriteVolume, StoreFailure> {
         self.commit(|transaction| {
             let mut written = WriteVolume { chunks: 1, ..WriteVolume::default() };
@@ -33,7 +33,7 @@ impl RowsWriter {
     }
 }
 
-/// Rebuilds digests, feed and counts of `partition` from its rows.
+/// Rebuilds digests, feed, counts and tallies of `partition` from its rows.
 pub(super) fn rebuild(
     tables: &mut RowTables<'_>,
     partition: Partition,
@@ -69,5 +69,6 @@ pub(super) fn rebuild(
     written.feed_bytes += feed::append(&mut tables.feed, &mut counts, entries)?;
 
     written.feed_bytes += put_counts(&mut tables.counts, partition, counts)?;
+    written.feed_bytes += tallies::recount(tables, partition)?;
     Ok(())
 }

@@ -11,7 +11,9 @@ use crate::storage::effect::StoreFailure;
 use crate::storage::engine::failed;
 use crate::storage::progress::RowsAt;
 
-use super::{COUNTS, DIGESTS, DROPS, FEED, INGESTED, PIECES, REPLAY_FROM, ROWS, STATE, STORE_ID, state_number};
+use super::{
+    COUNTS, DIGESTS, DROPS, EXPIRIES, FEED, INGESTED, PIECES, REPLAY_FROM, ROWS, STATE, STORE_ID, TALLIES, state_number,
+};
 
 /// The rows file as of one commit.
 pub(in crate::storage) struct Snapshot {
@@ -19,6 +21,8 @@ pub(in crate::storage) struct Snapshot {
     pub(super) digests: ReadBytes,
     pub(super) feed: ReadBytes,
     pub(super) counts: ReadBytes,
+    pub(super) tallies: ReadBytes,
+    pub(super) expiries: ReadBytes,
     pub(super) store_id: u64,
     pub(in crate::storage) at: RowsAt,
 }
@@ -41,6 +45,8 @@ impl Snapshot {
             digests: transaction.open_table(DIGESTS).map_err(failed)?,
             feed: transaction.open_table(FEED).map_err(failed)?,
             counts: transaction.open_table(COUNTS).map_err(failed)?,
+            tallies: transaction.open_table(TALLIES).map_err(failed)?,
+            expiries: transaction.open_table(EXPIRIES).map_err(failed)?,
             store_id: number(STORE_ID)?,
             at: RowsAt {
                 replay_from: Lsn(number(REPLAY_FROM)?),

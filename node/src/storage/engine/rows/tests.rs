@@ -1,11 +1,12 @@
 //! Compares the rows file with a simple model of it.
 //!
-//! After any sequence of flushes (also repeated and interrupted ones), loads, repairs and damage, the
-//! digests, counts and feed must describe exactly the content of the table `rows`. Damage is a flipped bit of
+//! After any sequence of flushes (also repeated and interrupted ones), loads, sweeps, repairs and damage, the
+//! digests, counts, tallies and feed must describe exactly the content of the table `rows`. Damage is a flipped bit of
 //! a stored value.
 
 mod cases;
 mod checks;
+mod sweeps;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -18,8 +19,8 @@ use redb::backends::InMemoryBackend;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::Dot;
 use shoal_protocol::id::{Actor, Class, Lsn, Partition};
-use shoal_protocol::object::{Element, Mint, Object, Operation, Value, bind};
-use shoal_protocol::time::Hlc;
+use shoal_protocol::object::{Conflict, Element, Mint, Object, Operation, Value, bind};
+use shoal_protocol::time::{Hlc, WallTime};
 
 use self::cases::flipped;
 use super::*;
@@ -29,6 +30,8 @@ use crate::storage::key::{Extent, RowKey, RowRange, decode_partition, encode_par
 use crate::storage::memtable::{Delta, Memtable};
 use crate::storage::row::Row;
 use crate::storage::rowset::{BucketDigest, FeedRows, IngestRow, RowRead, VerifyReport, WriteVolume};
+use crate::storage::stock::{RowTally, Stock};
+use crate::storage::sweeping::Sweep;
 
 const LWW: KeyspaceId = KeyspaceId(2);
 const DIGEST_KEY: DigestKey = DigestKey([7; 32]);
@@ -48,6 +51,8 @@ enum Step {
     /// Removes the rows of one keyspace of a partition, or all its rows, except those with the latest lsns. The
     /// removal is interrupted first, and then repeated.
     Drop(u16, Option<bool>, u64, usize),
+    /// Lets values expire by a time, and removes one keyspace or none.
+    Sweep(u8, Option<bool>),
     SpoilRow(usize, usize),
     SpoilDigests(u8, usize),
     SpoilCounts(u8, usize),
@@ -62,6 +67,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         3 => writes().prop_map(Step::Ingest),
         1 => proptest::collection::btree_set(0..KEYS_COUNT, 1..3).prop_map(Step::Heal),
         2 => (0..2u16, any::<Option<bool>>(), 0..8u64, 0..3usize).prop_map(|(at, lww, kept, chunks)| Step::Drop(at, lww, kept, chunks)),
+        3 => (any::<u8>(), any::<Option<bool>>()).prop_map(|(by, lww)| Step::Sweep(by, lww)),
         1 => (0..KEYS_COUNT, any::<usize>()).prop_map(|(row, bit)| Step::SpoilRow(row, bit)),
         1 => (any::<u8>(), any::<usize>()).prop_map(|(which, bit)| Step::SpoilDigests(which, bit)),
         1 => (any::<u8>(), any::<usize>()).prop_map(|(which, bit)| Step::SpoilCounts(which, bit)),
@@ -154,8 +160,11 @@ impl World {
             }
             Step::Heal(rows) => self.heal(&rows),
             Step::Drop(at, lww, kept, chunks) => {
-                let keyspace = lww.map(|lww| if lww { LWW } else { KeyspaceId(1) });
-                self.drop_rows(Extent { partition: partition(at), keyspace }, kept, chunks);
+                self.drop_rows(Extent { partition: partition(at), keyspace: lww.map(keyspace) }, kept, chunks);
+            }
+            Step::Sweep(by, lww) => {
+                let stock = self.sweep(by.into(), lww.map(keyspace));
+                self.check_swept(by.into(), &stock);
             }
             Step::SpoilRow(row, bit) => {
                 if self.spoil(ROWS, row_key(row).as_bytes(), bit) {
@@ -284,7 +293,8 @@ impl World {
     fn write(&mut self, row: usize, operation: u8) -> (RowKey, Object) {
         let key = row_key(row);
         let text = format!("\"{}\"", "x".repeat(usize::from(operation) * 3));
-        let value = Value::json(text);
+        let expires_at = operation.is_multiple_of(2).then_some(WallTime(operation.into()));
+        let value = Value { expires_at, ..Value::json(text) };
         let element = Element::Int(i64::from(operation % 7));
         let operation = match operation % 5 {
             0 => Operation::Delete,
@@ -339,7 +349,7 @@ impl World {
     }
 
     fn every_pair(&self) -> Vec<Vec<(Vec<u8>, Vec<u8>)>> {
-        [ROWS, DIGESTS, FEED, COUNTS].map(|table| self.pairs(table)).to_vec()
+        [ROWS, DIGESTS, FEED, COUNTS, TALLIES, EXPIRIES].map(|table| self.pairs(table)).to_vec()
     }
 
     fn put(&self, table: Pairs, key: &[u8], value: &[u8]) {
@@ -383,9 +393,13 @@ fn partition(index: u16) -> Partition {
     Partition { class: Class { n: 3, r: 0, w: 0 }, index }
 }
 
+fn keyspace(is_lww: bool) -> KeyspaceId {
+    if is_lww { LWW } else { KeyspaceId(1) }
+}
+
 /// Returns a row in one of two partitions; every third is in an `lww` keyspace.
 fn row_key(row: usize) -> RowKey {
-    let keyspace = if row.is_multiple_of(3) { LWW } else { KeyspaceId(1) };
+    let keyspace = keyspace(row.is_multiple_of(3));
     let place = Place { keyspace, collection: "c".into(), key: format!("{row:02}").into() };
     RowKey::new(partition(u16::try_from(row % 2).unwrap()), &place)
 }

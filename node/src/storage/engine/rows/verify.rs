@@ -15,6 +15,7 @@ use shoal_protocol::object::{Digest, DigestKey, Object};
 
 use crate::storage::effect::StoreFailure;
 use crate::storage::engine::failed;
+use crate::storage::hint::keyspace_of;
 use crate::storage::key::{PARTITION_BYTES, RowKey, decode_partition, encode_partition, successor};
 use crate::storage::row::Row;
 use crate::storage::rowset::VerifyReport;
@@ -23,7 +24,8 @@ use super::counts::RowCounts;
 use super::digests::{BucketSums, bucket_of};
 use super::feed::{lsn_of, row_key};
 use super::snapshot::{ReadBytes, Snapshot};
-use super::with_range;
+use super::tallies::{self, RowFacts, Tallies};
+use super::{expiries, with_range};
 
 impl Snapshot {
     /// Returns every partition that has any data in the file.
@@ -67,6 +69,7 @@ impl Snapshot {
         report.partitions += 1;
         let rows = self.verify_rows(partition, digest_key, report)?;
         self.verify_digests(partition, &rows, report)?;
+        self.verify_tallies(partition, &rows, report)?;
         let (floor, entries) = self.verify_counts(partition, &rows, report)?;
         let found = self.verify_feed(partition, floor, rows.listed, report)?;
         if entries.is_some_and(|entries| entries != found) {
@@ -106,11 +109,17 @@ impl Snapshot {
                 }
             }
 
+            let object = row.and_then(|row| Object::decode(row.object).ok());
+            let facts = RowFacts::of(&key, value.value().len(), object.as_ref());
+            rows.tallies.entry(keyspace_of(&key)).or_default().add(&facts.tally);
+            if let Some(at) = facts.expiry {
+                let entry = expiries::entry_key(at, &key);
+                rows.lacks_expiries |= self.expiries.get(entry.as_slice()).map_err(failed)?.is_none();
+            }
+
             let sound = row.is_some_and(|row| {
                 let digested = |key_: &DigestKey| Digest::of_encoded(key_, &key.place(), row.object) == row.digest;
-                let object = Object::decode(row.object);
-                report.census.tombstones_count += u64::from(object.as_ref().is_ok_and(Object::is_vacant));
-                !row.partial && object.is_ok() && digest_key.is_none_or(digested)
+                !row.partial && object.is_some() && digest_key.is_none_or(digested)
             });
             if !sound {
                 note(report, || format!("the row {key:?} is damaged"));
@@ -131,6 +140,17 @@ impl Snapshot {
                 note(report, || format!("bucket {bucket} of {partition:?} does not match its rows"));
                 report.digests_wrong.push((partition, bucket));
             }
+        }
+        Ok(())
+    }
+
+    fn verify_tallies(&self, partition: Partition, rows: &Rows, report: &mut VerifyReport) -> Result<(), StoreFailure> {
+        let mut stored = Tallies::new();
+        tallies::read(&self.tallies, &encode_partition(partition), |_, keyspace, tally| {
+            stored.insert(keyspace, tally);
+        })?;
+        if stored != rows.tallies || rows.lacks_expiries {
+            report.uncounted.push(partition);
         }
         Ok(())
     }
@@ -206,6 +226,9 @@ struct Rows {
     unknown: BTreeSet<u16>,
     /// The entries that the feed should have: lsn and row hash.
     listed: Vec<(Lsn, u64)>,
+    tallies: Tallies,
+    /// Whether a row with expiring values has no entry in the expiries.
+    lacks_expiries: bool,
 }
 
 type ReadTable = redb::Range<'static, &'static [u8], &'static [u8]>;

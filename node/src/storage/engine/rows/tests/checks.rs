@@ -19,6 +19,7 @@ impl World {
         let sound = |partition: &Partition| !self.spoiled.contains(partition);
         assert_eq!(report.digests_wrong.iter().filter(|(partition, _)| sound(partition)).count(), 0, "{report:?}");
         assert_eq!(report.counts_wrong.iter().filter(|partition| sound(partition)).count(), 0, "{report:?}");
+        assert!(report.uncounted.is_empty() || !self.damaged.is_empty(), "{report:?}");
         assert_eq!(BTreeSet::from_iter(report.damaged_rows), self.damaged);
         if self.spoiled.is_empty() {
             assert_eq!((report.feed_missing, report.feed_damaged, report.nameless_count), (0, 0, 0));

@@ -1,0 +1,33 @@
+//! Connects the sweeps of this node's stores with the clocks, the system state, repair and handoff.
+
+use std::collections::BTreeSet;
+
+use shoal_protocol::id::Partition;
+use shoal_protocol::time::Instant;
+
+use super::work::Turn;
+use super::{Effect, Node};
+use crate::storage::{CellId, is_hint_partition};
+
+impl Node {
+    /// Lets the stores begin the sweeps that are due.
+    pub(super) fn sweep(&mut self, now: Instant, out: &mut Vec<Effect>) {
+        if self.cells.next_sweep().is_none_or(|at| now < at) {
+            return;
+        }
+        let members_count = self.cluster.system.target().map(|layout| layout.members().len());
+        let passed = members_count.and_then(|count| self.cluster.peers.clocks.passed(now, count));
+        for (cell, replica) in self.cells.iter_mut() {
+            let mut effects = Vec::new();
+            replica.store_mut().sweep(now, passed, &mut effects);
+            out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
+        }
+    }
+
+    /// Lets handoff count the hints of a store again, if a sweep has removed some.
+    pub(super) fn purged(&mut self, turn: &mut Turn<'_>, cell: CellId, partitions: &BTreeSet<Partition>) {
+        if partitions.iter().copied().any(is_hint_partition) {
+            self.restart_handoff(turn.now, cell, turn.out);
+        }
+    }
+}

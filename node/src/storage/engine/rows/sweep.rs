@@ -1,0 +1,190 @@
+//! One sweep of the rows: counts a partition that has no tallies, removes a chunk of the rows of dropped
+//! keyspaces, and collects a chunk of the rows with expired values.
+//!
+//! Source: docs/design/storage.md#sweeps.
+//! Invariants: a sweep that reports unfinished work has made progress. Removing a keyspace raises the floor of no
+//! change feed, so watches and handoff of other keyspaces go on.
+
+use std::collections::BTreeMap;
+
+use redb::ReadableTable;
+use shoal_protocol::id::{KeyspaceId, Partition};
+use shoal_protocol::object::{Conflict, Object};
+use shoal_protocol::time::WallTime;
+
+use crate::storage::effect::StoreFailure;
+use crate::storage::engine::failed;
+use crate::storage::hint::{is_hint_partition, keyspace_of};
+use crate::storage::key::{Extent, RowKey, decode_partition};
+use crate::storage::row::Row;
+use crate::storage::rowset::{CommittedChunk, WriteVolume};
+use crate::storage::stock::{RowTally, Stock};
+use crate::storage::sweeping::{Sweep, Swept};
+
+use super::counts::RowCounts;
+use super::dropping::{Removal, counted, remove_rows};
+use super::flush::{Bounds, RowTables, put_counts};
+use super::snapshot::Snapshot;
+use super::tallies::{self, RowFacts};
+use super::{EXPIRIES, RowsWriter, expiries, feed};
+
+/// The findings of one pass over the tallies.
+#[derive(Default)]
+struct Survey {
+    stock: Stock,
+    /// The sum of the tallies of each partition.
+    partitions: BTreeMap<Partition, RowTally>,
+    /// Partitions with rows of a dropped keyspace.
+    dropped: Vec<(Partition, KeyspaceId)>,
+}
+
+impl RowsWriter {
+    /// Performs a sweep. `throttle` is called after each committed chunk, and may sleep.
+    pub(in crate::storage) fn sweep(
+        &mut self,
+        work: &Sweep,
+        throttle: &mut dyn FnMut(CommittedChunk),
+    ) -> Result<Swept, StoreFailure> {
+        let mut swept = Swept::default();
+        let mut survey = self.reader().snapshot().survey(work)?;
+
+        if let Some(partition) = self.next_uncounted(&survey)? {
+            swept.written = self.recount(partition)?;
+            swept.is_unfinished = true;
+        } else if !survey.dropped.is_empty() {
+            let bounds = self.bounds;
+            self.commit(|transaction| purge(&mut RowTables::open(transaction)?, &survey.dropped, bounds, &mut swept))?;
+            swept.is_unfinished = true;
+        }
+        if swept.is_unfinished {
+            throttle(CommittedChunk::of(&swept.written, true));
+            survey = self.reader().snapshot().survey(work)?;
+        }
+
+        swept.stock = survey.stock;
+        if let Some(by) = work.expired_by {
+            self.collect_expired(work, by, &mut swept)?;
+        }
+        Ok(swept)
+    }
+
+    /// Computes the tallies of `partition` again, and adds its missing expiries.
+    pub(in crate::storage) fn recount(&mut self, partition: Partition) -> Result<WriteVolume, StoreFailure> {
+        let feed_bytes = self.commit(|transaction| tallies::recount(&mut RowTables::open(transaction)?, partition))?;
+        Ok(WriteVolume { chunks: 1, feed_bytes, ..WriteVolume::default() })
+    }
+
+    /// Returns a partition whose tallies do not add up to its counts. Each partition is returned once only, because
+    /// the counts may be the wrong ones; the scrub repairs those.
+    fn next_uncounted(&mut self, survey: &Survey) -> Result<Option<Partition>, StoreFailure> {
+        for pair in self.reader().snapshot().counts.iter().map_err(failed)? {
+            let (key, sealed) = pair.map_err(failed)?;
+            let counts = RowCounts::decode(key.value(), sealed.value());
+            let Some((counts, partition)) = counts.zip(key.value().try_into().ok().map(decode_partition)) else {
+                continue;
+            };
+            let sum = survey.partitions.get(&partition).copied().unwrap_or_default();
+            if (sum.rows(), sum.bytes) != (counts.rows, counts.bytes) && self.recounted.insert(partition) {
+                return Ok(Some(partition));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Adds the rows that are due to `swept`, without their expired values, and removes stale expiries.
+    fn collect_expired(&self, work: &Sweep, by: WallTime, swept: &mut Swept) -> Result<(), StoreFailure> {
+        let snapshot = self.reader().snapshot();
+        let (mut stale, mut bytes) = (Vec::new(), 0);
+        for entry in snapshot.expiries.iter().map_err(failed)? {
+            let entry = entry.map_err(failed)?.0.value().to_vec();
+            let (at, key) = expiries::decode(&entry);
+            if at > by {
+                break;
+            }
+            if swept.expired.len() + stale.len() >= self.bounds.rows_max || bytes >= self.bounds.bytes_max {
+                swept.is_unfinished = true;
+                break;
+            }
+
+            let object = key.as_ref().map(|key| snapshot.object_due_at(key, at)).transpose()?.flatten();
+            let Some((key, mut object)) = key.zip(object) else {
+                stale.push(entry);
+                continue;
+            };
+            bytes += object.weight();
+            object.expire(if work.lww.contains(&key.keyspace()) { Conflict::Lww } else { Conflict::Siblings }, by);
+            swept.expired.push((key, object.encode()));
+        }
+        swept.expired.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+
+        if stale.is_empty() {
+            return Ok(());
+        }
+        swept.is_unfinished = true;
+        self.commit(|transaction| {
+            let mut table = transaction.open_table(EXPIRIES).map_err(failed)?;
+            stale.iter().try_for_each(|entry| table.remove(entry.as_slice()).map(drop).map_err(failed))
+        })
+    }
+}
+
+impl Snapshot {
+    fn survey(&self, work: &Sweep) -> Result<Survey, StoreFailure> {
+        let mut survey = Survey::default();
+        tallies::read(&self.tallies, &[], |partition, keyspace, tally| {
+            survey.stock.keyspaces.entry(keyspace).or_default().add(&tally);
+            survey.stock.tallies_count += 1;
+            survey.partitions.entry(partition).or_default().add(&tally);
+            if work.dropped.contains(&keyspace) {
+                survey.dropped.push((partition, keyspace));
+            }
+        })?;
+        let first = self.expiries.first().map_err(failed)?;
+        survey.stock.next_expiry = first.map(|(entry, _)| expiries::decode(entry.value()).0);
+        Ok(survey)
+    }
+
+    /// Returns the object of a row; `None` if the row is missing or unreadable, or is not due at this time.
+    fn object_due_at(&self, key: &RowKey, at: WallTime) -> Result<Option<Object>, StoreFailure> {
+        let Some(value) = self.rows.get(key.as_bytes()).map_err(failed)? else { return Ok(None) };
+        let object = Row::decode(key.as_bytes(), value.value()).and_then(|row| Object::decode(row.object).ok());
+        Ok(object.filter(|object| RowFacts::of(key, value.value().len(), Some(object)).expiry == Some(at)))
+    }
+}
+
+/// Removes rows of dropped keyspaces, partition by partition, until the work of one chunk is done.
+fn purge(
+    tables: &mut RowTables<'_>,
+    dropped: &[(Partition, KeyspaceId)],
+    bounds: Bounds,
+    swept: &mut Swept,
+) -> Result<(), StoreFailure> {
+    swept.written.chunks += 1;
+    let mut examined_count = 0;
+    for &(partition, keyspace) in dropped {
+        // Hints are sorted by their target, so those of one keyspace are all over their partition.
+        let extent = Extent { partition, keyspace: Some(keyspace).filter(|_| !is_hint_partition(partition)) };
+        let is_unwanted = |key: &[u8], _: &[u8]| RowKey::decode(key).is_some_and(|key| keyspace_of(&key) == keyspace);
+        let removal = Removal { extent, start: &extent.prefix(), is_unwanted: &is_unwanted };
+        let next = remove_rows(tables, &removal, bounds, &mut swept.written)?;
+        swept.purged.insert(partition);
+
+        // Finding the keyspace's entries takes a pass over the feed, so they go with its last rows.
+        let tally_key = tallies::tally_key(partition, keyspace);
+        if next.is_none() || tables.tallies.get(tally_key.as_slice()).map_err(failed)?.is_none() {
+            tables.tallies.remove(tally_key.as_slice()).map_err(failed)?;
+            let mut counts = counted(tables, partition)?.unwrap_or_default();
+            examined_count += counts.entries;
+            feed::remove(&mut tables.feed, &mut counts, partition, |key| keyspace_of(key) == keyspace)?;
+            swept.written.feed_bytes += put_counts(&mut tables.counts, partition, counts)?;
+        }
+
+        if next.is_some() || examined_count >= EXAMINED_ENTRIES_MAX {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Feed entries after which a chunk ends. Guess: examining them takes as long as writing a chunk of rows.
+const EXAMINED_ENTRIES_MAX: u64 = 1 << 16;

@@ -1,0 +1,141 @@
+//! Sweeps: as a step of random histories, and in single cases.
+
+use super::*;
+
+impl World {
+    /// Sweeps until no work is left, as a store does. Values expire by `by`, and the keyspace `dropped` is removed.
+    pub(super) fn sweep(&mut self, by: u64, dropped: Option<KeyspaceId>) -> Stock {
+        let by = WallTime(by);
+        let lww = Arc::new(BTreeSet::from([LWW]));
+        let work = Sweep { dropped: Arc::new(dropped.into_iter().collect()), expired_by: Some(by), lww };
+        for _ in 0..SWEEPS_MAX {
+            let swept = self.writer.sweep(&work, &mut |_| ()).unwrap();
+            if !swept.is_unfinished && swept.expired.is_empty() {
+                self.model.retain(|key, _| Some(key.keyspace()) != dropped);
+                self.damaged.retain(|key| Some(key.keyspace()) != dropped);
+                // Repeating an earlier flush would bring the rows back.
+                self.last_flush = None;
+                return swept.stock;
+            }
+
+            let mut rows = Vec::new();
+            for (key, object) in swept.expired {
+                let expired = Object::decode(&object).unwrap();
+                self.model.get_mut(&key).unwrap().merge_into(&expired);
+                rows.push(IngestRow { key, object, lsn: self.next_lsn() });
+            }
+            if !rows.is_empty() {
+                self.ingest(&rows);
+            }
+        }
+        panic!("the sweeps do not end");
+    }
+
+    /// Compares the result of `sweep` with the model.
+    pub(super) fn check_swept(&self, by: u64, stock: &Stock) {
+        assert!(stock.next_expiry.is_none_or(|at| at > WallTime(by)));
+        if !self.damaged.is_empty() {
+            return;
+        }
+        let mut expected: BTreeMap<KeyspaceId, [u64; 3]> = BTreeMap::new();
+        for (key, object) in &self.model {
+            let kind = usize::from(object.is_vacant()) + 2 * usize::from(object.is_emptied());
+            expected.entry(key.keyspace()).or_default()[kind] += 1;
+        }
+        let counts =
+            |(keyspace, tally): (&KeyspaceId, &RowTally)| (*keyspace, [tally.live, tally.tombstones, tally.expired]);
+        assert_eq!(stock.keyspaces.iter().map(counts).collect::<BTreeMap<_, _>>(), expected);
+    }
+
+    fn has_expiring(&self) -> bool {
+        self.model.values().any(|object| !object.expiring().is_empty())
+    }
+}
+
+/// Returns a world in which every row has a value that expires at 204.
+fn expiring() -> World {
+    let mut world = World::new();
+    world.step(Step::Flush((0..KEYS_COUNT).map(|row| (row, 204)).collect()));
+    world
+}
+
+#[test]
+fn values_lose_their_bytes_at_their_expiry_and_not_before() {
+    let mut world = expiring();
+    assert_eq!(world.sweep(203, None).next_expiry, Some(WallTime(204)));
+    let before = world.verified().rows_bytes;
+
+    assert_eq!(world.sweep(204, None).next_expiry, None);
+    world.check();
+    assert!(!world.has_expiring() && world.verified().rows_bytes < before / 4);
+}
+
+#[test]
+fn rows_of_version_0_1_0_are_counted_and_expire() {
+    let mut world = expiring();
+    let RowsWriter { shared, .. } = std::mem::replace(&mut world.writer, World::new().writer);
+    let SharedDatabase { current, database } = Arc::into_inner(shared).unwrap();
+    drop(current);
+    let transaction = database.begin_write().unwrap();
+    assert!(transaction.delete_table(TALLIES).unwrap() && transaction.delete_table(EXPIRIES).unwrap());
+    transaction.commit().unwrap();
+
+    world.writer = RowsWriter::open(database, 1, 0).unwrap();
+    let report = world.verified();
+    assert_eq!((report.first_damage, report.uncounted.len()), (None, 2));
+    world.step(Step::Flush(vec![(0, 0), (1, 2)]));
+    world.step(Step::Sweep(204, None));
+    world.check();
+    assert!(!world.has_expiring());
+}
+
+#[test]
+fn a_lost_expiry_is_found_by_the_scrub_and_a_damaged_one_is_removed() {
+    let mut world = expiring();
+    let (entry, _) = world.pairs(EXPIRIES).remove(0);
+    world.remove(EXPIRIES, &entry);
+    world.put(EXPIRIES, &flipped(&entry, 7 * 8 + 2), &[]);
+    world.put(EXPIRIES, b"short", &[]);
+    assert_eq!(world.sweep(204, None).next_expiry, None);
+    assert!(world.has_expiring());
+
+    for partition in world.verified().uncounted {
+        world.writer.recount(partition).unwrap();
+    }
+    world.sweep(204, None);
+    assert!(!world.has_expiring());
+}
+
+#[test]
+fn removing_a_keyspace_keeps_the_feed_of_the_others() {
+    let mut world = expiring();
+    world.step(Step::Sweep(0, Some(true)));
+    world.check();
+    assert_eq!(world.feed(partition(0), 100).floor, Lsn(0));
+    for table in [ROWS, FEED, EXPIRIES] {
+        assert_eq!(world.pairs(table).len(), KEYS_COUNT / 3 * 2, "{table}");
+    }
+
+    world.step(Step::Sweep(0, Some(false)));
+    assert!([ROWS, DIGESTS, FEED, TALLIES, EXPIRIES].into_iter().all(|table| world.pairs(table).is_empty()));
+}
+
+#[test]
+fn a_large_map_is_not_written_again_for_each_field_that_expires() {
+    let mut map = Object::default();
+    for n in 1..=800 {
+        let value = Value { expires_at: Some(WallTime(n * 1_000)), ..Value::json("1") };
+        let operation = Operation::MapUpdate { field: n.to_string(), operation: Box::new(Operation::Put { value }) };
+        let mint = Mint { dot: Dot { actor: Actor(1), n }, prev: n - 1, hlc: Hlc(n), total: None };
+        map.merge_into(&bind(&operation, &mint, &map).unwrap());
+    }
+    let mut writes_count = 0;
+    while let Some(at) = expiries::due_at(&map, map.encode().len()) {
+        map.expire(Conflict::Siblings, at);
+        writes_count += 1;
+    }
+    assert!(map.is_vacant() && writes_count < 200, "{writes_count} writes");
+}
+
+/// More sweeps than the rows of any history need.
+const SWEEPS_MAX: usize = 100;

@@ -1,0 +1,164 @@
+//! Sweeps: free the rows of dropped keyspaces and the bytes of expired values, and count what is left.
+//!
+//! Shape: a sweep is one bounded piece of work for the lane that writes rows. It runs when the rows have changed or
+//! a value has expired, at most once a second. If work is left, the next sweep follows at once. A sweep sees only
+//! the rows, so removals and expiring values stay in a memtable for a few seconds at most.
+//! Source: docs/design/storage.md#sweeps.
+//! Invariant: a sweep finds its work in the rows, and needs no note of what has happened. So a crash, a replay of
+//! the log, or a late transfer only causes another sweep.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use shoal_protocol::id::{KeyspaceId, Partition};
+use shoal_protocol::object::Object;
+use shoal_protocol::time::{Instant, WallTime};
+
+use super::Store;
+use super::effect::{DiskSpace, RepairEvent, RowsEffect, StoreEffect, StoreEvent};
+use super::key::RowKey;
+use super::rowset::WriteVolume;
+use super::stock::Stock;
+
+/// A request for one sweep.
+#[derive(Clone, Debug)]
+pub struct Sweep {
+    /// Keyspaces whose rows and hints are removed.
+    pub dropped: Arc<BTreeSet<KeyspaceId>>,
+    /// Values that have expired by this time lose their bytes; with `None`, no value does.
+    pub expired_by: Option<WallTime>,
+    /// Keyspaces that keep only the last writer's value.
+    pub lww: Arc<BTreeSet<KeyspaceId>>,
+}
+
+/// The result of a sweep.
+#[derive(Clone, Debug, Default)]
+pub struct Swept {
+    /// Partitions that have lost rows of dropped keyspaces.
+    pub purged: BTreeSet<Partition>,
+    /// Objects without their expired values, in row order. The store must still ingest them.
+    pub expired: Vec<(RowKey, Bytes)>,
+    pub stock: Stock,
+    /// Whether the sweep has left work for another one.
+    pub is_unfinished: bool,
+    pub written: WriteVolume,
+}
+
+/// Decides when a store sweeps.
+#[derive(Debug, Default)]
+pub(super) struct Sweeper {
+    dropped: Arc<BTreeSet<KeyspaceId>>,
+    stock: Stock,
+    /// Whether the rows or the dropped keyspaces have changed since the last sweep began.
+    is_outdated: bool,
+    /// Whether a memtable may have a delta that a sweep should see.
+    is_flush_wanted: bool,
+    flush_at: Option<Instant>,
+    /// While a sweep runs: the store's count of drops when it began.
+    running: Option<u64>,
+    next_at: Instant,
+}
+
+impl Sweeper {
+    /// Starts again after the store was opened.
+    pub(super) fn opened(&mut self, has_replayed: bool) {
+        self.running = None;
+        self.is_outdated = true;
+        self.is_flush_wanted = has_replayed;
+    }
+
+    pub(super) fn joined(&mut self, delta: &Object) {
+        self.is_flush_wanted = self.is_flush_wanted || delta.is_vacant() || !delta.expiring().is_empty();
+    }
+
+    pub(super) fn rows_changed(&mut self) {
+        self.is_outdated = true;
+    }
+
+    pub(super) fn is_dropped(&self, key: &RowKey) -> bool {
+        self.dropped.contains(&key.keyspace())
+    }
+}
+
+impl Store {
+    /// Sets the keyspaces that were dropped. Their rows and hints are removed by the next sweeps.
+    pub fn set_dropped(&mut self, keyspaces: &Arc<BTreeSet<KeyspaceId>>) {
+        if self.sweeper.dropped != *keyspaces {
+            self.sweeper.dropped = Arc::clone(keyspaces);
+            self.sweeper.is_outdated = true;
+            self.sweeper.is_flush_wanted = true;
+            self.cache.clear();
+        }
+    }
+
+    /// Returns the content of the rows at the last sweep.
+    #[must_use]
+    pub const fn stock(&self) -> &Stock {
+        &self.sweeper.stock
+    }
+
+    /// Returns when `sweep` must be called next.
+    #[must_use]
+    pub fn next_sweep(&self) -> Option<Instant> {
+        let Sweeper { stock, is_outdated, is_flush_wanted, running, next_at, .. } = &self.sweeper;
+        let may_have_work = running.is_none() && (*is_outdated || stock.next_expiry.is_some());
+        let is_ready = self.progress.serving && self.rules.digest_key.is_some();
+        (is_ready && (may_have_work || *is_flush_wanted)).then_some(*next_at)
+    }
+
+    /// Begins a sweep if one is due. Values that have expired by `expired_by` lose their bytes for good, on all
+    /// replicas. So pass only a time that has certainly passed.
+    pub fn sweep(&mut self, now: Instant, expired_by: Option<WallTime>, out: &mut Vec<StoreEffect>) {
+        if self.next_sweep().is_none_or(|at| now < at) {
+            return;
+        }
+        let tallies_count = u32::try_from(self.sweeper.stock.tallies_count).unwrap_or(u32::MAX);
+        self.sweeper.next_at = now + PERIOD_MIN.max(PERIOD_PER_TALLY * tallies_count);
+
+        // Writing rows takes room before it frees any. Without room the store would fail, and stop its reads, too.
+        let has_room = self.room < DiskSpace::None;
+        if self.sweeper.is_flush_wanted && *self.sweeper.flush_at.get_or_insert(now + FLUSH_DELAY) <= now && has_room {
+            self.sweeper.is_flush_wanted = false;
+            self.sweeper.flush_at = None;
+            self.flush_all(out);
+        }
+
+        let sweeper = &mut self.sweeper;
+        let expired_by = expired_by.filter(|_| has_room);
+        let is_expiry_due = sweeper.stock.next_expiry.zip(expired_by).is_some_and(|(next, by)| next <= by);
+        if sweeper.running.is_none() && (sweeper.is_outdated || is_expiry_due) {
+            sweeper.is_outdated = false;
+            sweeper.running = Some(self.drops_count);
+            let sweep = Sweep { dropped: Arc::clone(&sweeper.dropped), expired_by, lww: Arc::clone(&self.rules.lww) };
+            out.push(StoreEffect::Rows(RowsEffect::Sweep(sweep)));
+        }
+    }
+
+    pub(super) fn swept(&mut self, swept: Swept, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
+        let Swept { purged, expired, stock, is_unfinished, written } = swept;
+        self.written.add(&written);
+        self.sweeper.stock = stock;
+        if is_unfinished {
+            self.sweeper.is_outdated = true;
+            self.sweeper.next_at = Instant(0);
+        }
+
+        // If rows were dropped after the sweep began, ingesting its objects could bring some of them back.
+        if self.sweeper.running.take() == Some(self.drops_count) && !expired.is_empty() {
+            self.ingest(expired, out);
+        }
+        if !purged.is_empty() {
+            events.push(StoreEvent::Repair(RepairEvent::Purged { partitions: purged }));
+        }
+    }
+}
+
+/// Shortest time between two sweeps that have finished their work.
+const PERIOD_MIN: Duration = Duration::from_secs(1);
+/// Time between two sweeps for each stored tally. Guess: a hundred times as long as it takes to read one.
+const PERIOD_PER_TALLY: Duration = Duration::from_micros(20);
+/// Longest stay of a removal or an expiring value in the active memtable. Guess: a busy store fills a memtable in
+/// this time anyway, and an operator can wait this long for the counts.
+const FLUSH_DELAY: Duration = Duration::from_secs(5);

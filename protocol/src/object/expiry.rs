@@ -1,0 +1,166 @@
+//! Expiry: takes the bytes of register values that no reader can see any more.
+//!
+//! Shape: under `siblings` an expired value is removed like a deleted one. Under `lww` it must still hide older
+//! values that arrive late. So it is *emptied*: it keeps its dot and its hlc, and loses everything else.
+//! Source: docs/decisions/0044.
+//! Invariants: merging an object with its expired form gives the expired form. A reader whose time has reached the
+//! expiry sees no difference.
+
+use bytes::Bytes;
+
+use crate::object::body::Body;
+use crate::object::dot_map::Payload;
+use crate::object::join::Join;
+use crate::object::register::Entry;
+use crate::object::{Conflict, ContentType, Object, Value};
+use crate::time::WallTime;
+
+/// A value that will lose its bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Expiring {
+    /// When the value expires.
+    pub at: WallTime,
+    /// The value's part of `Object::weight`, in bytes.
+    pub weight: usize,
+}
+
+impl Object {
+    /// Returns the values that `expire` can still take, nested ones too, in no particular order.
+    #[must_use]
+    pub fn expiring(&self) -> Vec<Expiring> {
+        let mut found = Vec::new();
+        collect_expiring(&self.body, &mut found);
+        found
+    }
+
+    /// Takes the bytes of all values that have expired at `wall`.
+    pub fn expire(&mut self, conflict: Conflict, wall: WallTime) {
+        let mut join = Join::new(&self.context);
+        expire(&mut self.body, &mut join, conflict, wall);
+        self.weight = join.finish(self.weight);
+    }
+
+    /// Returns whether the object has content, and all of it is values that `expire` has emptied.
+    #[must_use]
+    pub fn is_emptied(&self) -> bool {
+        !self.is_vacant() && self.is_absent(Conflict::Siblings, WallTime(0))
+    }
+}
+
+fn collect_expiring(body: &Body, found: &mut Vec<Expiring>) {
+    let expiring = |entry: &Entry| Some(Expiring { at: expiry(entry)?, weight: entry.weight() });
+    found.extend(body.register.iter().filter_map(|(_, entry)| expiring(entry)));
+    body.map.iter().for_each(|(_, field)| collect_expiring(field, found));
+}
+
+fn expire(body: &mut Body, join: &mut Join<'_>, conflict: Conflict, wall: WallTime) {
+    let is_due = |entry: &Entry| expiry(entry).is_some_and(|at| at <= wall);
+    match conflict {
+        Conflict::Siblings => body.register.retain(join, |_, entry| !is_due(entry)),
+        Conflict::Lww => body.register.replace(join, |entry| is_due(entry).then(|| emptied(entry))),
+    }
+    body.map.shrink(join, |field, join| expire(field, join, conflict, wall));
+}
+
+/// Returns when an entry loses its bytes; `None` if it has no expiry, or if a merge would prefer it to its emptied
+/// form. The latter is true of an entry that is emptied already.
+fn expiry(entry: &Entry) -> Option<WallTime> {
+    entry.value.expires_at.filter(|_| entry.value.content_type.name() < EMPTIED)
+}
+
+/// Returns the emptied form of an entry. It has expired on every clock, also on one that is far behind.
+fn emptied(entry: &Entry) -> Entry {
+    let content_type = ContentType::new(EMPTIED).expect("the name has one byte");
+    Entry { hlc: entry.hlc, value: Value { content_type, bytes: Bytes::new(), expires_at: Some(WallTime(0)) } }
+}
+
+/// The content type of an emptied value. Of two values under one dot a merge keeps the greater one, and this name
+/// sorts after all registered media types. So an emptied value wins, also in version 0.1.0.
+const EMPTIED: &str = "~";
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::causality::Dot;
+    use crate::id::Actor;
+    use crate::object::{Mint, Operation, bind, merge};
+    use crate::time::Hlc;
+
+    /// Returns a write that has seen nothing, at the top level or in a field.
+    fn write(actor: u64, hlc: u64, value: Value, field: Option<&str>) -> Object {
+        let mut operation = Operation::AddSibling { value };
+        if let Some(field) = field {
+            operation = Operation::MapUpdate { field: field.into(), operation: Box::new(operation) };
+        }
+        let mint = Mint { dot: Dot { actor: Actor(actor), n: 1 }, prev: 0, hlc: Hlc(hlc), total: None };
+        bind(&operation, &mint, &Object::default()).unwrap()
+    }
+
+    fn until(end: u64) -> Value {
+        Value { expires_at: Some(WallTime(end)), ..Value::json("\"a secret\"") }
+    }
+
+    fn expired(object: &Object, conflict: Conflict, wall: u64) -> Object {
+        let mut object = object.clone();
+        object.expire(conflict, WallTime(wall));
+        object
+    }
+
+    fn has_secret(object: &Object) -> bool {
+        object.encode().windows(6).any(|part| part == b"secret")
+    }
+
+    #[test]
+    fn a_value_loses_its_bytes_when_it_expires_and_not_before() {
+        for field in [None, Some("nested")] {
+            let object = write(1, 5, until(100), field);
+            for conflict in [Conflict::Siblings, Conflict::Lww] {
+                assert_eq!(expired(&object, conflict, 99), object);
+                let after = expired(&object, conflict, 100);
+                assert!(has_secret(&object) && !has_secret(&after));
+                assert_eq!(after.is_vacant(), conflict == Conflict::Siblings);
+                assert_eq!(after.is_emptied(), conflict == Conflict::Lww);
+                assert!(after.is_absent(conflict, WallTime(1)), "a clock that is behind must show no empty value");
+            }
+        }
+    }
+
+    #[test]
+    fn an_emptied_value_hides_an_older_one_that_arrives_late() {
+        let late = write(2, 4, Value::json("1"), None);
+        let joined = merge(&expired(&write(1, 5, until(100), None), Conflict::Lww, 100), &late);
+        assert!(joined.is_absent(Conflict::Lww, WallTime(100)));
+    }
+
+    fn objects() -> impl Strategy<Value = Object> {
+        let types = prop::sample::select(vec!["application/json", "text/plain", "~", "~~"]);
+        let fields = prop::option::of(prop::sample::select(vec!["a", "b"]));
+        let writes = prop::collection::vec((0..4u64, prop::option::of(0..6u64), types, fields), 0..6);
+        writes.prop_map(|writes| {
+            let mut object = Object::default();
+            for (actor, (hlc, end, name, field)) in (1..).zip(writes) {
+                let content_type = ContentType::new(name).unwrap();
+                let value = Value { content_type, bytes: "1".into(), expires_at: end.map(WallTime) };
+                object.merge_into(&write(actor, hlc, value, field));
+            }
+            object
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn expiry_wins_every_merge_and_changes_no_view(object in objects(), is_lww: bool, wall in 0..6u64) {
+            let conflict = if is_lww { Conflict::Lww } else { Conflict::Siblings };
+            let after = expired(&object, conflict, wall);
+
+            prop_assert_eq!(&merge(&object, &after), &after);
+            prop_assert_eq!(&merge(&after, &object), &after);
+            prop_assert_eq!(&merge(&object, &after.delta_for(&object)), &after);
+            prop_assert_eq!(after.view(conflict, WallTime(wall)), object.view(conflict, WallTime(wall)));
+            prop_assert!(after.expiring().iter().all(|value| value.at > WallTime(wall)));
+            prop_assert_eq!(Object::decode(&after.encode()).unwrap().weight(), after.weight());
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! Space that comes back: expired values and dropped keyspaces, in random histories and in scripted ones.
+//!
+//! Rules: once the faults have ended, no replica has the bytes of an expired value, and no node has a row or a hint
+//! of a dropped keyspace. A value that has not expired keeps its bytes, even if one clock is far ahead.
+//! Source: docs/design/storage.md#sweeps. Units: virtual time.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use shoal_protocol::address::{KeyspaceName, Place};
+use shoal_protocol::client::{
+    ClientRequest, ClientResponse, DataRequest, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec, Operate, QuorumMode,
+};
+use shoal_protocol::id::{Class, KeyspaceId};
+use shoal_protocol::object::{Conflict, Object, Operation, Value};
+use shoal_protocol::peer::PeerResponse;
+
+use super::Sim;
+use super::ending::figure;
+use super::faults::Act;
+use super::paper::{is_at_rest, quiet};
+use super::world::client_clock;
+
+impl Sim {
+    /// Creates a keyspace, and writes a value to it that expires soon.
+    pub(super) fn write_expiring(&mut self) {
+        self.world.count("expiring writes");
+        let name = KeyspaceName::new(format!("expiring-{}", self.history.fresh_value())).expect("a name");
+        let conflict = self.world.dice.pick(&[Conflict::Siblings, Conflict::Lww]);
+        let spec = KeyspaceSpec { conflict, layout: KeyspaceLayout::Key, ..self.scenario.keyspaces[0].1 };
+        let Some(info) = self.make(&name, spec) else { return };
+
+        let place = place(info.id, 0);
+        let node = self.world.dice.index(self.world.nodes());
+        self.ask(node, self.write(&place, Some(Duration::from_secs(2))), Duration::from_secs(1));
+        self.admin.expiring.push(place);
+    }
+
+    /// Checks that the nodes have freed what has expired or was dropped.
+    pub(super) fn check_swept(&mut self) {
+        // A clock that has jumped keeps its node from taking bytes for longer than a history lasts.
+        let expiring = if self.scenario.skew_ms < 1_000 { self.admin.expiring.clone() } else { Vec::new() };
+        let until = self.world.now + SWEPT_WITHIN;
+        while self.sum("dropped_rows") > 0 || expiring.iter().any(|place| self.copies_count(place) > 0) {
+            if self.world.now > until {
+                let dropped = self.sum("dropped_rows");
+                return self.world.find("space", format!("{dropped} dropped rows, or bytes of {expiring:?}, are left"));
+            }
+            self.run_for(Duration::from_secs(1));
+        }
+    }
+
+    fn write(&self, place: &Place, lives: Option<Duration>) -> ClientRequest {
+        let expires_at = lives.map(|time| client_clock(self.world.now + time, 0).wall);
+        let operation = Operation::AddSibling { value: Value { expires_at, ..Value::json(VALUE) } };
+        let operate = Operate { place: place.clone(), operation, context: None, w: None, quorum: None };
+        ClientRequest::Data(DataRequest::Operate(operate))
+    }
+
+    /// Returns the number of replicas that have the bytes of `VALUE` at a key.
+    fn copies_count(&mut self, place: &Place) -> usize {
+        let asked: Vec<_> = (0..self.world.nodes()).map(|node| self.world.probe(node, place)).collect();
+        self.run_for(Duration::from_secs(1));
+        let has_value = |answer: &PeerResponse| {
+            let PeerResponse::State { object, .. } = answer else { return false };
+            Object::decode(object).is_ok_and(|object| object.siblings().any(|(_, value)| value.bytes == VALUE))
+        };
+        asked.into_iter().filter_map(|request| self.world.probed(request)).filter(has_value).count()
+    }
+
+    /// Returns the sum of a figure over all running nodes.
+    fn sum(&self, name: &str) -> u64 {
+        (0..self.world.nodes()).filter_map(|node| self.world.status(node)).map(|status| figure(&status, name)).sum()
+    }
+}
+
+/// A quiet cluster for scripted histories. All functions panic if the cluster does not do what they ask for.
+#[derive(Debug)]
+pub struct Stage(Sim);
+
+impl Stage {
+    /// Starts a cluster, and waits until it is at rest.
+    #[must_use]
+    pub fn new(nodes_count: usize) -> Self {
+        let mut stage = Self(quiet(nodes_count, 0));
+        stage.rest();
+        stage
+    }
+
+    /// Creates a keyspace in which each write needs three acks, so that a fallback keeps a hint for an absent replica.
+    pub fn create(&mut self, name: &str, conflict: Conflict) -> KeyspaceId {
+        let class = Class { n: 3, r: 1, w: 3 };
+        let spec =
+            KeyspaceSpec { class, layout: KeyspaceLayout::Key, conflict, quorum: QuorumMode::Sloppy, ttl_s: None };
+        let name = KeyspaceName::new(name).expect("a name");
+        let answer = self.demand(&ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec }));
+        let ClientResponse::Keyspace(info) = answer else { panic!("{answer:?} to a creation") };
+        self.pause(5);
+        info.id
+    }
+
+    pub fn drop_keyspace(&mut self, name: &str) {
+        let name = KeyspaceName::new(name).expect("a name");
+        self.demand(&ClientRequest::Keyspace(KeyspaceRequest::Drop { name }));
+    }
+
+    /// Writes the keys with these numbers through node 0.
+    pub fn write(&mut self, keyspace: KeyspaceId, keys: std::ops::Range<u32>, lives: Option<Duration>) {
+        for key in keys {
+            self.demand(&self.0.write(&place(keyspace, key), lives));
+        }
+    }
+
+    /// Returns the number of running replicas that have the bytes of a key's value.
+    pub fn copies_count(&mut self, keyspace: KeyspaceId, key: u32) -> usize {
+        self.0.copies_count(&place(keyspace, key))
+    }
+
+    /// Returns the sum of a figure of the status over all running nodes.
+    #[must_use]
+    pub fn sum(&self, figure: &str) -> u64 {
+        self.0.sum(figure)
+    }
+
+    pub fn act(&mut self, act: Act) {
+        self.0.world.act(act);
+    }
+
+    pub fn pause(&mut self, seconds: u64) {
+        self.0.run_for(Duration::from_secs(seconds));
+    }
+
+    /// Waits until all nodes serve, have compared all partitions, and owe each other nothing.
+    pub fn rest(&mut self) {
+        let count = self.0.world.nodes();
+        let until = self.0.world.now + Duration::from_secs(120);
+        while !(0..count).all(|node| self.0.world.status(node).is_some_and(|said| is_at_rest(&said, count))) {
+            assert!(self.0.world.now < until, "the cluster does not come to rest");
+            self.0.run_for(Duration::from_millis(100));
+        }
+        assert_eq!(self.0.world.findings, [""; 0]);
+    }
+
+    fn demand(&mut self, request: &ClientRequest) -> ClientResponse {
+        match self.0.insist(0, request) {
+            Some(Ok(response)) => response,
+            other => panic!("{other:?} to {request:?}"),
+        }
+    }
+}
+
+fn place(keyspace: KeyspaceId, key: u32) -> Place {
+    Place { keyspace, collection: Bytes::new(), key: format!("key-{key}").into() }
+}
+
+const VALUE: &str = "\"a value that takes space\"";
+/// Time in which a node flushes, sweeps, and sweeps again, also on a slow disk.
+const SWEPT_WITHIN: Duration = Duration::from_secs(30);

@@ -1,0 +1,76 @@
+//! Expired values and dropped keyspaces give their space back on every node. All times are virtual.
+
+use std::time::Duration;
+
+use shoal_protocol::object::Conflict;
+use shoal_tests::sim::faults::Act;
+use shoal_tests::sim::sweeps::Stage;
+
+const MINUTE: Option<Duration> = Some(Duration::from_secs(60));
+/// Seconds in which a change is flushed and swept.
+const SWEPT: u64 = 10;
+
+#[test]
+fn expired_values_lose_their_bytes_on_every_replica_and_are_counted() {
+    for (conflict, counted_as) in [(Conflict::Siblings, "tombstones"), (Conflict::Lww, "expired_rows")] {
+        let mut stage = Stage::new(3);
+        let keyspace = stage.create("sessions", conflict);
+        stage.write(keyspace, 0..20, MINUTE);
+        stage.write(keyspace, 20..25, None);
+        stage.pause(SWEPT);
+        assert_eq!((stage.sum("live_rows"), stage.copies_count(keyspace, 0)), (3 * 25, 3));
+
+        stage.act(Act::Crash(2));
+        stage.pause(60);
+        assert_eq!((stage.sum(counted_as), stage.copies_count(keyspace, 0)), (2 * 20, 0), "{conflict:?}");
+
+        stage.act(Act::Boot(2));
+        stage.rest();
+        stage.pause(SWEPT);
+        assert_eq!((stage.sum(counted_as), stage.sum("live_rows")), (3 * 20, 3 * 5), "{conflict:?}");
+        assert_eq!((stage.copies_count(keyspace, 0), stage.copies_count(keyspace, 20)), (0, 3));
+    }
+}
+
+#[test]
+fn a_node_that_starts_alone_with_a_clock_far_ahead_takes_no_bytes() {
+    let mut stage = Stage::new(3);
+    let keyspace = stage.create("sessions", Conflict::Lww);
+    stage.write(keyspace, 0..1, Some(Duration::from_secs(3_600)));
+    stage.pause(SWEPT);
+
+    (0..3).for_each(|node| stage.act(Act::Crash(node)));
+    stage.act(Act::SetClock(2, Duration::from_secs(86_400)));
+    for node in [2, 1, 0] {
+        stage.act(Act::Boot(node));
+        stage.pause(2 * SWEPT);
+    }
+    stage.rest();
+    assert_eq!(stage.copies_count(keyspace, 0), 3);
+}
+
+#[test]
+fn a_dropped_keyspace_leaves_no_row_and_no_hint_also_on_a_node_that_was_away() {
+    let mut stage = Stage::new(5);
+    let [kept, dropped] = ["kept", "dropped"].map(|name| stage.create(name, Conflict::Siblings));
+    stage.write(dropped, 0..40, None);
+    stage.act(Act::Crash(4));
+    stage.pause(30);
+    stage.write(kept, 0..20, None);
+    stage.pause(SWEPT);
+    let kept_hints = stage.sum("hints_pending");
+    stage.write(dropped, 40..80, None);
+    stage.pause(SWEPT);
+    assert!(kept_hints > 0 && stage.sum("hints_pending") > kept_hints);
+
+    stage.drop_keyspace("dropped");
+    stage.pause(SWEPT);
+    assert_eq!((stage.sum("dropped_rows"), stage.sum("hints_pending")), (0, kept_hints));
+
+    // A cluster is at rest only when every two holders have found each partition equal.
+    stage.act(Act::Boot(4));
+    stage.rest();
+    stage.pause(SWEPT);
+    assert_eq!((stage.sum("dropped_rows"), stage.sum("live_rows")), (0, 3 * 20));
+    assert_eq!(stage.sum("debts_lost"), 0, "the change feeds of the other keyspace must stay complete");
+}
