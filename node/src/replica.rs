@@ -292,11 +292,6 @@ impl<T: Clone> Replica<T> {
         }
     }
 
-    /// Checks that the disk has room for `delta`. A nearly full disk takes only small removals.
-    fn check_space(&self, delta: &Object) -> Result<(), Refusal> {
-        if self.store.room() < DiskSpace::Low || delta.is_small_removal() { Ok(()) } else { Err(Refusal::Full) }
-    }
-
     /// Sends an answer once everything up to `lsn` is synced.
     fn leave_at(&mut self, lsn: Lsn, answer: ReplicaEffect<T>, out: &mut Vec<ReplicaEffect<T>>) {
         if lsn <= self.store.synced() {
@@ -326,6 +321,18 @@ fn check(current: &Object, delta: &Object, limits: &Limits, wall: WallTime) -> R
     admit(current, delta, limits, wall).map_err(|refusal| Refusal::Request(refusal.into()))
 }
 
+/// Checks that the disk has room for `delta`. A nearly full disk takes only small removals. If `current` is known, a
+/// removal must remove something as soon as space is scarce: one of an absent key would add a row.
+fn check_space(room: DiskSpace, current: Option<&Object>, delta: &Object) -> Result<(), Refusal> {
+    let has_room = match room {
+        DiskSpace::Enough => true,
+        _ if delta.is_vacant() && current.is_some_and(|current| !current.is_reduced_by(delta)) => false,
+        DiskSpace::Scarce => true,
+        DiskSpace::Low | DiskSpace::None => delta.is_small_removal(),
+    };
+    if has_room { Ok(()) } else { Err(Refusal::Full) }
+}
+
 /// Returns whether an object has used more than three quarters of its size limit, or of the sessions that may
 /// write to it.
 fn is_near_limit(object: &Object, limits: &Limits) -> bool {
@@ -353,3 +360,32 @@ fn refuse<T>(to: T, refusal: Refusal) -> ReplicaEffect<T> {
 
 /// The clock's resolution. A deadline has passed only when the clock shows more than it.
 const PAST: Duration = Duration::from_micros(1);
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::causality::Dot;
+    use shoal_protocol::id::Actor;
+    use shoal_protocol::object::{Mint, Operation, Totals, bind, merge};
+
+    use super::*;
+
+    fn delta(n: u64, operation: &Operation, seen: &Object) -> Object {
+        let total = Some(Totals { p: 1, n: 0 });
+        bind(operation, &Mint { dot: Dot { actor: Actor(1), n }, prev: n - 1, hlc: Hlc(n), total }, seen).unwrap()
+    }
+
+    #[test]
+    fn a_disk_that_fills_up_takes_a_delete_only_if_it_removes_something() {
+        let nothing = Object::default();
+        for room in [DiskSpace::Scarce, DiskSpace::Low, DiskSpace::None] {
+            for write in [Operation::Enable, Operation::CounterAdd { by: 1 }] {
+                let live = delta(1, &write, &nothing);
+                let delete = delta(2, &Operation::Delete, &live);
+                assert_eq!(check_space(room, Some(&live), &delete), Ok(()));
+                assert_eq!(check_space(room, Some(&merge(&live, &delete)), &delete), Ok(()), "a repetition");
+                assert_eq!(check_space(room, Some(&nothing), &delete), Err(Refusal::Full));
+            }
+        }
+        assert_eq!(check_space(DiskSpace::Enough, Some(&nothing), &delta(1, &Operation::Delete, &nothing)), Ok(()));
+    }
+}

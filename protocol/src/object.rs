@@ -134,6 +134,14 @@ impl Object {
         self.is_vacant() && self.gone.weight() <= SMALL_REMOVAL_BYTES_MAX
     }
 
+    /// Returns whether merging `delta` would remove live content, or would only repeat what this object has seen.
+    #[must_use]
+    pub fn is_reduced_by(&self, delta: &Self) -> bool {
+        let body = &self.body;
+        let cells = body.counter.live_count_after(&delta.body.counter) + body.live_cells_below_after(&delta.body);
+        cells < body.live_cells() || !self.removals(delta).is_empty() || self.context.covers_all(&delta.reach())
+    }
+
     /// Returns the types with live content, in the order of their tags. More than one is a type conflict.
     pub fn live_types(&self) -> impl Iterator<Item = TypeTag> {
         self.body.live_types()

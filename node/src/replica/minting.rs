@@ -16,7 +16,7 @@ use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::{Hlc, WallTime};
 
 use super::serving::{RequestContext, Unserved};
-use super::{Replica, ReplicaEffect, check, is_near_limit};
+use super::{Replica, ReplicaEffect, check, check_space, is_near_limit};
 use crate::storage::RowKey;
 
 /// The earlier writes that an operation follows, in addition to those that this replica holds.
@@ -50,6 +50,7 @@ impl<T: Clone> Replica<T> {
         let n = self.store.mint(&mut self.store_effects);
         let dot = Dot { actor: self.store.leases().incarnation, n: n.ok_or(Unserved::Unleased)? };
 
+        let room = self.store.room();
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let visible = visible.object();
         self.writes_near_limits += u64::from(is_near_limit(visible, &self.limits));
@@ -72,7 +73,7 @@ impl<T: Clone> Replica<T> {
         let delta = bound(operation, basis.observed, visible, Mint { dot, prev, hlc, total: None })?;
         self.surplus.add(cx.now.instant, delta.weight().saturating_sub(operation.bytes_count()))?;
         check(visible, &delta, &self.limits, cx.now.wall)?;
-        self.check_space(&delta)?;
+        check_space(room, Some(visible), &delta)?;
 
         let bytes = delta.encode();
         let lsn = self.store.apply(key, &delta, bytes.clone(), &mut self.store_effects);
@@ -90,6 +91,7 @@ impl<T: Clone> Replica<T> {
         operation: &Operation,
         basis: Basis<'_>,
     ) -> Result<(), Unserved> {
+        let room = self.store.room();
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let Some(dot) = self.authors.next(cx.now.instant, key) else {
             // A waiting request takes room on its link, and the delta that brings an author back needs that link, too.
@@ -110,7 +112,7 @@ impl<T: Clone> Replica<T> {
         let delta = bound(operation, basis.observed, visible, Mint { dot, prev, hlc, total: None })?;
         self.surplus.add(cx.now.instant, delta.weight().saturating_sub(operation.bytes_count()))?;
         check(visible, &delta, &self.limits, cx.now.wall)?;
-        self.check_space(&delta)?;
+        check_space(room, Some(visible), &delta)?;
 
         self.authors.leaves(cx.now.instant, key, dot);
         let response = PeerResponse::Bound { delta: delta.encode(), author: dot.actor };

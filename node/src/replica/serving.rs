@@ -16,7 +16,7 @@ use shoal_protocol::watch::{WatchAnswer, WatchAsk};
 
 use super::minting::Basis;
 use super::watching::WatchEnd;
-use super::{Question, Replica, ReplicaEffect, check, is_near_limit, refuse};
+use super::{Question, Replica, ReplicaEffect, check, check_space, is_near_limit, refuse};
 use crate::storage::{HintKey, ObjectRef, RowKey, Store, StoreEffect, Visible, is_hint_partition};
 
 /// The context of one attempt to serve a request.
@@ -171,6 +171,7 @@ impl<T: Clone> Replica<T> {
 
     /// Checks a client's delta against the stored object. If it passes, takes its `bytes` and applies it.
     fn admit(&mut self, cx: RequestContext<'_, T>, key: &RowKey, bytes: &mut Bytes) -> Result<(), Unserved> {
+        let room = self.store.room();
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let object = visible.object();
         self.writes_near_limits += u64::from(is_near_limit(object, &self.limits));
@@ -178,7 +179,7 @@ impl<T: Clone> Replica<T> {
         // The delta stays encoded while it waits, because a decoded one can take many times the memory.
         let delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
         check(object, &delta, &self.limits, cx.now.wall)?;
-        self.check_space(&delta)?;
+        check_space(room, Some(object), &delta)?;
 
         let lsn = self.store.apply(key, &delta, take(bytes), &mut self.store_effects);
         cx.out.push(ReplicaEffect::Answer { to: cx.from.clone(), response: PeerResponse::Admitted });
@@ -203,7 +204,7 @@ impl<T: Clone> Replica<T> {
             self.repaired.count(cause, bytes.len());
         }
         if is_write {
-            self.check_space(&delta)?;
+            check_space(self.store.room(), None, &delta)?;
         }
 
         let lsn = self.store.apply(key, &delta, bytes, &mut self.store_effects);
