@@ -85,11 +85,13 @@ impl<T> Flow<T> {
         }
     }
 
-    /// Drops a question, unless it was sent already.
-    pub(super) fn withdraw(&mut self, to: NodeId, ask: RequestId) {
-        for (_, lane) in self.lanes.range_mut(FlowLane { to, is_long: false }..=FlowLane { to, is_long: true }) {
-            lane.waiting.retain(|(_, waiting)| waiting.ask != ask);
-        }
+    /// Drops a question, unless it was sent already. Returns whether it was dropped.
+    pub(super) fn withdraw(&mut self, to: NodeId, ask: RequestId) -> bool {
+        let mut lanes = self.lanes.range_mut(FlowLane { to, is_long: false }..=FlowLane { to, is_long: true });
+        lanes.any(|(_, lane)| {
+            let at = lane.waiting.iter().position(|(_, waiting)| waiting.ask == ask);
+            at.and_then(|at| lane.waiting.remove(at)).is_some()
+        })
     }
 
     /// Forgets all questions to `node`, because the connection to it is lost.

@@ -234,16 +234,19 @@ impl ScanPages {
             }
             feed.waiting = true;
 
+            // In a collection the prefix selects a range. In a partition it is a filter, with which a replica could
+            // pass over any number of rows for one answer. So the coordinator applies that filter.
+            let (collection, prefix) = match &self.scan.scope {
+                ScanScope::Collection(collection) => (Some(collection.clone()), self.scan.prefix.clone()),
+                ScanScope::Partition(_) => (None, Bytes::new()),
+            };
             cx.ask(
                 *node,
                 ReplicaRequest::Scan(PeerScan {
                     partition: self.partition,
                     keyspace: self.scan.keyspace,
-                    collection: match &self.scan.scope {
-                        ScanScope::Collection(collection) => Some(collection.clone()),
-                        ScanScope::Partition(_) => None,
-                    },
-                    prefix: self.scan.prefix.clone(),
+                    collection,
+                    prefix,
                     after: self.position.clone(),
                     reverse: self.scan.reverse,
                     rows_max: u32::try_from(left.min(FEED_ROWS_MAX)).unwrap_or(u32::MAX),
@@ -274,6 +277,10 @@ impl ScanPages {
         self.examined += 1;
         self.examined_bytes += object.len();
         self.position = Some(next.clone());
+
+        if !next.1.starts_with(&self.scan.prefix) {
+            return;
+        }
 
         // A row that cannot be decoded counts as missing.
         if Object::is_absent_in(&object, self.conflict, cx.around.now.wall).unwrap_or(true) {

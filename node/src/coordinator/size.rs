@@ -14,6 +14,8 @@ pub(super) fn hold(held: &mut Hold, op: &Op, step: Step) -> (Step, bool) {
     let needed = match &step {
         Step::Pending => op.held_bytes(),
         Step::Answer(result) if result.is_ok() || result_bytes(result) > 0 => result_bytes(result),
+        // The open questions of a scan take over its memory (`unanswered`).
+        Step::Answer(_) if matches!(op, Op::Scan(_)) => 0,
         Step::Answer(_) => return (step, false),
     };
     match op {

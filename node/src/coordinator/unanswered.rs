@@ -2,7 +2,7 @@
 //!
 //! Invariant: a client cannot pile up work at replicas by leaving, or by short deadlines. The questions of a watch are
 //! cancelled, and those of a read are no longer sent. The pages of a scan count against the client's share until they
-//! arrive.
+//! arrive, but never with more than the scan had reserved.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,7 +40,9 @@ impl<T: Copy> Coordinator<T> {
         let is_abandoned = is_late || ended.origin.is_some();
 
         // Ids in this range can belong to other operations.
-        for (ask, asked) in self.asks.extract_if(first..=last, |_, asked| asked.op == id) {
+        let open: Vec<_> = self.asks.extract_if(first..=last, |_, asked| asked.op == id).collect();
+        let page_bytes = self.budget.merged_answer_bytes() / open.len().max(1);
+        for (ask, asked) in open {
             self.figures.of(asked.to).late += u64::from(is_late);
             if let Op::Watch(watch) = &ended.op
                 && asked.waits_for_changes
@@ -58,10 +60,9 @@ impl<T: Copy> Coordinator<T> {
                 });
             } else if matches!(ended.op, Op::Read(_)) {
                 self.flow.withdraw(asked.to, ask);
-            } else if matches!(ended.op, Op::Scan(_)) && is_abandoned {
-                self.flow.withdraw(asked.to, ask);
+            } else if matches!(ended.op, Op::Scan(_)) && is_abandoned && !self.flow.withdraw(asked.to, ask) {
                 let mut page = ended.held.account().hold();
-                page.set(self.budget.answer_bytes_max());
+                page.set(page_bytes);
                 self.abandoned.0.insert(ask, (now + PAGE_WITHIN, page));
             }
         }

@@ -58,3 +58,19 @@ fn a_short_page_passes_many_deleted_rows_in_few_questions() {
     assert!(scene.trace.ends_with("answer 9 1 rows, complete true\n"), "{}", scene.trace);
     assert!(rounds <= 13, "{rounds} rounds of questions");
 }
+
+#[test]
+fn a_page_of_a_partition_ends_when_many_rows_lack_its_prefix() {
+    let mut scene = Scene::new();
+    let DataRequest::Scan(scan) = keys(10) else { unreachable!() };
+    scene.start(DataRequest::Scan(Scan { scope: ScanScope::Partition(0), prefix: "z".into(), ..scan }));
+
+    let live = put(1).encode();
+    for (ask, _) in std::mem::take(&mut scene.asks) {
+        let rows = (0..30_000).map(|key| ("c".into(), format!("{key:05}").into(), live.clone())).collect();
+        scene.run(|coordinator, around, out| {
+            coordinator.answered(around, ask, PeerResponse::Rows { rows, finished: false }, out)
+        });
+    }
+    assert!(scene.trace.ends_with("answer 9 0 rows, complete true\n"), "{}", scene.trace);
+}

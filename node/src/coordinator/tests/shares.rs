@@ -95,9 +95,10 @@ fn scans_wait_for_room_and_the_client_that_holds_least_comes_first() {
 fn the_pages_of_a_scan_that_has_timed_out_count_until_they_arrive() {
     let mut scene = Scene::new();
     scene.start(scan());
+    let reserved = scene.held();
     scene.wait(1_000);
     assert_eq!(scene.refusal(), "unavailable");
-    assert!(scene.held() > 0);
+    assert!((1..=reserved).contains(&scene.held()), "{} bytes of {reserved}", scene.held());
 
     for (ask, _) in scene.asks.clone() {
         scene.run(|coordinator, around, out| coordinator.answered(around, ask, rows(), out));
