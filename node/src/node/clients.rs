@@ -24,7 +24,7 @@ use shoal_protocol::time::{Instant, Now};
 use super::lookups::Lookups;
 use super::writers::{WriteSpace, Writers};
 use super::{Caller, ClientTag, Effect, Node, Principal};
-use crate::budget::{Budget, Hold, admits};
+use crate::budget::{Account, Budget, Hold, admits};
 use crate::coordinator::{Call, Coordinator, names, session_lives};
 use crate::departure::DRAINING;
 use crate::operator::{self, GatherRequest, Topic};
@@ -239,13 +239,19 @@ impl Node {
             request,
             ClientRequest::Data(DataRequest::Write(_) | DataRequest::Operate(_)) | ClientRequest::Batch(_)
         );
-        let waiting = self.clients.lookups.len() + self.gatherings.len() + self.routing.system_calls.changes.len();
-        let under_way = self.clients.coordinator.in_flight() + waiting;
-        if !admits(self.config.limits.requests_max, under_way, account.requests_count(), 1) {
-            return Some(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS });
+        if let Err(error) = self.check_requests_count(account) {
+            return Some(error);
         }
         let left = WriteSpace { pressure: self.cells.pressure(), room: self.cells.room() };
         writes.then(|| self.clients.writers.admit(now.instant, account.name(), request, left).err()).flatten()
+    }
+
+    /// Checks that a client may begin one more request.
+    pub(super) fn check_requests_count(&self, account: &Account) -> Result<(), RequestError> {
+        let waiting = self.clients.lookups.len() + self.gatherings.len() + self.routing.system_calls.changes.len();
+        let under_way = self.clients.coordinator.in_flight() + waiting;
+        let has_room = admits(self.config.limits.requests_max, under_way, account.requests_count(), 1);
+        if has_room { Ok(()) } else { Err(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS }) }
     }
 
     pub(super) fn not_serving(&self) -> RequestError {

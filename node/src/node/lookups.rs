@@ -213,7 +213,11 @@ impl Node {
         for asked in std::mem::take(&mut self.clients.lookups.open) {
             let AnswerCount { replied, needed } = if asked.is_for_name() { for_name } else { for_id };
             if !self.names_unknown(&asked.call.request) || (is_settled && replied >= needed) {
-                self.begin(now, asked.tag, asked.call, out);
+                // A batch has counted as one request so far, and now becomes one for each of its items.
+                match self.check_requests_count(&asked.call.account) {
+                    Ok(()) => self.begin(now, asked.tag, asked.call, out),
+                    Err(error) => clients::answer(asked.tag, Err(error), out),
+                }
             } else if (is_settled && is_over) || asked.call.deadline <= now.instant {
                 clients::answer(asked.tag, Err(RequestError::Unavailable { replied, needed }), out);
             } else {
