@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
 use shoal_protocol::address::Place;
-use shoal_protocol::id::{Class, Lsn, Partition};
+use shoal_protocol::id::{Lsn, Partition};
 
 use super::Store;
 use super::effect::{FeedId, FeedPage, FeedRequest, StoreEffect, StoreEvent};
@@ -21,11 +21,6 @@ use super::key::RowKey;
 pub struct WatchId {
     partition: Partition,
     number: u64,
-}
-
-impl WatchId {
-    /// Sorts before every other id.
-    const LEAST: Self = Self { partition: Partition { class: Class { n: 0, r: 0, w: 0 }, index: 0 }, number: 0 };
 }
 
 /// Result of a watch, which has ended.
@@ -47,11 +42,13 @@ pub(super) struct FeedWatches {
     by_partition: BTreeMap<Partition, BTreeMap<WatchId, FeedWatch>>,
     /// Watches that will read their feed once it is complete up to an lsn.
     due: BTreeSet<(Lsn, WatchId)>,
-    /// Watches that have read a page and need another one.
-    lagging: BTreeMap<Partition, VecDeque<WatchId>>,
-    /// The partition of the lagging watch that has read last.
-    last_lagging: Option<Partition>,
-    is_turn_of_lagging: bool,
+    /// Watches that can read now, each with the lsn after which it reads.
+    ready: BTreeSet<(Lsn, WatchId)>,
+    /// The same watches by partition, in the order in which they came. Entries that are not in `ready` are outdated.
+    queues: BTreeMap<Partition, VecDeque<(Lsn, WatchId)>>,
+    /// The partition whose queue had the last turn.
+    last_queue: Option<Partition>,
+    is_turn_of_queues: bool,
     reading: BTreeMap<FeedId, WatchId>,
 }
 
@@ -106,35 +103,53 @@ impl FeedWatches {
     fn remove(&mut self, id: WatchId) -> Option<FeedWatch> {
         let watches = self.by_partition.get_mut(&id.partition)?;
         let watch = watches.remove(&id)?;
+        self.ready.remove(&(watch.through, id));
         if watches.is_empty() {
             self.by_partition.remove(&id.partition);
         }
         Some(watch)
     }
 
-    /// Returns the watch that reads next, if the feed is complete up to `limit`. Most watches need one page, and a
-    /// lagging one may need hundreds, so both kinds take turns.
+    /// Returns the watch that reads next, if the feed is complete up to `limit`. The watch with the latest cursor has
+    /// least to read, so it gets every second turn. The other turns go from partition to partition, so that no watch
+    /// starves.
     fn take_next(&mut self, limit: Lsn) -> Option<WatchId> {
-        let due = self.due.range(..(Lsn(limit.0 + 1), WatchId::LEAST)).next_back().copied();
-        self.is_turn_of_lagging = !self.is_turn_of_lagging;
-        match due {
-            Some(due) if self.lagging.is_empty() || !self.is_turn_of_lagging => self.due.take(&due).map(|(_, id)| id),
-            Some(_) | None => self.take_lagging(),
+        while let Some((_, id)) = self.due.first().copied().filter(|(lsn, _)| *lsn <= limit) {
+            self.due.pop_first();
+            self.make_ready(id);
+        }
+        if self.ready.is_empty() {
+            self.queues.clear();
+            return None;
+        }
+        self.is_turn_of_queues = !self.is_turn_of_queues;
+        let next = if self.is_turn_of_queues { self.take_queued() } else { self.ready.pop_last() };
+        next.map(|(_, id)| id)
+    }
+
+    fn make_ready(&mut self, id: WatchId) {
+        let Some(entry) = self.get(id).map(|watch| (watch.through, id)) else { return };
+        if self.ready.insert(entry) {
+            self.queues.entry(id.partition).or_default().push_back(entry);
         }
     }
 
-    /// Returns a lagging watch of the next partition. So many watches of one collection delay no other partition.
-    fn take_lagging(&mut self) -> Option<WatchId> {
-        let later = (self.last_lagging.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-        let (&partition, _) = self.lagging.range(later).next().or_else(|| self.lagging.first_key_value())?;
-        self.last_lagging = Some(partition);
+    /// Removes and returns the first ready watch of the next partition.
+    fn take_queued(&mut self) -> Option<(Lsn, WatchId)> {
+        loop {
+            let later = (self.last_queue.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+            let (&partition, _) = self.queues.range(later).next().or_else(|| self.queues.first_key_value())?;
+            self.last_queue = Some(partition);
 
-        let queue = self.lagging.get_mut(&partition)?;
-        let id = queue.pop_front();
-        if queue.is_empty() {
-            self.lagging.remove(&partition);
+            let queue = self.queues.get_mut(&partition)?;
+            let first = std::iter::from_fn(|| queue.pop_front()).find(|entry| self.ready.remove(entry));
+            if queue.is_empty() {
+                self.queues.remove(&partition);
+            }
+            if first.is_some() {
+                return first;
+            }
         }
-        id
     }
 
     /// Checks a page of the feed for a watch. Returns its result, or `None` if the watch continues.
@@ -157,7 +172,7 @@ impl FeedWatches {
         watch.through = page.next;
         watch.is_asleep = page.finished;
         if !page.finished {
-            self.lagging.entry(id.partition).or_default().push_back(id);
+            self.make_ready(id);
         }
         None
     }
@@ -226,17 +241,30 @@ const PAGE_BYTES: usize = 1 << 20;
 
 #[cfg(test)]
 mod tests {
+    use shoal_protocol::id::{Class, KeyspaceId};
+
     use super::*;
 
+    /// Adds a watch that is due and reads after `through`.
+    fn add(watches: &mut FeedWatches, index: u16, number: u64, through: u64) {
+        let partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index };
+        let key = RowKey::new(partition, &Place { keyspace: KeyspaceId(1), collection: "c".into(), key: "".into() });
+        let watch = FeedWatch { key, is_collection: true, through: Lsn(through), joined: Lsn(9), is_asleep: false };
+        let id = WatchId { partition, number };
+        watches.by_partition.entry(partition).or_default().insert(id, watch);
+        watches.due.insert((Lsn(9), id));
+    }
+
     #[test]
-    fn many_watches_of_one_partition_do_not_starve_a_lagging_watch_of_another() {
-        let id = |index, number| WatchId { partition: Partition { index, ..WatchId::LEAST.partition }, number };
+    fn many_new_watches_starve_neither_a_current_watch_nor_a_lagging_one_of_another_partition() {
         let mut watches = FeedWatches::default();
-        watches.due.extend((0..100).map(|number| (Lsn(9), id(1, number))));
-        watches.lagging.insert(id(1, 0).partition, (100..200).map(|number| id(1, number)).collect());
-        watches.lagging.insert(id(2, 0).partition, [id(2, 200)].into());
+        add(&mut watches, 1, 0, 8);
+        add(&mut watches, 2, 1, 0);
+        add(&mut watches, 3, 2, 8);
+        (3..100).for_each(|number| add(&mut watches, 3, number, 1));
+        add(&mut watches, 3, 100, 7);
 
         let order: Vec<u64> = std::iter::from_fn(|| watches.take_next(Lsn(9))).map(|id| id.number).collect();
-        assert_eq!((&order[..4], order.len()), (&[100, 99, 200, 98][..], 201));
+        assert_eq!((&order[..4], order.len()), (&[0, 2, 1, 100][..], 101));
     }
 }

@@ -144,8 +144,8 @@ pub(super) fn remove(
 }
 
 impl Snapshot {
-    /// Returns the rows of `partition` that changed after `after`, in order: at least one, at most
-    /// `rows_max`, up to the row with which the page has `bytes_max` bytes of objects.
+    /// Returns the rows of `partition` that changed after `after`, in order: at most `rows_max`, up to the
+    /// row with which `bytes_max` bytes of objects were read. An unfinished page can be empty.
     pub(in crate::storage) fn feed(
         &self,
         partition: Partition,
@@ -172,7 +172,8 @@ impl Snapshot {
                 continue;
             };
             match self.listed(row, lsn)? {
-                FeedListing::Stale => {}
+                // The row was read all the same, and a long row can have many outdated entries.
+                FeedListing::Stale { row_bytes } => bytes += row_bytes,
                 FeedListing::Row(row) => {
                     bytes += row.object.len();
                     page.rows.push(row);
@@ -230,7 +231,7 @@ impl Snapshot {
         let value = self.rows.get(key.as_bytes()).map_err(failed)?;
         let row = value.as_ref().and_then(|value| Row::decode(key.as_bytes(), value.value()));
         Ok(match row {
-            Some(row) if row.lsn != lsn => FeedListing::Stale,
+            Some(row) if row.lsn != lsn => FeedListing::Stale { row_bytes: row.object.len() },
             Some(row) if !row.partial => {
                 FeedListing::Row(FeedRow { object: Bytes::copy_from_slice(row.object), lsn, key })
             }
@@ -242,7 +243,7 @@ impl Snapshot {
 }
 
 enum FeedListing {
-    Stale,
+    Stale { row_bytes: usize },
     Row(FeedRow),
     Damaged(RowKey),
 }
