@@ -15,6 +15,7 @@ use axum::extract::ws::{Message, WebSocket};
 use bytes::{Buf, Bytes};
 use futures_util::{Sink, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::task::coop;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 pub(super) struct Messages {
@@ -35,7 +36,11 @@ impl Messages {
 
     /// Returns the bytes of the next message; `None` at the end of the stream.
     fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Option<Bytes>>> {
-        while let Poll::Ready(message) = Pin::new(&mut self.socket).poll_next(cx) {
+        loop {
+            // One read of the socket can bring thousands of empty messages. Other tasks must run between them.
+            let turn = ready!(coop::poll_proceed(cx));
+            let message = ready!(Pin::new(&mut self.socket).poll_next(cx));
+            turn.made_progress();
             self.is_heard = true;
             match message.transpose().map_err(io::Error::other)? {
                 Some(Message::Binary(bytes)) => return Poll::Ready(Ok(Some(bytes))),
@@ -47,7 +52,6 @@ impl Messages {
                 None => return Poll::Ready(Ok(None)),
             }
         }
-        Poll::Pending
     }
 
     /// Sends a ping at every beat, and fails if nothing has arrived since the beat before.

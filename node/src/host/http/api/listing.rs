@@ -15,7 +15,6 @@ use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::stream::unfold;
-use serde::Serialize;
 use shoal_client::watching::{WatchEvent, Watching};
 use shoal_protocol::address::{KeyspaceName, Place, decode_part};
 use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest, KeyspaceInfo, Page, Row, Scan, ScanScope};
@@ -32,14 +31,6 @@ use super::{JSON, Problem};
 use crate::documents::is_weak;
 use crate::host::clock::wall_time;
 use crate::host::record::{self, Whole};
-
-#[derive(Serialize)]
-struct PageDocument<'a> {
-    rows: Vec<Whole<'a>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    cursor: Option<String>,
-    complete: bool,
-}
 
 /// Answers a request whose path ends with `/`: the path names a collection or a keyspace.
 pub(super) async fn show(caller: HttpCaller, uri: &Uri, headers: &HeaderMap) -> Result<Response, Problem> {
@@ -146,22 +137,40 @@ async fn scan(
 }
 
 async fn answer(caller: &HttpCaller, conflict: Conflict, page: Page) -> Result<Response, Problem> {
-    let text = caller.beside(bytes(&page.rows), move || write(conflict, page)).await??;
+    let mut records = Vec::new();
+    for rows in pieces(page.rows, |row| row.object.len()) {
+        let bytes = rows.iter().map(|row| row.object.len()).sum();
+        let write = move || rows.iter().map(|row| record_of(row, &view(conflict, row)?)).collect::<Result<Vec<_>, _>>();
+        records.extend(caller.beside(bytes, write).await??);
+    }
+    let cursor = page.cursor.map(|cursor| format!(r#""cursor":"{}","#, URL_SAFE_NO_PAD.encode(cursor)));
+    let text =
+        format!(r#"{{"rows":[{}],{}"complete":{}}}"#, records.join(","), cursor.unwrap_or_default(), page.complete);
     Ok(([(CONTENT_TYPE, JSON)], text).into_response())
 }
 
-fn bytes<'a>(rows: impl IntoIterator<Item = &'a Row>) -> usize {
-    rows.into_iter().map(|row| row.object.len()).sum()
+/// Splits items into pieces that end with the item that fills `PIECE_BYTES`. Other clients get their turn between two
+/// pieces; a whole page of nested maps takes seconds.
+fn pieces<T>(items: Vec<T>, bytes_of: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
+    let mut pieces: Vec<Vec<T>> = Vec::new();
+    let mut bytes = 0;
+    for item in items {
+        let more = bytes_of(&item);
+        match pieces.last_mut().filter(|_| bytes < PIECE_BYTES) {
+            Some(piece) => piece.push(item),
+            None => {
+                bytes = 0;
+                pieces.push(vec![item]);
+            }
+        }
+        bytes += more;
+    }
+    pieces
 }
 
-fn write(conflict: Conflict, page: Page) -> Result<String, Problem> {
-    let views = page.rows.iter().map(|row| view(conflict, row)).collect::<Result<Vec<_>, _>>()?;
-    let whole = |(row, view): (&Row, _)| {
-        Whole::new(&row.collection, &row.key, view, row.context.as_ref().map(ToString::to_string))
-    };
-    let rows = page.rows.iter().zip(&views).map(whole).collect();
-    let cursor = page.cursor.map(|cursor| URL_SAFE_NO_PAD.encode(cursor));
-    serde_json::to_string(&PageDocument { rows, cursor, complete: page.complete }).map_err(Problem::damaged)
+fn record_of(row: &Row, view: &View) -> Result<String, Problem> {
+    let whole = Whole::new(&row.collection, &row.key, view, row.context.as_ref().map(ToString::to_string));
+    serde_json::to_string(&whole).map_err(Problem::damaged)
 }
 
 /// Returns the visible content of a row; `Absent` for a row that came without its object.
@@ -208,12 +217,9 @@ async fn watch(
         }
         let told = match answer.ok().and_then(|answer| watching.answered(answer)) {
             Some(events) => {
-                let conflict = info.spec.conflict;
                 let id = URL_SAFE_NO_PAD.encode(codec::encode(&watching));
-                let changed =
-                    |event: &WatchEvent| if let WatchEvent::Changed(row) = event { row.object.len() } else { 0 };
-                let bytes_count = events.iter().map(changed).sum();
-                caller.beside(bytes_count, move || format_events(conflict, &id, events)).await.unwrap_or_default()
+                // If the events cannot be written, the stream ends, and the client asks for them again.
+                write_events(&caller, info.spec.conflict, id, events).await.ok()?
             }
             None => {
                 // No answer can be given now, so ask again a little later.
@@ -234,8 +240,25 @@ async fn watch(
     Ok((headers, Body::from_stream(events)).into_response())
 }
 
-/// Writes events as text. `id` says where to continue after them.
-fn format_events(conflict: Conflict, id: &str, events: Vec<WatchEvent>) -> String {
+/// Writes events as text, piece by piece. `id` says where to continue after them.
+async fn write_events(
+    caller: &HttpCaller,
+    conflict: Conflict,
+    id: String,
+    events: Vec<WatchEvent>,
+) -> Result<String, Problem> {
+    let bytes_of = |event: &WatchEvent| if let WatchEvent::Changed(row) = event { row.object.len() } else { 0 };
+    let mut pieces = pieces(events, bytes_of).into_iter().peekable();
+    let mut text = String::new();
+    while let Some(events) = pieces.next() {
+        let bytes = events.iter().map(bytes_of).sum();
+        let id = pieces.peek().is_none().then(|| id.clone());
+        text += &caller.beside(bytes, move || format_events(conflict, id.as_deref(), events)).await?;
+    }
+    Ok(text)
+}
+
+fn format_events(conflict: Conflict, id: Option<&str>, events: Vec<WatchEvent>) -> String {
     let last = events.len().saturating_sub(1);
     let mut told = String::new();
     for (at, event) in events.into_iter().enumerate() {
@@ -244,18 +267,14 @@ fn format_events(conflict: Conflict, id: &str, events: Vec<WatchEvent>) -> Strin
             WatchEvent::Restarted => ("restarted", "{}".to_owned()),
             WatchEvent::Changed(row) => match view(conflict, &row) {
                 Ok(View::Absent) => ("deleted", record::deleted(&row.collection, &row.key).unwrap_or_default()),
-                Ok(view) => {
-                    let whole =
-                        Whole::new(&row.collection, &row.key, &view, row.context.as_ref().map(ToString::to_string));
-                    ("changed", serde_json::to_string(&whole).unwrap_or_default())
-                }
+                Ok(view) => ("changed", record_of(&row, &view).unwrap_or_default()),
                 // A row that cannot be decoded is skipped, so that it does not end the stream.
                 Err(_) => continue,
             },
         };
 
         // Only the last event has the id: a client that has missed some of these events gets all of them again.
-        let id = if at == last { format!("id: {id}\n") } else { String::new() };
+        let id = id.filter(|_| at == last).map(|id| format!("id: {id}\n")).unwrap_or_default();
         told += &format!("event: {name}\n{id}data: {data}\n\n");
     }
     told
@@ -267,7 +286,20 @@ const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 const ROWS_COUNT: u32 = 100;
 /// Bytes of objects after which a page of a whole keyspace ends. Pages of a collection have the same limit.
 const PAGE_BYTES_MAX: usize = 4 << 20;
+/// Bytes of objects after which a piece of a page ends. Nested maps of this size take about 20 ms.
+const PIECE_BYTES: usize = 32 << 10;
 /// How long to wait for a change before a comment is sent, in ms.
 const WAIT_MS: u32 = 15_000;
 /// Pause after an error, before the next request.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_is_written_in_pieces_that_keep_its_order() {
+        let sizes = vec![1, PIECE_BYTES, 3 * PIECE_BYTES, 2, 3];
+        assert_eq!(pieces(sizes, |size| *size), [vec![1, PIECE_BYTES], vec![3 * PIECE_BYTES], vec![2, 3]]);
+    }
+}
