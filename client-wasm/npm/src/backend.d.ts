@@ -4,7 +4,7 @@
  *
  * ```js
  * const key = new SigningKey(process.env.SHOAL_SIGNING_KEY);
- * app.get('/token', (request, answer) => answer.send(key.sign(request.user, [`write:app/user:${request.user}`])));
+ * app.get('/token', (request, answer) => answer.send(key.sign(request.user, [grant`write:app/user:${request.user}`])));
  * ```
  *
  * The page then connects with `connect({ account: user, token: () => fetch('/token').then((answer) => answer.text()) })`.
@@ -20,3 +20,11 @@ export class SigningKey {
    */
   sign(user: string, grants: string[], options?: { lifetime?: number; audience?: string }): string;
 }
+
+/**
+ * A template tag that puts names into a grant: grant`write:app/user:${name}`. Use it for every name that a user has
+ * chosen. Grants are percent-encoded, so in a plain template the user `%61da` would get the collection of `ada`.
+ *
+ * Throws a `TypeError` if a name is empty or contains `:`, `/` or `*`. The grant of `ada` also covers `ada:x`.
+ */
+export function grant(texts: TemplateStringsArray, ...names: string[]): string;

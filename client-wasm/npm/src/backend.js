@@ -5,6 +5,16 @@ import { createPrivateKey, sign } from 'node:crypto';
 
 const encode = (part) => Buffer.from(JSON.stringify(part)).toString('base64url');
 
+export function grant(texts, ...names) {
+  return texts.reduce((before, text, at) => {
+    const name = names[at - 1];
+    if (typeof name !== 'string' || !/^[^:/*]+$/.test(name)) {
+      throw new TypeError(`invalid name in a grant: ${JSON.stringify(name)}; expected a text without ":", "/" and "*"`);
+    }
+    return before + encodeURIComponent(name) + text;
+  });
+}
+
 export class SigningKey {
   #key;
   #id;

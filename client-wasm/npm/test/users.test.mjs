@@ -5,7 +5,7 @@ import assert from 'node:assert/strict';
 import { createServer } from 'node:http';
 import { rmSync } from 'node:fs';
 import { after, before, test } from 'node:test';
-import { SigningKey } from '../dist/backend.js';
+import { SigningKey, grant } from '../dist/backend.js';
 import { Cluster, browser, until } from './cluster.mjs';
 
 let cluster;
@@ -19,7 +19,7 @@ before(async () => {
   backend = createServer(({ url }, answer) => {
     const user = new URL(url, 'http://localhost').searchParams.get('user');
     answer.setHeader('access-control-allow-origin', '*');
-    answer.end(key.sign(user, [`write:app/user:${user}`], { lifetime: 3 }));
+    answer.end(key.sign(user, [grant`write:app/user:${user}`], { lifetime: 3 }));
   });
   await new Promise((done) => backend.listen(0, '127.0.0.1', done));
 });
@@ -118,4 +118,9 @@ test('a page whose token was revoked fetches another one, and gets all later cha
     await cluster.run(['put', 'app/news/last', JSON.stringify(text)]);
     await until(page, () => news.register('last').value, text);
   }
+});
+
+test('a name in a grant cannot stand for another user', () => {
+  assert.equal(grant`write:app/user:${'%61da'}`, 'write:app/user:%2561da');
+  for (const name of ['ada:x', 'ada/x', '*', '', undefined]) assert.throws(() => grant`write:app/user:${name}`, TypeError);
 });
