@@ -334,13 +334,15 @@ impl World {
         self.trace.note(TraceEvent { at: self.now, endpoint, kind, bytes }, text);
     }
 
-    /// Checks all nodes: none may owe an overdue answer, and all must name the same first layout.
+    /// Checks all nodes: none may owe an overdue answer, and all originals must name the same first layout.
     pub fn inspect(&mut self) {
         for node in 0..self.hosts.len() {
             let Some(process) = &self.hosts[node].process else { continue };
             let is_still = self.hosts[node].still_until >= self.now;
             let overdue = if is_still { 0 } else { process.clients.overdue(self.now) };
-            let formed = process.node.founding();
+            // Second processes with empty disks that meet each other before any original form a cluster of their own.
+            // No original may ever belong to it (decision 40).
+            let formed = process.node.founding().filter(|_| node < self.profile.machines());
             if overdue > 0 {
                 self.find("one answer by the deadline", format!("node {node} owes {overdue} answers"));
             }
