@@ -5,7 +5,7 @@
 //! The value is the sum of `(max(p, pr) - pr) - (max(n, nr) - nr)` over all cells. So a reset removes exactly the
 //! part that its client saw, and concurrent additions stay.
 //! Source: docs/design/data-model.md#types.
-//! The cells of ended actors become one cell; see `sum`.
+//! The cells of ended actors are summed; see `sum`.
 //! Invariant: no cell is all zero. The encoding also has an epoch and a base, which are always 0 and empty.
 
 mod sum;
@@ -114,8 +114,8 @@ impl Counter {
 
     /// Returns how many of the cells that are here are live after a merge of `delta`.
     pub(crate) fn live_count_after(&self, delta: &Self) -> usize {
-        if self.sum().is_some() || delta.sum().is_some() {
-            return self.merged_around_sum(&delta.resets()).live_count;
+        if self.summed_through().or(delta.summed_through()).is_some() {
+            return self.merged_around_sums(&delta.resets()).live_count;
         }
         delta.iter().fold(self.live_count, |count, (actor, change)| {
             let Some(mut cell) = self.cells.get(&actor).copied() else { return count };
@@ -160,9 +160,11 @@ impl Counter {
         Self::from_cells(actors.map(|actor| (actor, self.cell(actor))))
     }
 
-    /// The cell of `actor`, and of all others what was removed.
+    /// Returns the cell of `actor`, and the resets of all others. A live sum is left out: without its totals, it would
+    /// replace the cells of a replica that has not summed them yet.
     pub(crate) fn retold(&self, actor: Actor) -> Self {
-        Self::from_cells(self.iter().map(|(by, cell)| {
+        let cells = self.iter().filter(|(by, cell)| by.summed_days().is_none() || !cell.is_live());
+        Self::from_cells(cells.map(|(by, cell)| {
             let removed = Cell { pr: cell.pr, nr: cell.nr, ..Cell::default() };
             (by, if by == actor { *cell } else { removed })
         }))
@@ -188,7 +190,7 @@ impl Counter {
 
     pub(crate) fn merge(&mut self, other: &Self, join: &mut Join<'_>) {
         if self.meets_sum(other) {
-            let merged = self.merged_around_sum(other);
+            let merged = self.merged_around_sums(other);
             join.change(self.weight(), merged.weight());
             *self = merged;
             return;

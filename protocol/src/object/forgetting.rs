@@ -112,10 +112,8 @@ impl Object {
         if self.has_ended_cells(horizon) {
             self.change_counters(&current.body, &|counter, known| {
                 // The answer may be from replicas that have not summed these cells yet.
-                let is_later_sum = |actor: Actor| {
-                    let mut parts = known.iter().filter(|(part, _)| part.has_ended_by(actor.last_day()));
-                    actor.summed_days().is_some() && parts.next().is_some()
-                };
+                let parts = known.ended_by(horizon);
+                let is_later_sum = |actor: Actor| actor.summed_days().is_some() && parts.overlap(actor);
                 counter.only(|actor, _| !actor.has_ended_by(horizon) || known.contains(actor) || is_later_sum(actor))
             });
         }
@@ -216,9 +214,9 @@ fn resets_unknown_cell(current: &Body, delta: &Body) -> bool {
 /// floor of `whole` count only for their resets, and only if it has a sum to apply them to. A sum that is completely reset
 /// stays until a higher floor comes, because a replica that has missed the reset may still need its amount.
 fn above_floor(counter: &Counter, own_floor: Day, whole: &Counter, floor: Day) -> Counter {
-    let is_in_sum = |actor: Actor| whole.sum().is_some_and(|sum| actor.has_ended_by(sum.through));
+    let sums = whole.sums();
     let is_needed = |actor: Actor, cell: &Cell| own_floor >= floor && actor.summed_days().is_some() && !cell.is_live();
-    counter.only(|actor, cell| !actor.has_ended_by(floor) || is_in_sum(actor) || is_needed(actor, cell))
+    counter.only(|actor, cell| !actor.has_ended_by(floor) || sums.overlap(actor) || is_needed(actor, cell))
 }
 
 /// Removes the emptied values that can hide nothing any more: every session that was granted before them has ended.

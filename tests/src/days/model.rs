@@ -100,7 +100,7 @@ impl Model {
 
     /// Lets all actors end, and all replicas forget them. Returns whether the replicas are equal.
     fn rest(&mut self) -> bool {
-        self.calendar.today = self.calendar.today.plus(Actor::BIND_DAYS + Actor::REPEAT_DAYS + 1);
+        self.calendar.today = self.calendar.today.plus(Actor::BIND_DAYS + Actor::REPEAT_DAYS + 2);
         self.compare_all(&[0, 1, 2]);
         self.settle(&[0, 1, 2]);
         (0..3).for_each(|replica| self.forget(replica));

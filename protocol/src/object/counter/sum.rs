@@ -1,106 +1,165 @@
-//! The sum of a counter: one cell in the place of the cells of all actors that have ended.
+//! The sums of a counter: one cell in the place of the cells of many actors that have ended.
 //!
-//! Shape: the cell's actor is `Actor::sum(since, through)`, with the earliest and the latest last day of the actors in it.
-//! A counter with such a cell has all additions of the actors that ended by `through`. So the later of two sums replaces the
-//! earlier one and the cells that it contains, and takes only their resets.
-//! A sum that is completely reset is dropped, and the next one has a later `since`. Totals are compared only between sums
-//! with the same `since`.
+//! Shape: a sum's actor is `Actor::sum(since, through)`, with the earliest and the latest last day of the actors in it. A sum
+//! covers a run of days without a gap, so all replicas begin their sums on the same days, and can compare the totals.
+//! A sum has all additions of the actors that ended on its days. So the later of two sums that overlap replaces
+//! the earlier one and the cells that it contains, and takes only their resets.
+//! A sum that is completely reset is dropped when its run has ended.
 //! Source: docs/design/forgetting.md#counters.
 //! Invariant: a sum never grows in a merge. Resets of a part of a sum are combined by taking the greater one.
+
+use std::cmp::Reverse;
 
 use super::{Cell, Counter};
 use crate::id::Actor;
 use crate::sorted::SortedMap;
 use crate::time::Day;
 
-/// A sum with its days.
+/// A cell with the first and the last day on which its actors have ended.
 #[derive(Clone, Copy)]
-pub(crate) struct Sum {
+struct Span {
     since: Day,
-    pub(crate) through: Day,
+    through: Day,
+    is_sum: bool,
     cell: Cell,
 }
 
+/// Cells of one counter, in the order of `through`.
+pub(crate) struct Spans(Vec<Span>);
+
 impl Counter {
-    pub(crate) fn sum(&self) -> Option<Sum> {
-        let (actor, cell) = self.cells.last_up_to(&Actor::sum(Day(u16::MAX), Day(u16::MAX)))?;
-        actor.summed_days().map(|(since, through)| Sum { since, through, cell: *cell })
+    /// Returns the last day that a sum covers.
+    pub(super) fn summed_through(&self) -> Option<Day> {
+        let (actor, _) = self.cells.last_up_to(&Actor::sum(Day(u16::MAX), Day(u16::MAX)))?;
+        actor.summed_days().map(|(_, through)| through)
+    }
+
+    pub(crate) fn sums(&self) -> Spans {
+        self.spans(|actor| actor.summed_days().is_some())
+    }
+
+    /// Returns the cells of the actors that have ended by `day`, and the sums of such cells.
+    pub(crate) fn ended_by(&self, day: Day) -> Spans {
+        self.spans(|actor| actor.has_ended_by(day))
     }
 
     /// Returns the counter of a replica that has all additions of the actors that ended by `day`, once it has summed them.
     pub(crate) fn forgotten(&self, day: Day) -> Self {
-        let is_void_sum = |actor: Actor, cell: &Cell| actor.summed_days().is_some() && !cell.is_live();
-        let parts = self.only(|actor, cell| !is_void_sum(actor, cell));
-        // An earlier reset without a total has come after its additions were dropped. It must not bring their days back.
-        let first_day = |actor: Actor| actor.summed_days().map_or(actor.last_day(), |(since, _)| since);
-        let since = parts.iter().filter(|(_, cell)| cell.p > 0 || cell.n > 0).map(|(actor, _)| first_day(actor)).min();
-        let parts =
-            parts.only(|actor, _| !actor.has_ended_by(day) || since.is_some_and(|since| actor.last_day() >= since));
-        parts.summed(day).only(|actor, cell| !is_void_sum(actor, cell))
+        let mut sums = self.ended_by(day).runs();
+        // Another replica may add the next day to a sum that ends on `day`.
+        sums.retain(|sum| sum.cell.is_live() || sum.through == day);
+        let oldest = sums.drain(..sums.len().saturating_sub(SUMS_MAX - 1)).reduce(Span::plus);
+        self.with_sums(oldest.into_iter().chain(sums), day)
     }
 
-    /// Returns the counter with one sum for the actors that have ended by `day`.
+    /// Returns the counter with sums for the actors that have ended by `day`.
     pub(crate) fn summed(&self, day: Day) -> Self {
-        let mut sum = Sum { since: Day(u16::MAX), through: Day::NONE, cell: Cell::default() };
-        for (actor, cell) in self.iter().filter(|(actor, _)| actor.has_ended_by(day)) {
-            let (since, through) = actor.summed_days().unwrap_or((actor.last_day(), actor.last_day()));
-            sum = Sum { since: sum.since.min(since), through: sum.through.max(through), cell: sum.cell.plus(cell) };
-        }
-        let others = self.iter().filter(|(actor, _)| !actor.has_ended_by(day)).map(|(actor, cell)| (actor, *cell));
-        Self::from_cells(others.chain((!sum.cell.is_zero()).then(|| sum.entry())))
+        self.with_sums(self.ended_by(day).runs(), day)
     }
 
-    /// Returns whether a merge of `other` changes a sum, or brings cells that a sum contains.
+    /// Returns whether a merge of `other` changes a sum, or brings cells that a sum may contain.
     pub(super) fn meets_sum(&self, other: &Self) -> bool {
-        let is_in = |sum: Sum| other.cells.keys().any(|actor| actor.has_ended_by(sum.through));
-        !other.is_empty() && (other.sum().is_some() || self.sum().is_some_and(is_in))
+        let is_in = |through: Day| other.cells.keys().any(|actor| actor.has_ended_by(through));
+        !other.is_empty() && (other.summed_through().is_some() || self.summed_through().is_some_and(is_in))
     }
 
     /// Returns the merge of two counters, of which at least one has a sum.
-    pub(super) fn merged_around_sum(&self, other: &Self) -> Self {
-        let order = |counter: &Self| counter.sum().map(|sum| (sum.through, sum.since));
-        let (later, earlier) = if order(self) >= order(other) { (self, other) } else { (other, self) };
-        let Some(mut sum) = later.sum() else { return self.clone() };
-        sum.take_resets(earlier);
+    pub(super) fn merged_around_sums(&self, other: &Self) -> Self {
+        let through = self.summed_through().max(other.summed_through()).unwrap_or_default();
+        let (mine, theirs) = (self.ended_by(through), other.ended_by(through));
+        let own_sums = self.sums().0.into_iter().map(|sum| (sum, &theirs));
+        let mut candidates: Vec<_> = own_sums.chain(other.sums().0.into_iter().map(|sum| (sum, &mine))).collect();
+        candidates.sort_by_key(|(sum, _)| (Reverse(sum.through), sum.since));
 
+        let mut sums: Vec<Span> = Vec::new();
+        for (sum, other_side) in candidates {
+            if sums.last().is_none_or(|later| sum.through < later.since) {
+                sums.push(sum.with_resets_of(other_side.ending_in(&sum)));
+            }
+        }
+
+        let sums = Spans(sums.into_iter().rev().collect());
         let mut cells = SortedMap::<Actor, Cell>::new();
-        for (actor, cell) in self.iter().chain(other.iter()).filter(|(actor, _)| !actor.has_ended_by(sum.through)) {
+        for (actor, cell) in self.iter().chain(other.iter()).filter(|(actor, _)| !sums.overlap(*actor)) {
             cells.or_default(&actor).join(cell);
         }
-        Self::from_cells(cells.into_iter().chain([sum.entry()]))
+        Self::from_cells(cells.into_iter().chain(sums.0.into_iter().map(Span::into_sum)))
+    }
+
+    fn spans(&self, select: impl Fn(Actor) -> bool) -> Spans {
+        let selected = self.iter().filter(|(actor, _)| select(*actor));
+        let mut spans: Vec<Span> = selected.map(|(actor, cell)| Span::of(actor, *cell)).collect();
+        spans.sort_by_key(|span| span.through);
+        Spans(spans)
+    }
+
+    /// Replaces the cells of the actors that have ended by `day`.
+    fn with_sums(&self, sums: impl IntoIterator<Item = Span>, day: Day) -> Self {
+        let others = self.iter().filter(|(actor, _)| !actor.has_ended_by(day)).map(|(actor, cell)| (actor, *cell));
+        Self::from_cells(others.chain(sums.into_iter().map(Span::into_sum)))
     }
 }
 
-impl Sum {
-    fn entry(&self) -> (Actor, Cell) {
+impl Spans {
+    /// Returns whether one of these cells shares a day with the cell of `actor`.
+    pub(crate) fn overlap(&self, actor: Actor) -> bool {
+        let asked = Span::of(actor, Cell::default());
+        let next = self.0.get(self.0.partition_point(|span| span.through < asked.since));
+        next.is_some_and(|span| span.since <= asked.through)
+    }
+
+    /// Returns the cells whose last day is one of the days of `sum`.
+    fn ending_in(&self, sum: &Span) -> &[Span] {
+        let rest = &self.0[self.0.partition_point(|span| span.through < sum.since)..];
+        &rest[..rest.partition_point(|span| span.through <= sum.through)]
+    }
+
+    /// Returns one sum for each run of days.
+    fn runs(mut self) -> Vec<Span> {
+        self.0.sort_by_key(|span| span.since);
+        let mut sums: Vec<Span> = Vec::new();
+        for span in self.0 {
+            let empty = Span { cell: Cell::default(), ..span };
+            let sum = sums.pop_if(|sum| span.since <= sum.through.plus(1)).unwrap_or(empty);
+            sums.push(sum.plus(span));
+        }
+        sums
+    }
+}
+
+impl Span {
+    fn of(actor: Actor, cell: Cell) -> Self {
+        let (since, through) = actor.summed_days().unwrap_or((actor.last_day(), actor.last_day()));
+        Self { since: since.min(through), through, is_sum: actor.summed_days().is_some(), cell }
+    }
+
+    fn into_sum(self) -> (Actor, Cell) {
         (Actor::sum(self.since, self.through), self.cell)
     }
 
-    /// Applies the resets of a counter whose sum, if it has one, is not later than this one.
-    fn take_resets(&mut self, other: &Counter) {
+    fn plus(self, other: Self) -> Self {
+        let (since, through) = (self.since.min(other.since), self.through.max(other.through));
+        Self { since, through, is_sum: true, cell: self.cell.plus(&other.cell) }
+    }
+
+    /// Returns this sum with the resets of `parts`, the cells that another counter has for its days.
+    fn with_resets_of(mut self, parts: &[Self]) -> Self {
+        let last_sum = parts.iter().find(|part| part.is_sum && part.through == self.through);
+        if let Some(same) = last_sum.filter(|sum| sum.since == self.since) {
+            self.cell.join(&same.cell);
+            return self;
+        }
+
         let Cell { p, n, pr, nr } = self.cell.plus(&Cell::default());
-        let seen = match other.sum() {
-            Some(same) if (same.since, same.through) == (self.since, self.through) => {
-                return self.cell.join(&same.cell);
-            }
-            // Both have the same additions that are not reset, so what is left of them can be compared.
-            Some(Sum { through, cell, .. }) if through == self.through => {
-                let left = |total: u64, reset: u64| total.saturating_sub(reset);
-                Cell { pr: left(p, left(cell.p, cell.pr)), nr: left(n, left(cell.n, cell.nr)), ..Cell::default() }
-            }
-            Some(_) | None => {
-                let is_inside = |actor: &Actor| match actor.summed_days() {
-                    Some((since, _)) => since == self.since,
-                    None => (self.since..=self.through).contains(&actor.last_day()),
-                };
-                other
-                    .iter()
-                    .filter(|(actor, _)| is_inside(actor))
-                    .fold(Cell::default(), |all, (_, cell)| all.plus(cell))
-            }
-        };
-        self.cell.pr = pr.max(seen.pr.min(p));
-        self.cell.nr = nr.max(seen.nr.min(n));
+        let inside = parts.iter().filter(|part| part.since >= self.since);
+        let mut seen = inside.fold(Cell::default(), |all, part| all.plus(&part.cell));
+        if last_sum.is_some() {
+            // Both have all additions of these days, but the other counter may have dropped some that are reset.
+            (seen.pr, seen.nr) =
+                (p.saturating_sub(seen.p.saturating_sub(seen.pr)), n.saturating_sub(seen.n.saturating_sub(seen.nr)));
+        }
+        (self.cell.pr, self.cell.nr) = (pr.max(seen.pr.min(p)), nr.max(seen.nr.min(n)));
+        self
     }
 }
 
@@ -119,6 +178,9 @@ impl Cell {
         Self { p, n, pr, nr }
     }
 }
+
+/// Most sums of one counter. The first one takes in the runs that exceed this number.
+const SUMS_MAX: usize = 16;
 
 #[cfg(test)]
 mod tests {
@@ -140,6 +202,32 @@ mod tests {
         let old = Counter::from_cells([cell(2, 50, 0, 50)].into_iter()).summed(Day(2));
         let new = Counter::from_cells([cell(2, 0, 0, 50), cell(9, 7, 0, 0)].into_iter()).forgotten(Day(9));
         let reset_more = Counter::from_cells([cell(2, 50, 0, 50), cell(3, 6, 0, 6)].into_iter()).summed(Day(3));
-        assert_eq!([old, reset_more].map(|old| new.merged_around_sum(&old).value()), [7, 7]);
+        assert_eq!([old, reset_more].map(|old| new.merged_around_sums(&old).value()), [7, 7]);
+    }
+
+    #[test]
+    fn a_reset_is_exact_if_its_replica_has_dropped_cells_that_another_one_has_summed() {
+        for gap in [1, 2] {
+            let (read, later) = (cell(2 + gap, 7, 0, 0), cell(3 + gap, 100, 0, 0));
+            let reset = Counter::from_cells([cell(2, 5, 0, 5), read].into_iter()).forgotten(Day(2)).floors();
+            let other = Counter::from_cells([cell(2, 5, 0, 5), read, later].into_iter()).forgotten(Day(9));
+            assert_eq!(other.merged_around_sums(&reset).value(), 100);
+        }
+    }
+
+    #[test]
+    fn a_repeated_write_does_not_replace_cells_by_the_reset_part_of_a_sum() {
+        let cells = Counter::from_cells([cell(2, 5, 0, 5), cell(3, 7, 0, 0)].into_iter());
+        let repeated = cells.forgotten(Day(3)).retold(cell(9, 0, 0, 0).0);
+        assert_eq!(repeated.sums().0.len(), 0);
+    }
+
+    #[test]
+    fn a_counter_that_is_used_now_and_then_does_not_grow() {
+        let all = Counter::from_cells((1..=100).map(|week| cell(7 * week, 3, 0, 0)));
+        let (early, late) = (all.forgotten(Day(350)), all.forgotten(Day(700)));
+        assert_eq!((late.len(), late.value()), (SUMS_MAX, 300));
+        assert_eq!(early.forgotten(Day(700)), late);
+        assert_eq!([early.merged_around_sums(&late), late.merged_around_sums(&early)], [late.clone(), late]);
     }
 }
