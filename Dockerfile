@@ -11,9 +11,6 @@ RUN groupadd -g 10001 shoal && \
     install -d -o shoal -g shoal -m 700 /var/lib/shoal /secret
 USER 10001:10001
 ENV SHOAL_DATA_DIR=/var/lib/shoal SHOAL_SECRET_FILE=/secret/cluster SHOAL_WEB_DIR=/usr/local/share/shoal/web
-# glibc keeps more freed memory for reuse (saves a tenth of the CPU time), and all threads share one heap (saves
-# a sixth of the memory).
-ENV GLIBC_TUNABLES=glibc.malloc.tcache_count=100:glibc.malloc.arena_max=1
 # Commands in the container store their sessions outside of the data volume, because that may be restored to an
 # older state.
 ENV XDG_STATE_HOME=/tmp

@@ -10,8 +10,6 @@ import sys
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 WAIT_SECONDS = 60
-# The same settings as in the container image and the systemd service.
-ALLOCATOR = {"GLIBC_TUNABLES": "glibc.malloc.tcache_count=100:glibc.malloc.arena_max=1"}
 
 
 def fail(message):
@@ -63,9 +61,7 @@ class Servers:
         )
         log = open(self.directory / f"{name}.log", "ab")
         command = [*self.under, self.binary, "server", "--config", config.name]
-        self.processes[index] = subprocess.Popen(
-            command, cwd=self.directory, env={**os.environ, **ALLOCATOR}, stdout=log, stderr=log, stdin=subprocess.DEVNULL
-        )
+        self.processes[index] = subprocess.Popen(command, cwd=self.directory, stdout=log, stderr=log, stdin=subprocess.DEVNULL)
 
     def start_all(self):
         for index in range(self.count):

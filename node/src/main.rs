@@ -1,15 +1,24 @@
-//! The `shoal` binary. It only sets the allocator of the process, which counts allocations for `shoal status`
-//! and `shoal bench`; all other code is in `shoal_node::cli`.
+//! The `shoal` binary. It only sets the allocator of the process; all other code is in `shoal_node::cli`.
+//!
+//! Source: docs/decisions/0049-freed-memory-goes-back.md.
 
-use std::alloc::System;
 use std::process::ExitCode;
 
-use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
+use tikv_jemalloc_ctl::{Access, AsName, epoch};
+use tikv_jemallocator::Jemalloc;
 
 #[global_allocator]
-static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+static ALLOCATOR: Jemalloc = Jemalloc;
 
 fn main() -> ExitCode {
-    shoal_node::host::count_allocations_with(|| ALLOCATOR.stats().allocations as u64);
+    shoal_node::host::count_allocations_with(allocations_count);
     shoal_node::cli::main()
+}
+
+/// Returns how many allocations the process has made. A thread reports its latest ones a little later.
+fn allocations_count() -> u64 {
+    // Arena 4096 stands for all arenas.
+    let names = ["stats.arenas.4096.small.nrequests\0", "stats.arenas.4096.large.nrequests\0"];
+    let count = |name: &str| epoch::advance().and_then(|_| Access::<u64>::read(name.name())).unwrap_or(0);
+    names.into_iter().map(count).sum()
 }

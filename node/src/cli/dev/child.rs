@@ -79,9 +79,6 @@ impl Child {
                 command.env_remove(name);
             }
         }
-        if std::env::var_os(ALLOCATOR.0).is_none() {
-            command.env(ALLOCATOR.0, ALLOCATOR.1);
-        }
         command.args(&self.arguments).stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
         #[cfg(unix)]
         command.process_group(0);
@@ -138,7 +135,3 @@ impl Child {
         Err(Failure::new(ENDED, format!("{} has ended with {status}; see {}", self.name, self.log.display())))
     }
 }
-
-/// Keeping freed memory for later requests saves a tenth of the CPU time, and one heap for all threads saves
-/// a sixth of the memory (docs/decisions/0036). The server packages use the same settings.
-const ALLOCATOR: (&str, &str) = ("GLIBC_TUNABLES", "glibc.malloc.tcache_count=100:glibc.malloc.arena_max=1");
