@@ -845,4 +845,23 @@ mod tests {
         assert!(joined.swells_when_encoded() && !whole.swells_when_encoded());
         assert_eq!(merge(&row, &joined), whole);
     }
+
+    #[test]
+    fn removals_and_gaps_do_not_multiply_at_a_replica_that_has_missed_a_write() {
+        let mut seen = Context::default();
+        seen.insert_range(Actor::session(20_000, 1), 0, 1 << 40);
+        let read = Object::of_context(seen);
+        let mut row = Object::default();
+        (1..1_000).for_each(|n| {
+            row.merge_into(&delta(2, n, &Operation::SetRemove { element: Element::Int(n as i64) }, &read))
+        });
+
+        for round in 0..8 {
+            let gaps = (1..=100).map(|n| Dot { actor: Actor::session(20_000, 1), n: 2 * (100 * round + n) });
+            row.merge_into(&Object::of_context(gaps.collect()));
+            row = Object::decode(&row.encode()).unwrap();
+        }
+        assert!(row.weight() < Limits::default().object_bytes_max, "{}", row.weight());
+        assert_eq!(merge(&row, &row).encode(), row.encode());
+    }
 }

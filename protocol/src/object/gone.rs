@@ -100,15 +100,20 @@ impl Gone {
         self.is_light() || self.iter().all(|(_, context)| context.minus_within(seen, &mut splits_max).is_some())
     }
 
-    /// Settles the spots that grow by at most `splits_max` ranges.
+    /// Settles the spots that grow by at most `splits_max` ranges. Drops the spots beyond `RANGES_MAX`.
     fn settle_within(&mut self, seen: &Context, splits_max: usize) {
         self.has_unsplit = false;
+        let mut room = Some(RANGES_MAX);
         self.spots.retain(|_, context| {
-            match context.minus_within(seen, &mut { splits_max }) {
-                Some(unseen) => *context = unseen,
-                None => self.has_unsplit = true,
-            }
-            !context.is_empty()
+            room = room.and_then(|room| {
+                match context.minus_within(seen, &mut splits_max.min(room)) {
+                    Some(unseen) => *context = unseen,
+                    None if splits_max < room => self.has_unsplit = true,
+                    None => return None,
+                }
+                room.checked_sub(context.ranges_count())
+            });
+            room.is_some() && !context.is_empty()
         });
         self.weight = self.iter().map(|(spot, context)| spot.weight(context)).sum();
         self.ranges_count = self.iter().map(|(_, context)| context.ranges_count()).sum();
@@ -239,6 +244,9 @@ const SPLIT_WEIGHT: usize = 512;
 /// Most ranges that a merge adds to one spot by settling it. Deltas that are joined without their row can have any
 /// number of gaps, and each gap would split the range of each spot.
 const SPLITS_MAX: usize = 4;
+/// Most ranges of all spots together, once they are settled. Without this limit, the size of an object could be the product
+/// of its removals and its gaps. Source: docs/design/data-model.md#limits.
+const RANGES_MAX: usize = 128 << 10;
 /// Up to this weight, every merge settles all. Guess: it takes some 10 us.
 const LIGHT_WEIGHT_MAX: usize = 8 << 10;
 /// Above it, all is settled after one merge for each so many bytes. Guess: this adds less than a microsecond to each.
