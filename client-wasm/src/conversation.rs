@@ -101,7 +101,6 @@ struct Call {
 /// The requests that a browser sends, encoded like the `ClientRequest` of this name. The code for all others would
 /// make the module larger.
 #[derive(Debug, Serialize)]
-#[expect(clippy::large_enum_variant, reason = "a request is encoded at once, and most are about data")]
 pub enum BrowserRequest {
     /// Read or write data.
     #[serde(rename = "D")]

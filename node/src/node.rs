@@ -24,6 +24,7 @@ mod input;
 mod leases;
 mod lookups;
 mod membership;
+mod old_clients;
 mod operator;
 mod pauses;
 mod peers;
@@ -282,7 +283,7 @@ impl Node {
             Input::ClientCall { connection, request, caller, call } => {
                 let tag = ClientTag { connection, request };
                 if !caller.features.contains(Features::FORGETTING) {
-                    self.clients.without_floors.insert(connection);
+                    self.clients.old_clients.add(connection);
                 }
                 match self.admit_call(now, &caller, call) {
                     Ok(call) => self.client_call(now, tag, call, out),
@@ -294,7 +295,7 @@ impl Node {
                     coordinator.forget(now.instant, |tag| tag.connection == connection);
                 });
                 self.clients.lookups.forget(|tag| tag.connection == connection);
-                self.clients.without_floors.remove(&connection);
+                self.clients.old_clients.remove(connection);
                 self.gatherings.forget(|tag| tag.connection == connection);
             }
             Input::PeerUp { hello } => self.peer_up(now, hello, out),
@@ -359,6 +360,7 @@ impl Node {
             self.clients.coordinator.next_deadline(),
             self.clients.lookups.next_deadline(),
             self.clients.pauses.next_deadline(),
+            self.clients.old_clients.next_deadline(),
             self.cells.next_deadline(),
             self.cells.next_sweep(),
             self.cluster.system.next_deadline(),
@@ -404,6 +406,7 @@ impl Node {
         self.sweep(now.instant, out);
         self.advance_lookups(now, out);
         self.resume_paused(now, out);
+        self.clients.old_clients.tick(now.instant, out);
         if self.gatherings.next_deadline().is_some_and(|at| at <= now.instant) {
             self.run_operator(now, crate::operator::Input::Tick, out);
         }

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::Credential;
 use crate::address::{KeyspaceName, Place};
-use crate::causality::{Context, EncodedContext};
+use crate::causality::EncodedContext;
 use crate::cluster::Layouts;
 use crate::error::RequestError;
 use crate::feature::Features;
@@ -28,11 +28,11 @@ use crate::object::{Conflict, Operation};
 use crate::time::{Day, Hlc, WallTime};
 use crate::watch::Changes;
 
-pub use earlier::remove_floors;
+pub use earlier::object_with_floor;
 pub use lifetimes::row_end;
 pub use request::{AccessRequest, BatchItem, ClientRequest, ClusterRequest, DataRequest, KeyspaceRequest};
 pub(crate) use subject::brings_content;
-pub use subject::{Subject, check_batch, check_contexts};
+pub use subject::{Subject, check_batch, check_contexts, decode_seen};
 
 /// The first frame of a client. The answer is `Welcome`, or a `RequestError` frame and the end of the
 /// connection.
@@ -143,8 +143,8 @@ pub struct OperateOnCopy {
     pub place: Place,
     /// The operation.
     pub operation: Operation,
-    /// The events that the writer had seen. `None`: the state of the minting replica.
-    pub seen: Option<Context>,
+    /// The events that the writer had seen, as the canonical bytes of a context. `None`: the state of the minting replica.
+    pub seen: Option<Bytes>,
     /// Contexts that prove `seen`. Events that none of them covers count as not seen.
     pub contexts: Vec<EncodedContext>,
 }

@@ -65,7 +65,7 @@ pub(super) fn request(entry: &Entry) -> OperateOnCopy {
     OperateOnCopy {
         place: entry.place.clone(),
         operation: entry.operation.clone(),
-        seen: removes.then(|| seen.object.context().clone()),
+        seen: removes.then(|| seen.object.context().encode().into()),
         contexts: seen.proofs.sealed(),
     }
 }

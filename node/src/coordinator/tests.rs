@@ -257,6 +257,19 @@ fn a_mint_is_never_tried_at_a_second_replica() {
 }
 
 #[test]
+fn long_contexts_are_refused_before_they_are_decoded() {
+    let long = Bytes::from(vec![0; 2 << 20]);
+    let seen = Some(long.clone());
+    let on_copy = client::OperateOnCopy { place: place(), operation: Operation::Delete, seen, contexts: Vec::new() };
+    let get = Get { place: place(), r: None, min_ctx: Some(EncodedContext(long)) };
+    for request in [DataRequest::OperateOnCopy(on_copy), DataRequest::Get(get)] {
+        let mut scene = Scene::new();
+        scene.start(request);
+        assert!(matches!(scene.answered, Some(Err(RequestError::Limit { .. }))), "{:?}", scene.answered);
+    }
+}
+
+#[test]
 fn a_stale_replica_is_repaired_after_the_answer() {
     let mut scene = Scene::new();
     scene.start(get(None));

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use shoal_protocol::access::Rights;
 use shoal_protocol::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, Place};
 use shoal_protocol::causality::{Context, ContextError, EncodedContext};
-use shoal_protocol::client::{DataRequest, KeyspaceInfo, KeyspaceLayout, QuorumMode};
+use shoal_protocol::client::{DataRequest, KeyspaceInfo, KeyspaceLayout, QuorumMode, check_contexts};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, Partition};
 use shoal_protocol::object::{AuthorError, Conflict, Object};
@@ -102,6 +102,7 @@ pub(crate) fn quorum(
 
 /// Verifies and decodes a context that a client presents for `place`.
 pub(crate) fn open(around: ClusterView<'_>, place: &Place, context: &EncodedContext) -> Result<Context, RequestError> {
+    check_contexts(std::slice::from_ref(context))?;
     context.open(around.context_keys, place).map_err(|error| {
         if error == ContextError::Mismatch {
             RequestError::ContextMismatch

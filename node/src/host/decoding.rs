@@ -4,7 +4,8 @@
 //! take turns.
 
 use bytes::Bytes;
-use shoal_protocol::client::{BatchItem, ClientCall, ClientRequest, DataRequest, Write, check_batch};
+use shoal_protocol::causality::EncodedContext;
+use shoal_protocol::client::{BatchItem, ClientCall, ClientRequest, DataRequest, check_batch};
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 
@@ -47,13 +48,14 @@ fn check_size(request: &ClientRequest, bytes: usize) -> Result<(), RequestError>
 
 /// Returns about how much more memory the lists of a request take when they are decoded.
 pub(super) fn list_bytes(request: &ClientRequest) -> usize {
-    let of_write = |write: &Write| CONTEXT_BYTES * write.contexts.len().saturating_sub(1);
+    let of_contexts = |contexts: &[EncodedContext]| CONTEXT_BYTES * contexts.len().saturating_sub(1);
     let of_item = |item: &BatchItem| {
-        size_of::<BatchItem>() + if let BatchItem::Write(write) = item { of_write(write) } else { 0 }
+        size_of::<BatchItem>() + if let BatchItem::Write(write) = item { of_contexts(&write.contexts) } else { 0 }
     };
     match request {
         ClientRequest::Batch(items) => items.iter().map(of_item).sum(),
-        ClientRequest::Data(DataRequest::Write(write)) => of_write(write),
+        ClientRequest::Data(DataRequest::Write(write)) => of_contexts(&write.contexts),
+        ClientRequest::Data(DataRequest::OperateOnCopy(operate)) => of_contexts(&operate.contexts),
         ClientRequest::Data(_) | ClientRequest::Keyspace(_) | ClientRequest::Cluster(_) | ClientRequest::Access(_) => 0,
     }
 }

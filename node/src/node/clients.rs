@@ -5,7 +5,6 @@
 //! Source: docs/design/data-model.md#actors, docs/design/requests.md#overload.
 
 use std::collections::BTreeMap;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,8 +23,9 @@ use shoal_protocol::peer::PeerCall;
 use shoal_protocol::time::{Instant, Now};
 
 use super::lookups::Lookups;
+use super::old_clients::OldClients;
 use super::writers::{WriteSpace, Writers};
-use super::{Caller, ClientTag, ConnectionId, Effect, Node, PeerTag, Principal};
+use super::{Caller, ClientTag, Effect, Node, PeerTag, Principal};
 use crate::budget::{Account, Budget, Hold, Pauses, admits};
 use crate::coordinator::{Call, Coordinator, names, session_lives};
 use crate::departure::DRAINING;
@@ -42,8 +42,7 @@ pub(super) struct ClientRequests {
     pub(super) pauses: Pauses<(PeerTag, PeerCall)>,
     quick_answers: QuickAnswers,
     pub(super) writers: Writers,
-    /// The connections of clients that cannot read floors.
-    pub(super) without_floors: BTreeSet<ConnectionId>,
+    pub(super) old_clients: OldClients,
     /// Whether `Effect::Traced` reports the questions to other nodes.
     pub(super) is_traced: bool,
 }
@@ -65,7 +64,7 @@ impl ClientRequests {
             pauses: Pauses::new(),
             quick_answers: QuickAnswers::default(),
             writers: Writers::new(),
-            without_floors: BTreeSet::new(),
+            old_clients: OldClients::default(),
             is_traced: false,
         }
     }

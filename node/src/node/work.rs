@@ -10,7 +10,6 @@
 
 use std::collections::VecDeque;
 
-use shoal_protocol::client::remove_floors;
 use shoal_protocol::peer::{ApplyCause, PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::Now;
 
@@ -176,11 +175,8 @@ impl Node {
 
     fn route_coordinator(&mut self, turn: &mut Turn<'_>, effect: coordinator::Effect<ClientTag>) {
         match effect {
-            coordinator::Effect::Answer { to: ClientTag { connection, request }, mut result, held } => {
-                if self.clients.without_floors.contains(&connection) {
-                    remove_floors(&mut result);
-                }
-                turn.out.push(Effect::AnswerClient { connection, request, result, held: Some(held) });
+            coordinator::Effect::Answer { to, result, held } => {
+                self.clients.old_clients.send(super::old_clients::Answer { to, result, held }, turn.out);
             }
             coordinator::Effect::MissedWrite(missed) => self.write_missed(turn, missed),
             coordinator::Effect::Exchange { with } => {

@@ -9,21 +9,16 @@ use crate::error::RequestError;
 use crate::object::Object;
 use crate::watch::Changes;
 
-/// Rewrites all objects in an answer for a client that lacks `Features::FORGETTING`.
-pub fn remove_floors(answer: &mut Result<ClientResponse, RequestError>) {
+/// Returns the first object in an answer that a client cannot read if it lacks `Features::FORGETTING`.
+pub fn object_with_floor(answer: &mut Result<ClientResponse, RequestError>) -> Option<&mut Bytes> {
+    let has_floor = |object: &&mut Bytes| Object::has_floor_in(object);
     match answer {
-        Ok(ClientResponse::Got(got)) => remove_floor(&mut got.object),
+        Ok(ClientResponse::Got(got)) => Some(&mut got.object).filter(has_floor),
         Ok(ClientResponse::Page(Page { rows, .. }) | ClientResponse::Changes(Changes { rows, .. })) => {
-            rows.iter_mut().for_each(|row| remove_floor(&mut row.object));
+            rows.iter_mut().map(|row| &mut row.object).find(has_floor)
         }
-        Ok(ClientResponse::Batch(answers)) => answers.iter_mut().for_each(remove_floors),
-        Err(RequestError::Stale { object } | RequestError::ContextLost { object }) => remove_floor(object),
-        Ok(_) | Err(_) => {}
-    }
-}
-
-fn remove_floor(bytes: &mut Bytes) {
-    if let Some(object) = Object::decode_shared(bytes).ok().filter(|object| !object.context().floor().is_none()) {
-        *bytes = object.without_floor().encode();
+        Ok(ClientResponse::Batch(answers)) => answers.iter_mut().find_map(object_with_floor),
+        Err(RequestError::Stale { object } | RequestError::ContextLost { object }) => Some(object).filter(has_floor),
+        Ok(_) | Err(_) => None,
     }
 }

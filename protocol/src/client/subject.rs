@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{BATCH_COUNT_MAX, BatchItem, ClientRequest, DataRequest, ScanScope};
 use crate::access::Right;
 use crate::address::Place;
-use crate::causality::EncodedContext;
+use crate::causality::{Context, EncodedContext};
 use crate::error::RequestError;
 use crate::id::KeyspaceId;
 use crate::object::{Conflict, Object};
@@ -68,9 +68,7 @@ impl DataRequest {
             Self::Get(get) => bytes_of(get.min_ctx.as_slice()),
             Self::Write(write) => bytes_of(&write.contexts),
             Self::Operate(operate) => bytes_of(operate.context.as_slice()),
-            Self::OperateOnCopy(operate) => {
-                bytes_of(&operate.contexts) + operate.seen.as_ref().map_or(0, |seen| seen.encode().len())
-            }
+            Self::OperateOnCopy(operate) => bytes_of(&operate.contexts) + operate.seen.as_ref().map_or(0, Bytes::len),
             Self::Scan(_) | Self::Watch(_) => 0,
         }
     }
@@ -136,6 +134,21 @@ pub fn check_contexts(contexts: &[EncodedContext]) -> Result<(), RequestError> {
     Ok(())
 }
 
+/// Decodes `OperateOnCopy::seen`.
+///
+/// # Errors
+/// `Limit`, or `ContextInvalid`.
+pub fn decode_seen(seen: &[u8]) -> Result<Context, RequestError> {
+    if seen.len() > SEEN_BYTES_MAX {
+        return Err(RequestError::Limit {
+            limit: "contexts".into(),
+            actual: seen.len() as u64,
+            max: SEEN_BYTES_MAX as u64,
+        });
+    }
+    Context::decode(seen).map_err(|error| RequestError::ContextInvalid { reason: error.to_string() })
+}
+
 /// Returns whether a delta writes content, which takes space.
 pub(crate) fn brings_content(delta: &Bytes) -> bool {
     // At time 0 no value has expired. A delta that cannot be read is refused in any case.
@@ -150,6 +163,8 @@ fn bytes_of(contexts: &[EncodedContext]) -> usize {
 const CONTEXTS_COUNT_MAX: usize = 64;
 /// Most bytes of these contexts together: more than 16 of the largest ones have.
 const CONTEXTS_BYTES_MAX: usize = 1 << 20;
+/// Most bytes of a context that no node has sealed: twice as many as the largest ones have.
+const SEEN_BYTES_MAX: usize = 128 << 10;
 /// A longer delta takes space, even if it only removes content. The largest contexts have 57 KB.
 const REMOVAL_BYTES_MAX: usize = 64 << 10;
 

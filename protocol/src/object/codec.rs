@@ -82,6 +82,12 @@ impl Object {
         }
     }
 
+    /// Returns whether the context in these canonical bytes has a floor, without reading them.
+    #[must_use]
+    pub(crate) fn has_floor_in(input: &[u8]) -> bool {
+        input.first() == Some(&VERSION_WITH_FLOOR)
+    }
+
     /// Reads an object from its canonical bytes, and copies the values.
     ///
     /// # Errors

@@ -101,7 +101,8 @@ impl Server {
         let OperateOnCopy { place, operation, seen, contexts } = operate;
         let (whole, actor) = (self.object(place), Actor::incarnation(7));
         let proven = self.open(place, contexts);
-        let seen = seen.as_ref().map_or(whole.context().clone(), |seen| proven.minus(&proven.minus(seen)));
+        let seen = seen.as_ref().map(|seen| Context::decode(seen).unwrap());
+        let seen = seen.map_or(whole.context().clone(), |seen| proven.minus(&proven.minus(&seen)));
         let total =
             operation.counter_path().and_then(|path| own_total(&whole, actor, &path).plus(operation.counter_by()?));
         let prev = whole.context().max(actor);

@@ -9,7 +9,7 @@
 
 use bytes::Bytes;
 use shoal_protocol::causality::Context;
-use shoal_protocol::client::{ClientResponse, Get, KeyspaceInfo, Operate, OperateOnCopy, check_contexts};
+use shoal_protocol::client::{ClientResponse, Get, KeyspaceInfo, Operate, OperateOnCopy, check_contexts, decode_seen};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::object::Object;
@@ -34,6 +34,7 @@ impl Write {
         let OperateOnCopy { place, operation, seen, contexts } = request;
         let info = validate::keyspace(around, place.keyspace)?;
         check_contexts(&contexts)?;
+        let seen = seen.as_deref().map(decode_seen).transpose()?;
         let proven = validate::open_all(around, &place, &contexts)?;
         let observed = seen.map(|seen| proven.minus(&proven.minus(&seen)));
 
