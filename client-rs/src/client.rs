@@ -14,6 +14,7 @@ mod entry;
 mod key;
 mod keyspace;
 mod operate;
+mod queues;
 mod scan;
 mod shared_session;
 pub mod signing;

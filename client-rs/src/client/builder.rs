@@ -9,6 +9,7 @@ use rand_core::SeedableRng;
 
 use super::Client;
 use super::engine::{Engine, Settings};
+use super::queues::CounterQueues;
 use super::shared_session::SharedSession;
 use crate::error::Error;
 use crate::quic::QuicDial;
@@ -139,6 +140,7 @@ impl Builder {
             routes: RouteTable::new(&addresses),
             keyspaces: Mutex::default(),
             session: Mutex::new(self.session.map(|stored| Arc::new(SharedSession::new(stored.resume())))),
+            counter_queues: CounterQueues::default(),
             renewing: tokio::sync::Mutex::default(),
         };
         engine.reach().await?;

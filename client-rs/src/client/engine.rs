@@ -19,6 +19,7 @@ use shoal_protocol::id::{Class, Partition};
 use shoal_protocol::time::Instant;
 use tokio::time::{sleep_until, timeout_at};
 
+use super::queues::CounterQueues;
 use super::shared_session::SharedSession;
 use crate::error::Error;
 use crate::retry::{Attempts, End, GiveUp, Repeat, RetryBudget, Step};
@@ -35,6 +36,7 @@ pub(crate) struct Engine {
     pub(super) routes: RouteTable,
     pub(super) keyspaces: Mutex<BTreeMap<KeyspaceName, Arc<KeyspaceInfo>>>,
     pub(super) session: Mutex<Option<Arc<SharedSession>>>,
+    pub(super) counter_queues: CounterQueues,
     /// Held while a new session is requested.
     pub(super) renewing: tokio::sync::Mutex<()>,
 }

@@ -14,7 +14,7 @@ use super::operate::Options;
 use super::{Client, Counter, Flag, Map, Register, Set, Snapshot};
 use crate::error::Error;
 use crate::nested;
-use crate::session::Observed;
+use crate::session::{Intent, Observed};
 use crate::transport::locked;
 
 /// A key. Clones share the latest context: a read through one clone includes everything that another has read
@@ -128,6 +128,12 @@ impl Key {
         let written = self.client.engine.apply(self, &operation, observed).await?;
         *locked(&self.seen) = Some(written.context.clone());
         Ok(written)
+    }
+
+    /// Returns an operation on this key, with the handle's quorum.
+    pub(super) fn intent<'a>(&'a self, operation: &'a Operation, observed: &'a Observed) -> Intent<'a> {
+        let Options { w, quorum, .. } = self.options;
+        Intent { place: &self.place, spec: &self.info.spec, operation, observed, w, quorum }
     }
 
     /// Returns the partition of the key.

@@ -16,6 +16,7 @@ use shoal_protocol::time::Instant;
 
 use super::Key;
 use super::engine::{Ask, Engine};
+use super::queues::Called;
 use super::shared_session::{BindFailure, SharedSession};
 use crate::error::Error;
 use crate::nested;
@@ -68,34 +69,20 @@ impl Engine {
         self.refresh_routes(key.info.spec.class);
         self.revive_lost();
 
-        let intent = Intent {
-            place: &key.place,
-            spec: &key.info.spec,
-            operation,
-            observed,
-            w: key.options.w,
-            quorum: key.options.quorum,
-        };
+        let intent = key.intent(operation, observed);
         if self.settings.sessionless {
-            return self.let_a_node_mint(key, operate(&intent), deadline).await;
+            self.let_a_node_mint(key, operate(&intent), deadline).await
+        } else if operation.binds_counters() {
+            self.apply_in_turn(key, &intent, deadline).await
+        } else {
+            self.apply_in_session(key, &intent, deadline).await
         }
-
-        // Try a second time only if the session itself was refused, because then nothing was stored.
-        for _ in 1..ROUNDS_MAX {
-            match self.apply_once(key, &intent, deadline).await {
-                Err(Error::Request(RequestError::SessionExpired | RequestError::ForeignSession)) => {}
-                verdict => return verdict,
-            }
-        }
-        self.apply_once(key, &intent, deadline).await
     }
 
     /// Lets a replica delete all that it holds of a key, without a read.
     pub(super) async fn delete_unread(&self, key: &Key) -> Result<Written, Error> {
-        let Options { w, quorum, deadline, .. } = key.options;
-        let (operation, observed) = (&Operation::Delete, &Observed::default());
-        let intent = Intent { place: &key.place, spec: &key.info.spec, operation, observed, w, quorum };
-        self.let_a_node_mint(key, operate(&intent), self.deadline(deadline)).await
+        let delete = operate(&key.intent(&Operation::Delete, &Observed::default()));
+        self.let_a_node_mint(key, delete, self.deadline(key.options.deadline)).await
     }
 
     /// Sends a bound operation again.
@@ -107,6 +94,43 @@ impl Engine {
         let ask = Ask { request, repeat: Repeat::CountsOnce, partition, deadline, again: true };
         let answer = self.ask(operation.grant, ask).await;
         answer.map_err(|failure| failure.into_error(Some(operation))).and_then(written)
+    }
+
+    /// Applies a counter operation when the earlier ones on its key have a verdict.
+    async fn apply_in_turn(
+        self: &Arc<Self>,
+        key: &Key,
+        intent: &Intent<'_>,
+        deadline: Instant,
+    ) -> Result<Written, Error> {
+        let turn = match self.counter_queues.wait(intent, self.clock.host(deadline)).await {
+            Called::Turn(turn) => turn,
+            Called::Ended(verdict) => return verdict,
+        };
+        let Some((sum, riders)) = turn.gather(intent, self.clock.host(deadline)) else {
+            return self.apply_in_session(key, intent, deadline).await;
+        };
+
+        // The riders need their verdict even if this caller stops waiting.
+        let (engine, key) = (Arc::clone(self), key.clone());
+        let sending = tokio::spawn(async move {
+            let verdict = engine.apply_in_session(&key, &key.intent(&sum, &Observed::default()), deadline).await;
+            riders.end(&verdict);
+            drop(turn);
+            verdict
+        });
+        sending.await.unwrap_or_else(|ended| Err(Error::Unknown { operation: None, reason: ended.to_string() }))
+    }
+
+    /// Applies an operation in the current session, or in the next one if that is refused. Nothing was stored then.
+    async fn apply_in_session(&self, key: &Key, intent: &Intent<'_>, deadline: Instant) -> Result<Written, Error> {
+        for _ in 1..ROUNDS_MAX {
+            match self.apply_once(key, intent, deadline).await {
+                Err(Error::Request(RequestError::SessionExpired | RequestError::ForeignSession)) => {}
+                verdict => return verdict,
+            }
+        }
+        self.apply_once(key, intent, deadline).await
     }
 
     /// Binds an operation, sends it until there is a verdict, and tells the session the verdict.

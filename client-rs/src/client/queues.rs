@@ -1,0 +1,159 @@
+//! The queues of counter operations: one for each key, in order of arrival.
+//!
+//! Shape: a session binds a counter operation only when its earlier ones on that key have a verdict. The operation that
+//! has the `Turn` of a key is sent, and the others wait. An addition takes the waiting additions to its counter along as
+//! *riders*: they are sent as one, and all get its verdict.
+//! Source: docs/design/requests.md#busy-counters.
+//! Invariants: a key has a queue exactly while its turn exists. No addition passes an operation that is not an addition.
+//! A rider gets its verdict before its own deadline.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex};
+
+use shoal_protocol::address::Place;
+use shoal_protocol::client::{QuorumMode, Written};
+use shoal_protocol::object::{Operation, Path};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+use crate::error::Error;
+use crate::nested;
+use crate::session::Intent;
+use crate::transport::locked;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct CounterQueues(Arc<Mutex<Queues>>);
+
+#[derive(Debug, Default)]
+struct Queues {
+    by_place: BTreeMap<Place, VecDeque<Waiter>>,
+    last_ticket: u64,
+}
+
+/// The end of an operation's wait.
+#[derive(Debug)]
+pub(super) enum Called {
+    Turn(Turn),
+    /// Another addition has taken this one along, or the deadline has passed.
+    Ended(Result<Written, Error>),
+}
+
+/// The right to send the next counter operation of a key. Dropping it calls the next one.
+#[derive(Debug)]
+pub(super) struct Turn {
+    queues: CounterQueues,
+    place: Place,
+}
+
+/// Additions that are sent as a part of another one.
+pub(super) struct Riders(Vec<oneshot::Sender<Called>>);
+
+#[derive(Debug)]
+struct Waiter {
+    /// Grows along the queue.
+    ticket: u64,
+    addition: Option<Addition>,
+    deadline: Instant,
+    call: oneshot::Sender<Called>,
+}
+
+#[derive(Debug)]
+struct Addition {
+    by: i64,
+    /// Additions are sent together if this is equal: the counter, the sign, and the quorum.
+    kind: (Path, i64, Option<u8>, Option<QuorumMode>),
+}
+
+impl CounterQueues {
+    /// Waits until the operation may be sent, or has ended.
+    pub(super) async fn wait(&self, intent: &Intent<'_>, deadline: Instant) -> Called {
+        let Some((ticket, mut called)) = self.enter(intent, deadline) else {
+            return Called::Turn(Turn { queues: self.clone(), place: intent.place.clone() });
+        };
+        let ended = match timeout_at(deadline, &mut called).await {
+            Ok(ended) => ended,
+            Err(_elapsed) if self.leave(intent.place, ticket) => return Called::Ended(Err(Error::Timeout)),
+            Err(_elapsed) => called.await,
+        };
+        let stopped = || Error::Unknown { operation: None, reason: "the runtime has stopped".into() };
+        ended.unwrap_or_else(|_| Called::Ended(Err(stopped())))
+    }
+
+    /// Adds the operation to the queue of its key, and returns its ticket; `None` if it has the turn at once.
+    fn enter(&self, intent: &Intent<'_>, deadline: Instant) -> Option<(u64, oneshot::Receiver<Called>)> {
+        let Queues { by_place, last_ticket } = &mut *locked(&self.0);
+        let Some(queue) = by_place.get_mut(intent.place) else {
+            by_place.insert(intent.place.clone(), VecDeque::new());
+            return None;
+        };
+        let (call, called) = oneshot::channel();
+        *last_ticket += 1;
+        queue.push_back(Waiter { ticket: *last_ticket, addition: Addition::of(intent), deadline, call });
+        Some((*last_ticket, called))
+    }
+
+    /// Removes an operation from its queue. Returns whether it was still there.
+    fn leave(&self, place: &Place, ticket: u64) -> bool {
+        let mut queues = locked(&self.0);
+        let Some(queue) = queues.by_place.get_mut(place) else { return false };
+        queue.binary_search_by_key(&ticket, |waiter| waiter.ticket).is_ok_and(|at| queue.remove(at).is_some())
+    }
+}
+
+impl Turn {
+    /// Takes the waiting additions that can be sent together with `intent`, which ends at `deadline`. Returns their sum
+    /// with it; `None` if there are none.
+    pub(super) fn gather(&self, intent: &Intent<'_>, deadline: Instant) -> Option<(Operation, Riders)> {
+        let mut queues = locked(&self.queues.0);
+        let queue = queues.by_place.get_mut(&self.place).filter(|queue| !queue.is_empty())?;
+        let Addition { mut by, kind } = Addition::of(intent)?;
+        let deadlines = deadline..=deadline + deadline.saturating_duration_since(Instant::now()) / TIME_LOST_PART;
+
+        let (mut riders, mut passed) = (Vec::new(), Vec::new());
+        while let Some(waiter) = queue.pop_front_if(|waiter| waiter.addition.is_some()) {
+            let fits = |addition: &&Addition| addition.kind == kind && deadlines.contains(&waiter.deadline);
+            match waiter.addition.as_ref().filter(fits).and_then(|addition| by.checked_add(addition.by)) {
+                _ if waiter.call.is_closed() => {}
+                Some(sum) => {
+                    by = sum;
+                    riders.push(waiter.call);
+                }
+                None => passed.push(waiter),
+            }
+        }
+        passed.into_iter().rev().for_each(|waiter| queue.push_front(waiter));
+        (!riders.is_empty()).then(|| (nested::wrap(&kind.0, Operation::CounterAdd { by }), Riders(riders)))
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        let mut queues = locked(&self.queues.0);
+        let Some(queue) = queues.by_place.get_mut(&self.place) else { return };
+        let Some(next) = std::iter::from_fn(|| queue.pop_front()).find(|waiter| !waiter.call.is_closed()) else {
+            queues.by_place.remove(&self.place);
+            return;
+        };
+        drop(queues);
+        // If its caller has left in the meantime, this turn is dropped, too.
+        let _gone = next.call.send(Called::Turn(Self { queues: self.queues.clone(), place: self.place.clone() }));
+    }
+}
+
+impl Riders {
+    /// Gives each rider the verdict of the sum.
+    pub(super) fn end(self, verdict: &Result<Written, Error>) {
+        self.0.into_iter().for_each(|call| _ = call.send(Called::Ended(verdict.clone())));
+    }
+}
+
+impl Addition {
+    /// Returns the operation as an addition, if it is one that is based on no read.
+    fn of(intent: &Intent<'_>) -> Option<Self> {
+        let by = intent.operation.counter_by().filter(|_| intent.observed.contexts.is_empty())?;
+        Some(Self { by, kind: (intent.operation.counter_path()?, by.signum(), intent.w, intent.quorum) })
+    }
+}
+
+/// A rider ends with the addition that takes it along. That may cost it up to a tenth of its remaining time.
+const TIME_LOST_PART: u32 = 10;
