@@ -50,14 +50,18 @@ class Servers:
         self.binary, self.directory, self.count, self.limits, self.under = binary, directory, count, limits, under
         (directory / "secret").write_text("07" * 32)
         self.ports = free_ports(count)
+        # The ports at which clients and other nodes reach the nodes.
+        self.advertised = self.ports
         self.processes = [None] * count
 
     def start(self, index):
         name = f"node{index}"
         config = self.directory / f"{name}.toml"
+        advertised = f'["127.0.0.1:{self.advertised[index]}"]'
         config.write_text(
             f'data_dir = "{name}"\nname = "{name}"\nlisten = "127.0.0.1:{self.ports[index]}"\n'
-            f'seeds = ["127.0.0.1:{self.ports[0]}"]\nexpect = {self.count}\nsecret_file = "secret"\n[limits]\n{self.limits}'
+            f'advertise_peer = {advertised}\nadvertise_client = {advertised}\n'
+            f'seeds = ["127.0.0.1:{self.advertised[0]}"]\nexpect = {self.count}\nsecret_file = "secret"\n[limits]\n{self.limits}'
         )
         log = open(self.directory / f"{name}.log", "ab")
         command = [*self.under, self.binary, "server", "--config", config.name]

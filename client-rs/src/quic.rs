@@ -23,7 +23,7 @@ use tokio::net::UdpSocket;
 use tokio::time::sleep;
 
 use crate::error::Error;
-use crate::transport::{Dial, DialError, Dialing, Stream, locked};
+use crate::transport::{Dial, DialError, Dialing, NetworkPath, Stream, locked};
 use crate::url::CaPin;
 use pin::{NODE_SERVER_NAME, PinnedCa};
 
@@ -111,7 +111,13 @@ impl QuicDial {
 
 async fn stream(connection: &Connection) -> Result<Stream, String> {
     let (writer, reader) = connection.open_bi().await.map_err(|error| error.to_string())?;
-    Ok(Stream { reader: Box::new(reader), writer: Box::new(writer) })
+    Ok(Stream { reader: Box::new(reader), writer: Box::new(writer), path: Box::new(connection.clone()) })
+}
+
+impl NetworkPath for Connection {
+    fn shortest_trip(&self) -> Duration {
+        self.stats().path.min_rtt
+    }
 }
 
 /// Completes when the machine at `to` reports that no process listens on the port. QUIC's own socket does not

@@ -19,6 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
+use shoal_protocol::distance::Distance;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::time::Instant;
 
@@ -164,6 +165,12 @@ impl Gossip {
     #[must_use]
     pub fn round_trip(&self, node: NodeId) -> Option<Duration> {
         self.roster.find(node)?.round_trip
+    }
+
+    /// Returns the members whose probes show that they are not near.
+    #[must_use]
+    pub const fn far(&self) -> &BTreeMap<NodeId, Distance> {
+        &self.roster.far
     }
 
     /// Returns Lifeguard's local health score: 0 when this node has no reason to doubt its own health.

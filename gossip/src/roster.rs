@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand_chacha::ChaCha8Rng;
+use shoal_protocol::distance::Distance;
 use shoal_protocol::id::NodeId;
 
 use crate::claim::{Claim, Version};
@@ -31,6 +32,8 @@ pub(crate) struct Record {
     packet_bytes: usize,
     /// Smoothed time to answer a probe; `None` before the first answer.
     pub(crate) round_trip: Option<Duration>,
+    /// The shortest of the recent round trips. It rises slowly, so that a busy member does not seem far.
+    shortest_trip: Option<Duration>,
 }
 
 impl Record {
@@ -58,6 +61,8 @@ pub(crate) struct Roster {
     records: BTreeMap<NodeId, Record>,
     /// The last version of each removed member, so that old news does not bring it back.
     forgotten: BTreeMap<NodeId, Version>,
+    /// The members that are not near.
+    pub(crate) far: BTreeMap<NodeId, Distance>,
 }
 
 impl Roster {
@@ -114,6 +119,7 @@ impl Roster {
             has_spoken: false,
             packet_bytes: PACKET_BYTES_DEFAULT,
             round_trip: None,
+            shortest_trip: None,
         };
         self.records.insert(claim.node, record);
         true
@@ -136,9 +142,14 @@ impl Roster {
 
     /// Records the time that a member took to answer a probe, smoothed as in RFC 6298 §2.
     pub(crate) fn answered(&mut self, node: NodeId, after: Duration) {
-        if let Some(record) = self.records.get_mut(&node) {
-            record.round_trip = Some(record.round_trip.map_or(after, |known| (known * 7 + after) / 8));
-        }
+        let Some(record) = self.records.get_mut(&node) else { return };
+        record.round_trip = Some(record.round_trip.map_or(after, |known| (known * 7 + after) / 8));
+        let shortest = record.shortest_trip.map_or(after, |known| after.min(known * 5 / 4 + SHORTEST_TRIP_RISE));
+        record.shortest_trip = Some(shortest);
+        match Distance::of(shortest) {
+            Distance::NEAR => self.far.remove(&node),
+            far => self.far.insert(node, far),
+        };
     }
 
     /// Forgets a member that is down or left; returns false for any other.
@@ -149,6 +160,7 @@ impl Roster {
         }
         self.forgotten.insert(node, record.claim.version);
         self.records.remove(&node);
+        self.far.remove(&node);
         true
     }
 
@@ -188,3 +200,6 @@ pub(crate) const MEMBERS_COUNT_MAX: usize = 1024;
 const PACKET_BYTES_DEFAULT: usize = 1100;
 /// Room for a ping with a few claims.
 const PACKET_BYTES_MIN: usize = 256;
+
+/// By how much the shortest round trip can rise with one probe, in addition to a quarter of itself.
+const SHORTEST_TRIP_RISE: Duration = Duration::from_micros(500);

@@ -166,8 +166,8 @@ impl Engine {
     /// Does the same, and also tells whether another attempt may have been stored.
     pub(super) async fn reply_to(&self, grant: SessionGrant, ask: Ask) -> Result<Reply<ClientResponse>, Failure> {
         let Candidates { mut targets, replicas_count } = self.routes.candidates(ask.partition);
-        // Prefer the replica with the fewest open requests.
-        targets[..replicas_count].sort_by_cached_key(|target| self.pool.load(target, grant.actor));
+        // Prefer the nearest replicas, and of those the one with the fewest open requests.
+        targets[..replicas_count].sort_by_cached_key(|target| self.pool.cost(target, grant.actor));
         let candidates = Candidates { targets, replicas_count };
         let mut attempts = self.attempts(ask.repeat, ask.deadline, &candidates);
         if ask.again {

@@ -4,6 +4,8 @@
 mod fake;
 mod gathering;
 mod handles;
+mod nearest;
+mod queues;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -152,7 +154,7 @@ async fn a_node_deletes_an_object_that_is_too_long_to_be_read() {
 #[tokio::test(start_paused = true)]
 async fn retries_end_when_the_budget_is_spent() {
     let cluster = FakeCluster::start(3);
-    cluster.set_holder(0);
+    cluster.set_holders(&[0]);
     let client = connect_with(&cluster, Client::builder().deadline(Duration::from_secs(3_600))).await;
     let counter = counter(&client).await;
     for node in ["a", "b", "c"] {
@@ -269,7 +271,7 @@ async fn a_stored_session_is_continued_and_replaced_once_expired() {
 #[tokio::test(start_paused = true)]
 async fn requests_go_to_the_replica_in_the_routes() {
     let cluster = FakeCluster::start(3);
-    cluster.set_holder(2);
+    cluster.set_holders(&[2]);
     let client = connect(&cluster).await;
     let key = client.keyspace("app").await.unwrap().collection("c").unwrap().key("k").unwrap();
     let holders = key.locate().await.unwrap();
@@ -285,7 +287,7 @@ async fn requests_go_to_the_replica_in_the_routes() {
 #[tokio::test(start_paused = true)]
 async fn an_unrouted_client_uses_only_the_configured_nodes() {
     let cluster = FakeCluster::start(3);
-    cluster.set_holder(2);
+    cluster.set_holders(&[2]);
     let unrouted = Client::builder().unrouted();
     let client = unrouted.connect_over(cluster.dial(), vec!["b".into()]).await.unwrap();
     let counter = counter(&client).await;

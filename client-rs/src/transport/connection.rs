@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex};
 use bytes::BytesMut;
 use shoal_protocol::client::{ClientCall, ClientHello, ClientResponse, Welcome};
 use shoal_protocol::codec;
+use shoal_protocol::distance::Distance;
 use shoal_protocol::error::{RequestError, decode_answer};
 use shoal_protocol::frame::{CLIENT_FRAME_BYTES_MAX, Frame, FrameKind, FrameReader, PEER_FRAME_BYTES_MAX, write_frame};
 use shoal_protocol::id::RequestId;
@@ -21,7 +22,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::task::AbortHandle;
 
-use super::dial::Stream;
+use super::dial::{NetworkPath, Stream};
 use super::locked;
 use super::tokens::Token;
 use crate::retry::End;
@@ -33,6 +34,7 @@ pub(crate) struct Connection {
     /// The access token used to open it.
     token: Token,
     retired: AtomicBool,
+    path: Box<dyn NetworkPath>,
     shared: Arc<Shared>,
     tasks: [AbortHandle; 2],
 }
@@ -93,7 +95,14 @@ impl Connection {
         let shared = Arc::new(Shared { state: Mutex::default(), wake_writer: Notify::new(), room });
         let writer = tokio::spawn(write_all(Arc::clone(&shared), stream.writer)).abort_handle();
         let reader = tokio::spawn(read_all(Arc::clone(&shared), stream.reader, frames)).abort_handle();
-        Ok(Self { welcome, token: Token::default(), retired: AtomicBool::new(false), shared, tasks: [writer, reader] })
+        Ok(Self {
+            welcome,
+            token: Token::default(),
+            retired: AtomicBool::new(false),
+            path: stream.path,
+            shared,
+            tasks: [writer, reader],
+        })
     }
 
     /// Stores the access token that was used.
@@ -123,6 +132,10 @@ impl Connection {
     /// Returns whether new requests need another connection.
     pub(crate) fn is_retired(&self) -> bool {
         self.retired.load(Ordering::Relaxed) || self.token.is_due()
+    }
+
+    pub(crate) fn distance(&self) -> Distance {
+        Distance::of(self.path.shortest_trip())
     }
 
     /// Returns the number of unanswered requests.

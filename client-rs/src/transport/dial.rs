@@ -1,6 +1,7 @@
 //! The interface below a connection: it turns an address into a byte stream.
 
 use std::pin::Pin;
+use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -8,6 +9,20 @@ use tokio::io::{AsyncRead, AsyncWrite};
 pub(crate) struct Stream {
     pub(crate) reader: Box<dyn AsyncRead + Send + Unpin>,
     pub(crate) writer: Box<dyn AsyncWrite + Send + Unpin>,
+    pub(crate) path: Box<dyn NetworkPath>,
+}
+
+/// The network between the client and a node.
+pub(crate) trait NetworkPath: std::fmt::Debug + Send + Sync {
+    /// Returns the shortest round trip that was measured so far.
+    fn shortest_trip(&self) -> Duration;
+}
+
+#[cfg(test)]
+impl NetworkPath for Duration {
+    fn shortest_trip(&self) -> Duration {
+        *self
+    }
 }
 
 /// Why there is no stream. Nothing was sent.

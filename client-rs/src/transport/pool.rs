@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use rand_chacha::ChaCha8Rng;
 use shoal_protocol::client::{ClientCall, ClientHello, ClientResponse, PROTOCOL_VERSIONS, SessionGrant};
+use shoal_protocol::distance::Distance;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
 use shoal_protocol::id::{Actor, NodeId};
@@ -60,6 +61,8 @@ struct Node {
     breaker: Breaker,
     /// Id of the node that answered at this address.
     id: Option<NodeId>,
+    /// As the latest connection has measured it. A node counts as near until then, so that it is tried.
+    distance: Distance,
     slots: BTreeMap<Actor, Arc<Slot>>,
 }
 
@@ -142,10 +145,16 @@ impl Pool {
         locked(&self.nodes).get(address).and_then(|node| node.id)
     }
 
-    /// Returns the number of unanswered requests to the node on connections of `actor`.
-    pub(crate) fn load(&self, target: &Target, actor: Actor) -> usize {
-        let slot = locked(&self.nodes).get(target.name()).and_then(|node| node.slots.get(&actor).cloned());
-        slot.and_then(|slot| slot.live()).map_or(0, |connection| connection.in_flight_count())
+    /// Returns the distance of the node, and the number of unanswered requests to it on connections of `actor`.
+    pub(crate) fn cost(&self, target: &Target, actor: Actor) -> (Distance, usize) {
+        let mut nodes = locked(&self.nodes);
+        let Some(node) = nodes.get_mut(target.name()) else { return (Distance::NEAR, 0) };
+        let Some(connection) = node.slots.get(&actor).and_then(|slot| slot.live()) else { return (node.distance, 0) };
+        // The shortest round trip of a connection can only fall.
+        if node.distance != Distance::NEAR {
+            node.distance = connection.distance();
+        }
+        (node.distance, connection.in_flight_count())
     }
 
     /// Returns whether an avoided node may be tried again.
@@ -246,7 +255,8 @@ impl Pool {
                     self.clock.set(connection.welcome().wall);
                     let mut nodes = locked(&self.nodes);
                     for known in [address.as_str(), target.name()] {
-                        nodes.entry(known.into()).or_default().id = Some(connection.welcome().node);
+                        let node = nodes.entry(known.into()).or_default();
+                        (node.id, node.distance) = (Some(connection.welcome().node), connection.distance());
                     }
                     return Ok(connection.with_token(token.clone()));
                 }

@@ -34,8 +34,7 @@ impl Admitters {
             primaries.iter().copied().filter(|node| around.alive.contains(node)).collect();
         // A replica that is catching up is asked last: it may lack the object that the write is checked
         // against.
-        let is_last = |node: &NodeId| (around.replaced.contains_key(node), around.suspects.contains(node));
-        candidates.sort_by_key(|node| (is_last(node), *node != around.me));
+        around.sort_by_preference(&mut candidates);
         Self { candidates, at: None, passed: SortedSet::new(), until: None }
     }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_protocol::causality::ContextKeys;
 use shoal_protocol::client::KeyspaceInfo;
+use shoal_protocol::distance::Distance;
 use shoal_protocol::id::{KeyspaceId, NodeId, ViewId};
 use shoal_protocol::object::DigestKey;
 use shoal_protocol::peer::StoreGeneration;
@@ -30,6 +31,10 @@ pub struct ClusterView<'a> {
     pub alive: &'a BTreeSet<NodeId>,
     /// Reachable nodes that gossip suspects to be down. They are asked last.
     pub suspects: &'a BTreeSet<NodeId>,
+    /// Nodes that are not near this one.
+    pub far: &'a BTreeMap<NodeId, Distance>,
+    /// Nodes in another zone than this one.
+    pub in_other_zones: &'a BTreeSet<NodeId>,
     /// The newest store generation of each holder whose store is not the one that an active layout names. These nodes
     /// are catching up: they are not read from, they are asked last to admit or bind a write, and acks of their earlier
     /// stores do not count.
@@ -39,4 +44,16 @@ pub struct ClusterView<'a> {
     /// Keys that seal and verify contexts.
     pub context_keys: &'a ContextKeys,
     pub digest_key: &'a DigestKey,
+}
+
+impl ClusterView<'_> {
+    /// Sorts replicas into the order in which they are asked: this node first, then the nearest ones, and those that are
+    /// suspected or catching up last. Equal ones keep their order.
+    /// Source: docs/design/requests.md#nearest-replicas.
+    pub(super) fn sort_by_preference(&self, replicas: &mut [NodeId]) {
+        replicas.sort_by_key(|node| {
+            let doubts = (self.replaced.contains_key(node), self.suspects.contains(node));
+            (doubts, *node != self.me, self.far.get(node), self.in_other_zones.contains(node))
+        });
+    }
 }

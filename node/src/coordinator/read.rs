@@ -429,12 +429,12 @@ impl Read {
     }
 }
 
-/// Returns the replicas in the order in which they are asked: this node first, suspected ones last. The order
-/// of the others differs from key to key, which spreads the load. Replicas that are catching up are left out.
+/// Returns the replicas in the order in which they are asked. The order of equally good ones differs from key
+/// to key, which spreads the load. Replicas that are catching up are left out.
 fn order(around: ClusterView<'_>, place: &Place, mut primaries: Vec<NodeId>) -> Vec<NodeId> {
     let turn = usize::from(place.key.last().copied().unwrap_or(0)) % primaries.len().max(1);
     primaries.rotate_left(turn);
     primaries.retain(|node| !around.replaced.contains_key(node));
-    primaries.sort_by_key(|node| (around.suspects.contains(node), *node != around.me));
+    around.sort_by_preference(&mut primaries);
     primaries
 }

@@ -109,7 +109,7 @@ impl ScanPages {
         let (tally, _) = validate::quorum(around.rings, partition, scan.r, |numbers| numbers.r)?;
         let mut candidates = around.rings.owners(partition);
         candidates.retain(|node| !around.replaced.contains_key(node));
-        candidates.sort_by_key(|node| (around.suspects.contains(node), *node != around.me));
+        around.sort_by_preference(&mut candidates);
 
         Ok(Self {
             partition,

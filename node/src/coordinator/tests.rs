@@ -8,6 +8,7 @@ use shoal_protocol::causality::{Context, ContextKey, ContextKeys, Dot, EncodedCo
 use shoal_protocol::client::{
     self, BatchItem, ClientResponse, DataRequest, Get, KeyspaceInfo, KeyspaceLayout, KeyspaceSpec, QuorumMode,
 };
+use shoal_protocol::distance::Distance;
 use shoal_protocol::id::{Actor, Class, KeyspaceId, Lsn, RefillCount, ViewId};
 use shoal_protocol::layout::{Intent, Layout, NodeRole, StoreMark};
 use shoal_protocol::object::{Conflict, DigestKey, Mint, Object, Operation, Value, bind};
@@ -22,6 +23,7 @@ use crate::ring::Rings;
 mod blind_puts;
 mod long_objects;
 mod missed_writes;
+mod nearest;
 mod scanning;
 mod shares;
 mod slow_admitters;
@@ -34,6 +36,8 @@ struct Scene {
     rings: Rings,
     alive: BTreeSet<NodeId>,
     suspects: BTreeSet<NodeId>,
+    far: BTreeMap<NodeId, Distance>,
+    in_other_zones: BTreeSet<NodeId>,
     replaced: BTreeMap<NodeId, StoreGeneration>,
     keyspaces: BTreeMap<KeyspaceId, KeyspaceInfo>,
     keys: ContextKeys,
@@ -70,6 +74,8 @@ impl Scene {
             rings: Rings::new(&[Layout::new(Intent { nodes }, stores)], None).unwrap(),
             alive: (1..=3).map(NodeId).collect(),
             suspects: BTreeSet::new(),
+            far: BTreeMap::new(),
+            in_other_zones: BTreeSet::new(),
             replaced: BTreeMap::new(),
             keyspaces: BTreeMap::from([(info.id, info)]),
             keys: ContextKeys(vec![ContextKey { id: 1, key: [1; 32] }]),
@@ -96,6 +102,8 @@ impl Scene {
             view: ViewId(0),
             alive: &self.alive,
             suspects: &self.suspects,
+            far: &self.far,
+            in_other_zones: &self.in_other_zones,
             replaced: &self.replaced,
             keyspaces: &self.keyspaces,
             context_keys: &self.keys,
@@ -242,6 +250,19 @@ fn a_lost_ack_makes_the_outcome_unknown_at_the_deadline() {
 }
 
 #[test]
+fn long_contexts_are_refused_before_they_are_decoded() {
+    let long = Bytes::from(vec![0; 2 << 20]);
+    let seen = Some(long.clone());
+    let on_copy = client::OperateOnCopy { place: place(), operation: Operation::Delete, seen, contexts: Vec::new() };
+    let get = Get { place: place(), r: None, min_ctx: Some(EncodedContext(long)) };
+    for request in [DataRequest::OperateOnCopy(on_copy), DataRequest::Get(get)] {
+        let mut scene = Scene::new();
+        scene.start(request);
+        assert!(matches!(scene.answered, Some(Err(RequestError::Limit { .. }))), "{:?}", scene.answered);
+    }
+}
+
+#[test]
 fn a_mint_is_never_tried_at_a_second_replica() {
     let mut scene = Scene::new();
     let operation = Operation::CounterAdd { by: 1 };
@@ -254,19 +275,6 @@ fn a_mint_is_never_tried_at_a_second_replica() {
     }));
     scene.down(1);
     insta::assert_snapshot!(scene.trace);
-}
-
-#[test]
-fn long_contexts_are_refused_before_they_are_decoded() {
-    let long = Bytes::from(vec![0; 2 << 20]);
-    let seen = Some(long.clone());
-    let on_copy = client::OperateOnCopy { place: place(), operation: Operation::Delete, seen, contexts: Vec::new() };
-    let get = Get { place: place(), r: None, min_ctx: Some(EncodedContext(long)) };
-    for request in [DataRequest::OperateOnCopy(on_copy), DataRequest::Get(get)] {
-        let mut scene = Scene::new();
-        scene.start(request);
-        assert!(matches!(scene.answered, Some(Err(RequestError::Limit { .. }))), "{:?}", scene.answered);
-    }
 }
 
 #[test]

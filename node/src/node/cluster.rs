@@ -33,6 +33,8 @@ pub(super) struct Membership {
     pub(super) alive: BTreeSet<NodeId>,
     /// Nodes that gossip suspects to be down.
     pub(super) suspects: BTreeSet<NodeId>,
+    /// Nodes in another zone than this one.
+    pub(super) in_other_zones: BTreeSet<NodeId>,
     pub(super) clocks: Clocks,
     /// Configured seeds that could not be reached, each with the last error.
     pub(super) failed_seeds: BTreeMap<String, String>,
@@ -47,6 +49,7 @@ impl ClusterState {
             linked: BTreeMap::new(),
             alive: BTreeSet::from([me]),
             suspects: BTreeSet::new(),
+            in_other_zones: BTreeSet::new(),
             clocks: Clocks::started(now),
             failed_seeds: BTreeMap::new(),
             has_left: false,

@@ -52,7 +52,10 @@ impl Node {
                     tracing::info!(%node, ?liveness, "gossip");
                     self.update_reachability(now, node, out);
                 }
-                Output::Forgotten(node) => self.update_reachability(now, node, out),
+                Output::Forgotten(node) => {
+                    self.cluster.peers.in_other_zones.remove(&node);
+                    self.update_reachability(now, node, out);
+                }
                 Output::Cloned { boot_nonce } => {
                     tracing::error!(
                         boot_nonce,
@@ -86,6 +89,11 @@ impl Node {
     fn member_changed(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
         let Some(member) = self.cluster.peers.gossip.member(node) else { return };
         out.push(Effect::Learn { member: member.clone() });
+        if member.zone == self.config.zone {
+            self.cluster.peers.in_other_zones.remove(&node);
+        } else {
+            self.cluster.peers.in_other_zones.insert(node);
+        }
         if self.cluster.peers.alive.contains(&node) {
             self.notify_system_of(now, node, out);
         }

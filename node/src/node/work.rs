@@ -117,6 +117,8 @@ impl Node {
             view: self.cluster.system.view(),
             alive: &self.cluster.peers.alive,
             suspects: &self.cluster.peers.suspects,
+            far: self.cluster.peers.gossip.far(),
+            in_other_zones: &self.cluster.peers.in_other_zones,
             replaced: &self.cluster.replaced,
             keyspaces: self.cluster.system.keyspaces(),
             context_keys: &keys.contexts,

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::BytesMut;
 use shoal_protocol::address::{KeyspaceName, Place};
@@ -56,8 +57,8 @@ struct World {
     expired: Vec<Actor>,
     /// The only valid access token, if one is needed.
     token: Option<String>,
-    /// If set, the routes name this node as the only replica.
-    holder: Option<u16>,
+    /// The replicas of everything. Without any, there are no routes.
+    holders: Vec<u16>,
     log: Vec<(String, ClientRequest)>,
     dials: Vec<String>,
 }
@@ -68,6 +69,7 @@ struct FakeNode {
     /// Whether a connection attempt to this node hangs while it is down.
     is_silent: bool,
     script: VecDeque<Act>,
+    round_trip: Duration,
 }
 
 pub(crate) const CLASS: Class = Class { n: 3, r: 0, w: 0 };
@@ -75,7 +77,13 @@ pub(crate) const CLASS: Class = Class { n: 3, r: 0, w: 0 };
 impl FakeCluster {
     /// Starts nodes `a`, `b`, ... with the keyspaces `app` (siblings, collections) and `cache` (lww, keys).
     pub(crate) fn start(nodes_count: u8) -> Self {
-        let node = |n| FakeNode { id: NodeId(u64::from(n) + 1), up: true, is_silent: false, script: VecDeque::new() };
+        let node = |n| FakeNode {
+            id: NodeId(u64::from(n) + 1),
+            up: true,
+            is_silent: false,
+            script: VecDeque::new(),
+            round_trip: Duration::ZERO,
+        };
         let keyspace = |id, name: &str, layout, conflict| KeyspaceInfo {
             id: KeyspaceId(id),
             name: KeyspaceName::new(name).unwrap(),
@@ -99,7 +107,7 @@ impl FakeCluster {
             sessions: 0,
             expired: Vec::new(),
             token: None,
-            holder: None,
+            holders: Vec::new(),
             log: Vec::new(),
             dials: Vec::new(),
         })))
@@ -140,9 +148,14 @@ impl FakeCluster {
         locked(&self.0).token = Some(token.into());
     }
 
-    /// Makes the routes name this node (counted from 0) as the only replica of everything.
-    pub(crate) fn set_holder(&self, node: u16) {
-        locked(&self.0).holder = Some(node);
+    /// Makes the routes name these nodes (counted from 0) as the replicas of everything.
+    pub(crate) fn set_holders(&self, nodes: &[u16]) {
+        locked(&self.0).holders = nodes.to_vec();
+    }
+
+    /// Sets the round trip that new connections to the node report.
+    pub(crate) fn set_round_trip(&self, node: &str, round_trip: Duration) {
+        locked(&self.0).nodes.get_mut(node).unwrap().round_trip = round_trip;
     }
 
     /// Returns the data requests so far, with the node that got each.
@@ -321,9 +334,9 @@ impl World {
     }
 
     fn routes(&self) -> Result<ClientResponse, RequestError> {
-        let Some(holder) = self.holder else {
+        if self.holders.is_empty() {
             return Err(RequestError::NotServing { reason: "no routes yet".into() });
-        };
+        }
         let endpoint = |(name, node): (&String, &FakeNode)| NodeEndpoint {
             node: node.id,
             name: name.clone(),
@@ -332,7 +345,7 @@ impl World {
             addresses: vec![name.clone()],
         };
         let nodes = self.nodes.iter().map(endpoint).collect();
-        let preference = vec![vec![holder]; usize::from(PARTITIONS_COUNT)];
+        let preference = vec![self.holders.clone(); usize::from(PARTITIONS_COUNT)];
         Ok(ClientResponse::Routes(Routes { view: ViewId(1), nodes, preference }))
     }
 }
@@ -351,7 +364,8 @@ impl Dial for FakeCluster {
             let (ours, theirs) = tokio::io::duplex(1 << 16);
             tokio::spawn(self.clone().serve(address.into(), theirs));
             let (reader, writer) = tokio::io::split(ours);
-            Ok(Stream { reader: Box::new(reader), writer: Box::new(writer) })
+            let path = Box::new(locked(&self.0).nodes[address].round_trip);
+            Ok(Stream { reader: Box::new(reader), writer: Box::new(writer), path })
         })
     }
 }

@@ -16,8 +16,8 @@ struct Counting<T>(T, Arc<AtomicUsize>);
 impl Dial for Counting<Arc<dyn Dial>> {
     fn dial<'a>(&'a self, address: &'a str) -> Dialing<'a> {
         Box::pin(async move {
-            let Stream { reader, writer } = self.0.dial(address).await?;
-            Ok(Stream { reader, writer: Box::new(Counting(writer, Arc::clone(&self.1))) })
+            let Stream { reader, writer, path } = self.0.dial(address).await?;
+            Ok(Stream { reader, writer: Box::new(Counting(writer, Arc::clone(&self.1))), path })
         })
     }
 }

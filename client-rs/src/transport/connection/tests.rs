@@ -88,7 +88,8 @@ async fn connected() -> (Connection, Node, Arc<AtomicUsize>) {
         features: Features::OWN,
     };
 
-    let stream = Stream { reader: Box::new(reader), writer: Box::new(writer) };
+    let stream =
+        Stream { reader: Box::new(reader), writer: Box::new(writer), path: Box::new(std::time::Duration::ZERO) };
     let said = hello();
     let (connection, ()) = tokio::join!(Connection::open(stream, &said), async {
         let first = node.next().await;
@@ -189,7 +190,8 @@ async fn requests_above_the_limit_wait_until_others_are_answered() {
 async fn a_refused_hello_returns_the_error_and_an_invalid_one_fails() {
     for (kind, refused) in [(FrameKind::Goodbye, true), (FrameKind::Response, false)] {
         let (reader, writer, mut node, _) = streams();
-        let stream = Stream { reader: Box::new(reader), writer: Box::new(writer) };
+        let stream =
+            Stream { reader: Box::new(reader), writer: Box::new(writer), path: Box::new(std::time::Duration::ZERO) };
         let said = hello();
         let (connection, ()) = tokio::join!(Connection::open(stream, &said), async {
             node.next().await;
@@ -200,6 +202,7 @@ async fn a_refused_hello_returns_the_error_and_an_invalid_one_fails() {
     }
     let (reader, writer, node, _) = streams();
     drop(node);
-    let stream = Stream { reader: Box::new(reader), writer: Box::new(writer) };
+    let stream =
+        Stream { reader: Box::new(reader), writer: Box::new(writer), path: Box::new(std::time::Duration::ZERO) };
     assert!(matches!(Connection::open(stream, &hello()).await, Err(OpenError::Broken(_))));
 }

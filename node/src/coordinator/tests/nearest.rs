@@ -1,0 +1,32 @@
+//! The choice of the replica that a read asks.
+
+use super::*;
+
+/// Reads a key until the own replica has answered. Returns the other replicas that were asked.
+fn read(scene: &mut Scene) -> Vec<u64> {
+    scene.start(get(None));
+    let fresh = scene.state(&put(1));
+    scene.answer(1, fresh);
+    scene.asks.iter().map(|(_, node)| node.0).filter(|node| *node != 1).collect()
+}
+
+#[test]
+fn a_read_asks_the_nearest_replica_and_hedges_to_the_far_one() {
+    for (near, far) in [(2, 3), (3, 2)] {
+        let mut scene = Scene::new();
+        scene.far = [(near, 20), (far, 80)].map(|(n, ms)| (NodeId(n), Distance::of(Duration::from_millis(ms)))).into();
+        scene.in_other_zones.insert(NodeId(near));
+        assert_eq!(read(&mut scene), [near]);
+        scene.wait(50);
+        assert_eq!(scene.asks.last().map(|(_, node)| *node), Some(NodeId(far)));
+    }
+}
+
+#[test]
+fn of_equally_near_replicas_a_read_asks_the_one_in_its_own_zone() {
+    for (inside, outside) in [(2, 3), (3, 2)] {
+        let mut scene = Scene::new();
+        scene.in_other_zones.insert(NodeId(outside));
+        assert_eq!(read(&mut scene), [inside]);
+    }
+}
