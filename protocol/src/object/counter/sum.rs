@@ -164,18 +164,15 @@ impl Span {
 }
 
 impl Cell {
-    /// Adds the numbers of two cells. A reset proves the total that it has seen. Additions and subtractions cancel each
-    /// other in steps of 2^63: totals that stayed at their limit would swallow all later additions.
+    /// Adds the numbers of two cells. A reset proves the total that it has seen. Totals that stayed at their limit would
+    /// swallow all later additions. So in steps of 2^63, totals are cancelled by their resets, and by each other.
     fn plus(&self, other: &Self) -> Self {
-        let add = |a: u64, b: u64| u128::from(a) + u128::from(b);
-        let reduced = |p: u128, n: u128| {
-            let common = p.min(n) >> 63 << 63;
-            [p, n].map(|total| u64::try_from(total - common).unwrap_or(u64::MAX))
-        };
-        let (mine, theirs) = (self.totals(), other.totals());
-        let [p, n] = reduced(add(mine.p, theirs.p), add(mine.n, theirs.n));
-        let [pr, nr] = reduced(add(self.pr, other.pr), add(self.nr, other.nr));
-        Self { p, n, pr, nr }
+        let add = |part: fn(&Self) -> u64| u128::from(part(self)) + u128::from(part(other));
+        let live = [add(|cell| cell.p.saturating_sub(cell.pr)), add(|cell| cell.n.saturating_sub(cell.nr))];
+        let common = live[0].min(live[1]) >> 63 << 63;
+        let [pr, nr] = [add(|cell| cell.pr), add(|cell| cell.nr)].map(|reset| (reset % (1 << 63)) as u64);
+        let total = |reset: u64, live: u128| u64::try_from(u128::from(reset) + live - common).unwrap_or(u64::MAX);
+        Self { p: total(pr, live[0]), n: total(nr, live[1]), pr, nr }
     }
 }
 
@@ -195,6 +192,15 @@ mod tests {
         let counter = Counter::from_cells([cell(2, u64::MAX, u64::MAX, 0), cell(3, 100, 0, 0)].into_iter());
         assert_eq!([2, 3].map(|day| counter.forgotten(Day(day)).value()), [100, 100]);
         assert_eq!(counter.forgotten(Day(2)).forgotten(Day(3)), counter.forgotten(Day(3)));
+    }
+
+    #[test]
+    fn a_huge_total_that_is_reset_swallows_no_other_addition() {
+        for total in [0, u64::MAX] {
+            let counter =
+                Counter::from_cells([cell(2, 5, 0, 0), cell(3, total, 0, u64::MAX), cell(4, 7, 0, 0)].into_iter());
+            assert_eq!([3, 4].map(|day| counter.forgotten(Day(day)).value()), [12, 12]);
+        }
     }
 
     #[test]
