@@ -360,7 +360,8 @@ pub(super) fn expect(frame: &Frame, kind: FrameKind) -> Result<(), LinkEnd> {
     if frame.kind == kind {
         Ok(())
     } else if frame.kind == FrameKind::Goodbye {
-        Err(LinkEnd::Dismissed(decode(frame)?))
+        // A client can send one of any size, and this thread must not spend time on it.
+        Err(codec::decode_if_simple(&frame.body).map_or_else(|| bad("an invalid goodbye"), LinkEnd::Dismissed))
     } else {
         Err(bad(format!("a {:?} frame where {kind:?} was due", frame.kind)))
     }
@@ -414,3 +415,21 @@ const READ_BYTES: usize = 64 << 10;
 const STATUS_BYTES_MAX: usize = 64;
 /// When a client at its limit should try again, in ms. Guess: longer than its open requests take.
 const RETRY_AFTER_MS: u32 = 50;
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    #[test]
+    fn a_goodbye_with_very_many_values_is_not_decoded() {
+        let end = |padding_count: usize| {
+            // Later versions may add fields, which this one skips.
+            let error = BTreeMap::from([("Overloaded", (1, vec![0; padding_count]))]);
+            let frame = Frame { kind: FrameKind::Goodbye, request: RequestId(0), body: codec::encode(&error).freeze() };
+            matches!(expect(&frame, FrameKind::Request), Err(LinkEnd::Dismissed(_)))
+        };
+        assert_eq!([end(1), end(100_000)], [true, false]);
+    }
+}
