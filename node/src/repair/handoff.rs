@@ -42,6 +42,8 @@ pub struct Handoff {
     paces: BTreeMap<NodeId, Pace>,
     /// When the next job may begin for a target.
     rest: BTreeMap<NodeId, Instant>,
+    /// Targets whose next job delivers hints, so that missed writes that never end do not hold those up.
+    hints_next: BTreeSet<NodeId>,
     /// Targets that can take their missed writes and hints now.
     reachable: BTreeSet<NodeId>,
     /// Whether other nodes take over the hints for unreachable targets, because this node is being drained or
@@ -96,6 +98,7 @@ impl Handoff {
             jobs: BTreeMap::new(),
             paces: BTreeMap::new(),
             rest: BTreeMap::new(),
+            hints_next: BTreeSet::new(),
             reachable: BTreeSet::new(),
             hands_on: false,
             next_id: 0,
@@ -336,8 +339,10 @@ impl Handoff {
 
     fn begin(&mut self, now: Instant, target: NodeId, out: &mut Vec<HandoffEffect>) {
         let id = JobId(self.fresh());
-        let is_reachable = self.reachable.contains(&target);
-        if let Some((partition, from)) = if is_reachable { self.missed_writes.begin(target) } else { None } {
+        let prefers_hints = self.hints_next.remove(&target) && self.hints.first(target).is_some();
+        let reads_feed = self.reachable.contains(&target) && !prefers_hints;
+        if let Some((partition, from)) = if reads_feed { self.missed_writes.begin(target) } else { None } {
+            self.hints_next.insert(target);
             let source = JobSource::Feed { from, through: from, finished: false };
             self.jobs.insert(id, HandoffJob { target, partition, source, stage: JobStage::Reading, since: now });
             out.push(HandoffEffect::ReadFeed { job: id, partition, after: from });
@@ -509,6 +514,21 @@ mod tests {
         assert!(matches!(effects[..], [HandoffEffect::DropHints { through: Lsn(9), .. }]), "{effects:?}");
         handoff.dropped(now, job);
         assert!(handoff.has_no_hints());
+    }
+
+    #[test]
+    fn missed_writes_that_keep_coming_do_not_hold_up_hints() {
+        let mut handoff = Handoff::new(HandoffLimits::default());
+        let mut now = Instant(1_000_000);
+        let (target, partition) = (NodeId(5), |index| Partition { class: Class { n: 3, r: 0, w: 0 }, index });
+        handoff.reach(now, BTreeSet::from([target]));
+        assert!(handoff.admit(now, target, partition(0), 100));
+        (1..9).for_each(|index| handoff.note_missed_write(now, target, partition(index), Lsn(0)));
+
+        let [HandoffEffect::ReadFeed { job, .. }] = later(&mut handoff, &mut now)[..] else { panic!("no job") };
+        let page = FeedPage { changes: Vec::new(), damaged: Vec::new(), next: Lsn(1), finished: true, floor: Lsn(0) };
+        handoff.feed_read(now, job, page, &mut Vec::new());
+        assert!(matches!(later(&mut handoff, &mut now)[..], [HandoffEffect::ReadHints { .. }]));
     }
 
     #[test]
