@@ -19,7 +19,7 @@ impl Store {
     /// digest key is not set.
     pub fn flush(&mut self, out: &mut Vec<StoreEffect>) {
         if self.progress.serving && self.rules.digest_key.is_some() {
-            self.memtables.freeze();
+            self.memtables.freeze(self.flushed_through());
             self.flush_frozen(out);
         }
     }

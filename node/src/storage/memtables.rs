@@ -36,6 +36,8 @@ struct FrozenMemtable {
     /// The piece being flushed.
     piece: Option<Arc<Memtable>>,
     pieces_count: u64,
+    /// Whether the piece is the last one. An empty `rest` does not tell, because a drop can empty it.
+    is_ending: bool,
     log_from: u64,
 }
 
@@ -133,11 +135,18 @@ impl Memtables {
             || (self.log_end - self.active_from >= self.budget.log_bytes as u64 / 2 && !self.active.is_empty())
     }
 
-    /// Freezes the active memtable, unless it is empty or another one is frozen.
-    pub(super) fn freeze(&mut self) {
-        if self.frozen.is_none() && !self.active.is_empty() {
+    /// Freezes the active memtable, unless another one is frozen or it has had no delta after `flushed`. One that a drop has
+    /// emptied is frozen, too, because a caller may wait until its last lsn is flushed.
+    pub(super) fn freeze(&mut self, flushed: Lsn) {
+        if self.frozen.is_none() && (!self.active.is_empty() || self.active.last() > flushed) {
             let rest = std::mem::take(&mut self.active);
-            self.frozen = Some(FrozenMemtable { rest, piece: None, pieces_count: 0, log_from: self.active_from });
+            self.frozen = Some(FrozenMemtable {
+                rest,
+                piece: None,
+                pieces_count: 0,
+                is_ending: false,
+                log_from: self.active_from,
+            });
             self.active_from = self.log_end;
         }
     }
@@ -150,14 +159,15 @@ impl Memtables {
         let piece = frozen.rest.split_end(PIECE_ROWS_MAX, budget.piece_bytes_max());
         let rows = Arc::clone(frozen.piece.insert(Arc::new(piece)));
         frozen.pieces_count += 1;
-        let replay_from = frozen.rest.is_empty().then(|| frozen.rest.last());
+        frozen.is_ending = frozen.rest.is_empty();
+        let replay_from = frozen.is_ending.then(|| frozen.rest.last());
         Some(Piece { rows, replay_from, is_first: frozen.pieces_count == 1 })
     }
 
     /// Drops the piece that is in the rows now. Returns false if there was none.
     pub(super) fn flushed(&mut self) -> bool {
         let was_on_its_way = self.frozen.as_mut().is_some_and(|frozen| frozen.piece.take().is_some());
-        self.frozen.take_if(|frozen| was_on_its_way && frozen.rest.is_empty());
+        self.frozen.take_if(|frozen| was_on_its_way && frozen.is_ending);
         was_on_its_way
     }
 
@@ -198,13 +208,32 @@ mod tests {
     }
 
     #[test]
+    fn a_flush_reaches_the_last_lsn_even_if_a_drop_has_removed_its_deltas() {
+        let partition = Partition { class: Class { n: 3, r: 2, w: 2 }, index: 1 };
+        for dropped_at in 0..3 {
+            let mut memtables = Memtables::new(BUDGET, Memtable::default());
+            fill(&mut memtables, &mut (1..), BUDGET.memtable_bytes_max());
+            let (last, mut flushed) = (memtables.last().unwrap(), Lsn(0));
+            for step in 0..100 {
+                if step == dropped_at {
+                    memtables.drop_range(&Extent { partition, keyspace: None }, last);
+                }
+                memtables.flushed();
+                memtables.freeze(flushed);
+                flushed = memtables.next_piece(last).and_then(|piece| piece.replay_from).unwrap_or(flushed);
+            }
+            assert_eq!((flushed, memtables.last()), (last, None), "dropped at step {dropped_at}");
+        }
+    }
+
+    #[test]
     fn a_flush_gives_way_to_new_deltas_piece_by_piece_and_ends_with_replay_from() {
         let mut memtables = Memtables::new(BUDGET, Memtable::default());
         let mut lsns = 1..;
         fill(&mut memtables, &mut lsns, BUDGET.memtable_bytes_max());
         assert!(memtables.is_big() && memtables.pressure() <= 0.01);
 
-        memtables.freeze();
+        memtables.freeze(Lsn(0));
         let last = memtables.last().unwrap();
         assert!(memtables.next_piece(Lsn(last.0 - 1)).is_none(), "a part of it is not synced");
 
