@@ -95,7 +95,7 @@ pub use rowset::{
 };
 pub use stock::{Compaction, RowTally, Stock};
 pub use sweeping::{Sweep, Swept};
-pub use watching::{Changed, WatchId};
+pub use watching::{Changed, WatchId, WatchRequest};
 
 /// The visible state of an object.
 #[derive(Debug)]

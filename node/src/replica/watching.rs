@@ -17,7 +17,7 @@ use shoal_protocol::watch::{Mark, WatchAnswer};
 
 use super::serving::RequestContext;
 use super::{Replica, ReplicaEffect, refuse};
-use crate::storage::{Changed, WatchId};
+use crate::storage::{Changed, WatchId, WatchRequest};
 
 /// Questions that wait for a change.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ impl<T> WatchAskers<T> {
 impl<T: Clone> Replica<T> {
     /// Answers when a key of `place` has changed after the mark `after`, or when the wait is over.
     pub(super) fn watch(&mut self, cx: RequestContext<'_, T>, place: &Place, after: Option<Mark>, wait: WatchEnd) {
-        let RequestContext { from, partition, out, .. } = cx;
+        let RequestContext { from, partition, principal, out, .. } = cx;
         if !self.store.is_serving() {
             return out.push(refuse(from, Refusal::Storage));
         }
@@ -74,7 +74,8 @@ impl<T: Clone> Replica<T> {
         if self.watches.askers.len() >= WATCHES_MAX {
             return out.push(refuse(from, Refusal::Overloaded));
         }
-        let id = self.store.watch(partition, place, after.lsn, &mut self.store_effects);
+        let id =
+            self.store.watch(WatchRequest { partition, place, after: after.lsn, principal }, &mut self.store_effects);
         self.watches.askers.insert(id, (from, wait));
         self.watches.ends.insert((wait.until, id));
         self.watches.tickets.insert(wait.ticket, id);

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
 use shoal_protocol::address::Place;
-use shoal_protocol::id::{Lsn, Partition};
+use shoal_protocol::id::{Lsn, Partition, PrincipalId};
 
 use super::Store;
 use super::effect::{FeedId, FeedPage, FeedRequest, StoreEffect, StoreEvent};
@@ -21,6 +21,16 @@ use super::key::RowKey;
 pub struct WatchId {
     partition: Partition,
     number: u64,
+}
+
+/// A watch for a change after the lsn `after`.
+#[derive(Clone, Copy, Debug)]
+pub struct WatchRequest<'a> {
+    pub partition: Partition,
+    /// A key, or its whole collection if the key is empty.
+    pub place: &'a Place,
+    pub after: Lsn,
+    pub principal: Option<PrincipalId>,
 }
 
 /// Result of a watch, which has ended.
@@ -42,18 +52,27 @@ pub(super) struct FeedWatches {
     by_partition: BTreeMap<Partition, BTreeMap<WatchId, FeedWatch>>,
     /// Watches that will read their feed once it is complete up to an lsn.
     due: BTreeSet<(Lsn, WatchId)>,
-    /// Watches that can read now, each with the lsn after which it reads.
-    ready: BTreeSet<(Lsn, WatchId)>,
-    /// The same watches by partition, in the order in which they came. Entries that are not in `ready` are outdated.
+    /// Watches that can read now. The principals take turns.
+    ready: BTreeMap<Option<PrincipalId>, ReadyWatches>,
+    last_principal: Option<PrincipalId>,
+    reading: BTreeMap<FeedId, WatchId>,
+}
+
+/// The watches of one principal that can read now.
+#[derive(Debug, Default)]
+struct ReadyWatches {
+    /// Each watch with the lsn after which it reads.
+    by_cursor: BTreeSet<(Lsn, WatchId)>,
+    /// The same watches by partition, in the order in which they came. Entries that are not in `by_cursor` are outdated.
     queues: BTreeMap<Partition, VecDeque<(Lsn, WatchId)>>,
     /// The partition whose queue had the last turn.
     last_queue: Option<Partition>,
     is_turn_of_queues: bool,
-    reading: BTreeMap<FeedId, WatchId>,
 }
 
 #[derive(Debug)]
 struct FeedWatch {
+    principal: Option<PrincipalId>,
     /// The key, or the common prefix of the collection's keys.
     key: RowKey,
     is_collection: bool,
@@ -103,52 +122,36 @@ impl FeedWatches {
     fn remove(&mut self, id: WatchId) -> Option<FeedWatch> {
         let watches = self.by_partition.get_mut(&id.partition)?;
         let watch = watches.remove(&id)?;
-        self.ready.remove(&(watch.through, id));
+        if let Some(ready) = self.ready.get_mut(&watch.principal) {
+            ready.by_cursor.remove(&(watch.through, id));
+        }
         if watches.is_empty() {
             self.by_partition.remove(&id.partition);
         }
         Some(watch)
     }
 
-    /// Returns the watch that reads next, if the feed is complete up to `limit`. The watch with the latest cursor has
-    /// least to read, so it gets every second turn. The other turns go from partition to partition, so that no watch
-    /// starves.
+    /// Returns the watch that reads next, if the feed is complete up to `limit`.
     fn take_next(&mut self, limit: Lsn) -> Option<WatchId> {
         while let Some((_, id)) = self.due.first().copied().filter(|(lsn, _)| *lsn <= limit) {
             self.due.pop_first();
             self.make_ready(id);
         }
-        if self.ready.is_empty() {
-            self.queues.clear();
-            return None;
+        loop {
+            let later = (Bound::Excluded(self.last_principal), Bound::Unbounded);
+            self.last_principal = *self.ready.range(later).next().or_else(|| self.ready.first_key_value())?.0;
+            match self.ready.get_mut(&self.last_principal)?.take_next() {
+                Some(id) => return Some(id),
+                None => self.ready.remove(&self.last_principal),
+            };
         }
-        self.is_turn_of_queues = !self.is_turn_of_queues;
-        let next = if self.is_turn_of_queues { self.take_queued() } else { self.ready.pop_last() };
-        next.map(|(_, id)| id)
     }
 
     fn make_ready(&mut self, id: WatchId) {
-        let Some(entry) = self.get(id).map(|watch| (watch.through, id)) else { return };
-        if self.ready.insert(entry) {
-            self.queues.entry(id.partition).or_default().push_back(entry);
-        }
-    }
-
-    /// Removes and returns the first ready watch of the next partition.
-    fn take_queued(&mut self) -> Option<(Lsn, WatchId)> {
-        loop {
-            let later = (self.last_queue.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-            let (&partition, _) = self.queues.range(later).next().or_else(|| self.queues.first_key_value())?;
-            self.last_queue = Some(partition);
-
-            let queue = self.queues.get_mut(&partition)?;
-            let first = std::iter::from_fn(|| queue.pop_front()).find(|entry| self.ready.remove(entry));
-            if queue.is_empty() {
-                self.queues.remove(&partition);
-            }
-            if first.is_some() {
-                return first;
-            }
+        let Some((principal, entry)) = self.get(id).map(|watch| (watch.principal, (watch.through, id))) else { return };
+        let ready = self.ready.entry(principal).or_default();
+        if ready.by_cursor.insert(entry) {
+            ready.queues.entry(id.partition).or_default().push_back(entry);
         }
     }
 
@@ -178,17 +181,45 @@ impl FeedWatches {
     }
 }
 
+impl ReadyWatches {
+    /// Removes and returns the watch that reads next. The watch with the latest cursor has least to read, so it gets every
+    /// second turn. The other turns go from partition to partition, so that no watch starves.
+    fn take_next(&mut self) -> Option<WatchId> {
+        self.is_turn_of_queues = !self.is_turn_of_queues;
+        let next = if self.is_turn_of_queues { self.take_queued() } else { self.by_cursor.pop_last() };
+        next.map(|(_, id)| id)
+    }
+
+    /// Removes and returns the first ready watch of the next partition.
+    fn take_queued(&mut self) -> Option<(Lsn, WatchId)> {
+        loop {
+            let later = (self.last_queue.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+            let (&partition, _) = self.queues.range(later).next().or_else(|| self.queues.first_key_value())?;
+            self.last_queue = Some(partition);
+
+            let queue = self.queues.get_mut(&partition)?;
+            let first = std::iter::from_fn(|| queue.pop_front()).find(|entry| self.by_cursor.remove(entry));
+            if queue.is_empty() {
+                self.queues.remove(&partition);
+            }
+            if first.is_some() {
+                return first;
+            }
+        }
+    }
+}
+
 impl Store {
-    /// Waits for a change after `after` of a key, or of its whole collection if the key is empty.
-    /// `StoreEvent::Changed` follows once.
-    pub fn watch(&mut self, partition: Partition, place: &Place, after: Lsn, out: &mut Vec<StoreEffect>) -> WatchId {
+    /// Waits for a change. `StoreEvent::Changed` follows once.
+    pub fn watch(&mut self, asked: WatchRequest<'_>, out: &mut Vec<StoreEffect>) -> WatchId {
+        let WatchRequest { partition, place, after, principal } = asked;
         self.watches.next += 1;
         let id = WatchId { partition, number: self.watches.next };
         // Deltas that are joined but not synced yet would be missing in a page read now, so wait for them.
         let joined = self.progress.given();
         let key = RowKey::new(partition, place);
         let is_collection = place.key.is_empty();
-        let watch = FeedWatch { key, is_collection, through: after, joined, is_asleep: false };
+        let watch = FeedWatch { principal, key, is_collection, through: after, joined, is_asleep: false };
         self.watches.by_partition.entry(partition).or_default().insert(id, watch);
         self.watches.due.insert((joined, id));
         self.read_for_watches(out);
@@ -251,11 +282,13 @@ mod tests {
 
     use super::*;
 
-    /// Adds a watch that is due and reads after `through`.
+    /// Adds a watch that is due and reads after `through`. Each thousand of numbers belongs to one principal.
     fn add(watches: &mut FeedWatches, index: u16, number: u64, through: u64) {
         let partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index };
         let key = RowKey::new(partition, &Place { keyspace: KeyspaceId(1), collection: "c".into(), key: "".into() });
-        let watch = FeedWatch { key, is_collection: true, through: Lsn(through), joined: Lsn(9), is_asleep: false };
+        let principal = Some(PrincipalId(number / 1_000));
+        let watch =
+            FeedWatch { principal, key, is_collection: true, through: Lsn(through), joined: Lsn(9), is_asleep: false };
         let id = WatchId { partition, number };
         watches.by_partition.entry(partition).or_default().insert(id, watch);
         watches.due.insert((Lsn(9), id));
@@ -272,5 +305,13 @@ mod tests {
 
         let order: Vec<u64> = std::iter::from_fn(|| watches.take_next(Lsn(9))).map(|id| id.number).collect();
         assert_eq!((&order[..4], order.len()), (&[0, 2, 1, 100][..], 101));
+    }
+
+    #[test]
+    fn the_watches_of_one_principal_hold_up_that_of_another_for_one_turn_only() {
+        let mut watches = FeedWatches::default();
+        (0..999).for_each(|number| add(&mut watches, 1, number, 8 * (number % 2)));
+        add(&mut watches, 1, 1_000, 4);
+        assert!(std::iter::from_fn(|| watches.take_next(Lsn(9))).take(2).any(|id| id.number == 1_000));
     }
 }

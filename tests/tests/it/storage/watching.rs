@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use shoal_node::storage::{Changed, RowKey, StoreEvent, WatchId};
+use shoal_node::storage::{Changed, RowKey, StoreEvent, WatchId, WatchRequest};
 use shoal_protocol::address::Place;
 use shoal_protocol::id::Lsn;
 use shoal_protocol::object::Object;
@@ -45,7 +45,7 @@ impl Watcher {
             (self.after, self.waiting) = (through, None);
         }
         if self.waiting.is_none() {
-            self.waiting = Some(rig.store.watch(partition(), &self.place, self.after, &mut rig.out));
+            self.waiting = Some(rig.store.watch(request(&self.place, self.after), &mut rig.out));
         }
         told
     }
@@ -130,7 +130,7 @@ fn a_watch_is_not_woken_by_changes_to_other_keys() {
     let mut history = History::default();
     rig.settle();
     let one = key(3).place();
-    let id = rig.store.watch(partition(), &one, Lsn(0), &mut rig.out);
+    let id = rig.store.watch(request(&one, Lsn(0)), &mut rig.out);
     rig.settle();
     for number in [0, 6, 9] {
         let delta = history.delta(&key(number), shoal_protocol::object::Operation::SetClear);
@@ -151,10 +151,14 @@ fn many_old_watches_read_only_a_few_pages_at_a_time() {
     history.apply(&mut rig, key(3), delta);
     rig.settle();
     for _ in 0..100 {
-        rig.store.watch(partition(), &key(3).place(), Lsn(0), &mut rig.out);
+        rig.store.watch(request(&key(3).place(), Lsn(0)), &mut rig.out);
     }
     assert!(rig.out.len() < 10, "{} reads at once", rig.out.len());
     rig.settle();
     let told = rig.events.iter().filter(|event| matches!(event, StoreEvent::Changed(_))).count();
     assert_eq!(told, 100);
+}
+
+fn request(place: &Place, after: Lsn) -> WatchRequest<'_> {
+    WatchRequest { partition: partition(), place, after, principal: None }
 }
