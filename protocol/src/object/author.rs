@@ -29,7 +29,7 @@ pub enum AuthorError {
     /// The delta holds content under another dot than its new one.
     #[error("the delta holds content that is not its own")]
     ForeignContent,
-    /// The delta raises another actor's counter totals.
+    /// The delta raises another actor's counter totals, or has sums that no replica can have made.
     #[error("the delta holds totals that are not its own")]
     ForeignTotals,
 }
@@ -50,6 +50,10 @@ impl Object {
         self.body.each_cell(&mut |actor, _| floor = floor.max(actor.summed_days().unwrap_or_default().1));
         if floor > presented.floor() {
             return Err(AuthorError::Unseen { actor: Actor::sum(Day::NONE, floor) });
+        }
+
+        if !self.has_regular_sums() {
+            return Err(AuthorError::ForeignTotals);
         }
 
         let gone = self.gone.iter().flat_map(|(_, context)| context.ranges());

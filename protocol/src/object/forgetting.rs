@@ -172,6 +172,13 @@ impl Object {
         has_sum
     }
 
+    /// Returns whether a merge keeps all sums as they are: their days are in order, and no other cell shares them. Otherwise
+    /// the result would depend on which delta reaches a replica first.
+    pub(super) fn has_regular_sums(&self) -> bool {
+        let merged = |counter: &Counter, nothing: &Counter| nothing.merged_around_sums(counter);
+        !self.has_sums() || with_counters(&self.body, &Body::default(), &merged) == self.body
+    }
+
     fn has_ended_cells(&self, day: Day) -> bool {
         let mut has_one = false;
         if !day.is_none() {
@@ -252,6 +259,20 @@ mod tests {
 
     fn view(object: &Object) -> View {
         object.view(Conflict::Siblings, WallTime(0))
+    }
+
+    #[test]
+    fn a_client_cannot_send_sums_that_a_merge_would_change() {
+        let session = Actor::session(20_000, 1);
+        let is_accepted = |days: &[(u16, u16)]| {
+            let cells = days
+                .iter()
+                .map(|(since, through)| (Actor::sum(Day(*since), Day(*through)), Cell { pr: 1, ..Cell::default() }));
+            let body = Body { counter: Counter::from_cells(cells), ..Body::default() };
+            let delta = Object::new([Dot { actor: session, n: 1 }].into_iter().collect(), body);
+            delta.authored_by(session, &Context::of_floor(Day(9))).is_ok()
+        };
+        assert_eq!([&[(2, 3), (5, 9)][..], &[(3, 2)], &[(2, 5), (5, 9)]].map(is_accepted), [true, false, false]);
     }
 
     #[test]

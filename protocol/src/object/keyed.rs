@@ -223,7 +223,7 @@ impl<K: Key, V: DotStore> Parts<K, V> {
             mine.merge(theirs, join, &covered);
             join.change(nested_before, mine.nested_weight());
             self.live_cells = self.live_cells + mine.live_cells() - cells_before;
-            if theirs.has_cells() && !self.counting.contains(own_key) {
+            if theirs.has_cells() && mine.has_cells() && !self.counting.contains(own_key) {
                 self.counting.insert(Arc::clone(own_key));
             }
 

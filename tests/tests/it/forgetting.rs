@@ -110,7 +110,8 @@ fn a_counter_keeps_its_value_and_forgets_its_visitors() {
         stage.forget(SESSION_DAYS);
         let object = stage.read_through(1, keyspace, 0).unwrap();
         assert_eq!(object.view(Conflict::Siblings, WallTime(0)), View::Counter(300 * week));
-        assert_eq!((object.context().actors().count(), object.live().len()), (0, 1));
+        // The visitors of one day have become one sum.
+        assert_eq!((object.context().actors().count(), object.live().len() as i64), (0, week));
     }
 }
 

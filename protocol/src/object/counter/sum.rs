@@ -6,11 +6,11 @@
 //! the earlier one and the cells that it contains, and takes only their resets.
 //! A sum that is completely reset is dropped when its run has ended.
 //! Source: docs/design/forgetting.md#counters.
-//! Invariant: a sum never grows in a merge. Resets of a part of a sum are combined by taking the greater one.
+//! Invariants: a sum never grows in a merge, and never vanishes in one. Resets of a part of a sum are combined by taking the greater one.
 
 use std::cmp::Reverse;
 
-use super::{Cell, Counter};
+use super::{Cell, Counter, Totals};
 use crate::id::Actor;
 use crate::sorted::SortedMap;
 use crate::time::Day;
@@ -64,7 +64,7 @@ impl Counter {
     }
 
     /// Returns the merge of two counters, of which at least one has a sum.
-    pub(super) fn merged_around_sums(&self, other: &Self) -> Self {
+    pub(crate) fn merged_around_sums(&self, other: &Self) -> Self {
         let through = self.summed_through().max(other.summed_through()).unwrap_or_default();
         let (mine, theirs) = (self.ended_by(through), other.ended_by(through));
         let own_sums = self.sums().0.into_iter().map(|sum| (sum, &theirs));
@@ -150,7 +150,7 @@ impl Span {
             return self;
         }
 
-        let Cell { p, n, pr, nr } = self.cell.plus(&Cell::default());
+        let (Totals { p, n }, Cell { pr, nr, .. }) = (self.cell.totals(), self.cell);
         let inside = parts.iter().filter(|part| part.since >= self.since);
         let mut seen = inside.fold(Cell::default(), |all, part| all.plus(&part.cell));
         if last_sum.is_some() {
@@ -181,7 +181,34 @@ const SUMS_MAX: usize = 16;
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
+
+    /// Returns counters with any sums and cells that do not overlap.
+    fn any_counter() -> impl Strategy<Value = Counter> {
+        let number = || prop_oneof![0..4u64, Just(1 << 63), Just(u64::MAX)];
+        let part =
+            (1..8u16, 0..4u16, [number(), number(), number(), number()]).prop_map(|(day, length, [p, n, pr, nr])| {
+                let actor = if length == 3 { cell(day, 0, 0, 0).0 } else { Actor::sum(Day(day), Day(day + length)) };
+                (actor, Cell { p, n, pr, nr })
+            });
+        prop::collection::vec(part, 0..5)
+            .prop_map(|parts| Counter::default().merged_around_sums(&Counter::from_cells(parts.into_iter())))
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(20_000))]
+
+        #[test]
+        fn two_replicas_become_equal_whatever_sums_they_have(a in any_counter(), b in any_counter()) {
+            let merged = a.merged_around_sums(&b);
+            prop_assert_eq!(&b.merged_around_sums(&a), &merged);
+            for side in [&a, &b, &merged, &Counter::default()] {
+                prop_assert_eq!(&side.merged_around_sums(&merged), &merged);
+            }
+        }
+    }
 
     fn cell(day: u16, p: u64, n: u64, pr: u64) -> (Actor, Cell) {
         (Actor::incarnation(1).until(Day(day)), Cell { p, n, pr, nr: 0 })
@@ -200,6 +227,17 @@ mod tests {
             let counter =
                 Counter::from_cells([cell(2, 5, 0, 0), cell(3, total, 0, u64::MAX), cell(4, 7, 0, 0)].into_iter());
             assert_eq!([3, 4].map(|day| counter.forgotten(Day(day)).value()), [12, 12]);
+        }
+    }
+
+    #[test]
+    fn a_merge_with_nothing_keeps_a_sum_whatever_its_numbers() {
+        for reset in [1, 1 << 63, u64::MAX] {
+            let cell = Cell { pr: reset, nr: reset, ..Cell::default() };
+            let sum = Counter::from_cells(
+                [(Actor::sum(Day::NONE, Day::NONE), cell), (Actor::sum(Day(5), Day(6)), cell)].into_iter(),
+            );
+            assert_eq!(Counter::default().merged_around_sums(&sum), sum);
         }
     }
 
