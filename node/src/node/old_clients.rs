@@ -1,14 +1,15 @@
 //! Rewrites answers for clients of version 0.1.0, which cannot read floors.
 //!
-//! Shape: any client can claim to be old, and rewriting costs far more than sending. So the answers take turns, a few objects
-//! at a time, and each turn is followed by a pause in proportion to its bytes.
+//! Shape: any client can claim to be old, and rewriting costs far more than sending. So each principal has a line, of which a few
+//! objects are rewritten at a time. Then that line pauses, in proportion to their bytes.
 //! Source: docs/design/forgetting.md#clients.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use shoal_protocol::client::{ClientResponse, object_with_floor};
 use shoal_protocol::error::RequestError;
+use shoal_protocol::id::PrincipalId;
 use shoal_protocol::object::Object;
 use shoal_protocol::time::Instant;
 
@@ -18,7 +19,12 @@ use crate::budget::Hold;
 #[derive(Debug, Default)]
 pub(super) struct OldClients {
     connections: BTreeSet<ConnectionId>,
-    /// The answers that still have a floor.
+    lines: BTreeMap<PrincipalId, Line>,
+}
+
+/// The answers of one principal that still have a floor.
+#[derive(Debug, Default)]
+struct Line {
     waiting: VecDeque<Answer>,
     paused_until: Instant,
 }
@@ -38,37 +44,48 @@ impl OldClients {
 
     pub(super) fn remove(&mut self, connection: ConnectionId) {
         if self.connections.remove(&connection) {
-            self.waiting.retain(|answer| answer.to.connection != connection);
+            self.lines.values_mut().for_each(|line| line.waiting.retain(|answer| answer.to.connection != connection));
         }
     }
 
     /// Sends an answer if its client can read it. Otherwise the answer waits for its turn.
     pub(super) fn send(&mut self, mut answer: Answer, out: &mut Vec<Effect>) {
         if self.connections.contains(&answer.to.connection) && object_with_floor(&mut answer.result).is_some() {
-            return self.waiting.push_back(answer);
+            return self.lines.entry(answer.held.account().id()).or_default().waiting.push_back(answer);
         }
-        let Answer { to: ClientTag { connection, request }, result, held } = answer;
-        out.push(Effect::AnswerClient { connection, request, result, held: Some(held) });
+        out.push(answer.into_effect());
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.waiting.front().map(|_| self.paused_until)
+        self.lines.values().map(|line| line.paused_until).min()
     }
 
-    /// Rewrites the next objects, unless the pause goes on.
+    /// Rewrites the next objects of the line whose pause has ended first.
     pub(super) fn tick(&mut self, now: Instant, out: &mut Vec<Effect>) {
-        if now < self.paused_until {
-            return;
-        }
+        self.lines.retain(|_, line| !line.waiting.is_empty() || line.paused_until > now);
+        let first = self.lines.values_mut().min_by_key(|line| line.paused_until);
+        let Some(line) = first.filter(|line| line.paused_until <= now) else { return };
+
         let mut bytes = 0;
-        while let Some(mut answer) = self.waiting.pop_front_if(|_| bytes < TURN_BYTES) {
-            if let Some(object) = object_with_floor(&mut answer.result) {
-                bytes += object.len() + OBJECT_BYTES;
-                *object = Object::decode_shared(object).map(|read| read.without_floor().encode()).unwrap_or_default();
+        while let Some(answer) = line.waiting.front_mut() {
+            match object_with_floor(&mut answer.result) {
+                None => out.extend(line.waiting.pop_front().map(Answer::into_effect)),
+                Some(_) if bytes >= TURN_BYTES => break,
+                Some(object) => {
+                    bytes += object.len() + OBJECT_BYTES;
+                    *object =
+                        Object::decode_shared(object).map(|read| read.without_floor().encode()).unwrap_or_default();
+                }
             }
-            self.send(answer, out);
         }
-        self.paused_until = now + PAUSE_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
+        line.paused_until = now + PAUSE_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
+    }
+}
+
+impl Answer {
+    fn into_effect(self) -> Effect {
+        let Self { to: ClientTag { connection, request }, result, held } = self;
+        Effect::AnswerClient { connection, request, result, held: Some(held) }
     }
 }
 
@@ -97,17 +114,24 @@ mod tests {
         let mut with_floor = plain.clone();
         with_floor.forget(Day(9));
 
-        let account = Budget::new(1 << 20).account("old");
+        let budget = Budget::new(1 << 20);
         let (mut clients, mut out) = (OldClients::default(), Vec::new());
         clients.add(ConnectionId(1));
-        for (connection, object) in [(1, &with_floor), (1, &with_floor), (1, &plain), (2, &with_floor)] {
+        let answers = [
+            ("a", 1, &with_floor),
+            ("a", 1, &with_floor),
+            ("b", 1, &with_floor),
+            ("a", 1, &plain),
+            ("a", 2, &with_floor),
+        ];
+        for (name, connection, object) in answers {
             let to = ClientTag { connection: ConnectionId(connection), request: RequestId(1) };
             let result = Err(RequestError::Stale { object: object.encode() });
-            clients.send(Answer { to, result, held: account.hold() }, &mut out);
+            clients.send(Answer { to, result, held: budget.account(name).hold() }, &mut out);
         }
         assert_eq!(out.len(), 2);
 
-        for (now, answers_count) in [(0, 3), (1, 3), (1_000_000, 4)] {
+        for (now, answers_count) in [(0, 3), (0, 4), (1, 4), (1_000_000, 5), (2_000_000, 5)] {
             clients.tick(Instant(now), &mut out);
             assert_eq!(out.len(), answers_count);
         }
