@@ -4,7 +4,7 @@
 //! If both have one, this node fetches the peer's object, reads its own, and sends each side what it lacks.
 //! The digests are slightly older than the objects, so a key that was written during the comparison can turn
 //! out equal, which costs only the question.
-//! Invariants: at most `CASES_MAX` cases are open. If one key fails, the others are merged nevertheless, but
+//! Invariants: at most `CASES_MAX` cases are open, and only a few while objects are heavy. If one key fails, the others are merged nevertheless, but
 //! the comparison counts as failed.
 
 use std::borrow::Cow;
@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::object::{Digest, Object, merge};
+use shoal_protocol::object::{DecodeError, Digest, Object, merge};
 use shoal_protocol::peer::{ApplyCause, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::Day;
 
@@ -28,6 +28,8 @@ pub(super) struct Objects {
     /// Questions that open cases ask next.
     asks: VecDeque<DescentStep>,
     cases_count: u32,
+    /// The light objects since the last heavy one. Each allows one more open case.
+    light_count: usize,
     has_failed: bool,
     merging: Merging,
 }
@@ -92,7 +94,7 @@ impl Objects {
     }
 
     pub(super) fn next(&mut self) -> Option<DescentStep> {
-        if self.asks.is_empty() && self.cases.len() < CASES_MAX {
+        if self.asks.is_empty() && self.cases.len() < CASES_MAX.min(1 + self.light_count) {
             let (key, found) = self.todo.pop_front()?;
             self.cases_count = self.cases_count.wrapping_add(1);
             let number = self.cases_count;
@@ -122,9 +124,9 @@ impl Objects {
     pub(super) fn answered(&mut self, number: u32, response: &PeerResponse) -> Moved {
         let Some(case) = self.cases.remove(&number) else { return Moved::default() };
         match (case, response) {
-            (Case::Fetching { .. } | Case::Reading { .. }, PeerResponse::Same) => {}
+            (Case::Fetching { .. } | Case::Reading { .. }, PeerResponse::Same) => self.light_count += 1,
             (Case::Fetching { key, is_here }, PeerResponse::State { object, digest }) => {
-                match Object::decode_shared(object) {
+                match self.decode(object) {
                     Ok(theirs) if !is_here && theirs.is_gone_at(self.merging.horizon) => {}
                     Ok(_) if !is_here => self.apply(number, &key, vec![(ExchangeSide::Here, object.clone())]),
                     Ok(theirs) => {
@@ -155,8 +157,15 @@ impl Objects {
         Moved::default()
     }
 
+    /// Decodes an object, and notes its weight. The answers of all open cases can arrive at once, and clients wait behind them.
+    fn decode(&mut self, bytes: &Bytes) -> Result<Object, DecodeError> {
+        let object = Object::decode_shared(bytes)?;
+        self.light_count = if object.weight() > LIGHT_WEIGHT_MAX { 0 } else { self.light_count + 1 };
+        Ok(object)
+    }
+
     fn read(&mut self, number: u32, key: &RowKey, theirs: Box<Object>, ours: &Bytes) -> Moved {
-        let Ok(ours) = Object::decode_shared(ours) else {
+        let Ok(ours) = self.decode(ours) else {
             self.has_failed = true;
             return Moved::default();
         };
@@ -202,3 +211,39 @@ fn get(side: ExchangeSide, number: u32, key: &RowKey, have: Option<Digest>) -> D
 
 /// Most open cases. Guess: enough to hide a round trip, and few enough that a failure wastes little.
 const CASES_MAX: usize = 32;
+/// Weight of an object whose merge takes a few milliseconds.
+const LIGHT_WEIGHT_MAX: usize = 128 << 10;
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::address::Place;
+    use shoal_protocol::causality::Dot;
+    use shoal_protocol::id::{Actor, Class, KeyspaceId, Partition};
+    use shoal_protocol::object::{Mint, Operation, Value, bind};
+    use shoal_protocol::time::Hlc;
+
+    use super::*;
+
+    /// Returns how many cases are open after ten objects of this size have arrived.
+    fn open_count(value_bytes: usize) -> usize {
+        let mint = Mint { dot: Dot { actor: Actor::incarnation(1), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+        let put = Operation::Put { value: Value::json("1".repeat(value_bytes)) };
+        let state =
+            PeerResponse::State { object: bind(&put, &mint, &Object::default()).unwrap().encode(), digest: Digest(0) };
+        let place = |n: u8| Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: vec![n].into() };
+        let partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 0 };
+        let there = (0..100).map(|n| (RowKey::new(partition, &place(n)), Digest(0))).collect();
+
+        let mut objects = Objects::between(BTreeMap::new(), there, false, Merging::default());
+        for number in 1..=10 {
+            while objects.next().is_some() {}
+            objects.answered(number, &state);
+        }
+        objects.cases.len()
+    }
+
+    #[test]
+    fn heavy_objects_are_merged_one_at_a_time() {
+        assert_eq!([open_count(10), open_count(LIGHT_WEIGHT_MAX)], [10, 1]);
+    }
+}
