@@ -63,9 +63,9 @@ class Servers:
             f'advertise_peer = {advertised}\nadvertise_client = {advertised}\n'
             f'seeds = ["127.0.0.1:{self.advertised[0]}"]\nexpect = {self.count}\nsecret_file = "secret"\n[limits]\n{self.limits}'
         )
-        log = open(self.directory / f"{name}.log", "ab")
         command = [*self.under, self.binary, "server", "--config", config.name]
-        self.processes[index] = subprocess.Popen(command, cwd=self.directory, stdout=log, stderr=log, stdin=subprocess.DEVNULL)
+        with open(self.directory / f"{name}.log", "ab") as log:
+            self.processes[index] = subprocess.Popen(command, cwd=self.directory, stdout=log, stderr=log, stdin=subprocess.DEVNULL)
 
     def start_all(self):
         for index in range(self.count):

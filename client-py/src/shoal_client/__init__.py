@@ -1,0 +1,20 @@
+"""The Python client of Shoal. `Client` blocks, and `AsyncClient` has the same methods for asyncio."""
+
+from ._client import AsyncClient, Client
+from ._data import Address, Change, Content, Entry, Keyspace, Operation, Written
+from ._errors import PendingWrite, ShoalError, UnknownOutcome
+
+__all__ = [
+    "Address",
+    "AsyncClient",
+    "Change",
+    "Client",
+    "Content",
+    "Entry",
+    "Keyspace",
+    "Operation",
+    "PendingWrite",
+    "ShoalError",
+    "UnknownOutcome",
+    "Written",
+]

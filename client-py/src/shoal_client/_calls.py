@@ -1,0 +1,242 @@
+"""Decides what to send, and when to send it again. This module does no I/O, so both clients share it.
+
+Shape: a *call* is a generator. It yields steps, and the client performs each one and sends its result back.
+Source: docs/design/requests.md#retries, and docs/formats/http.md for the numbers of a session.
+Invariants: a write that may be stored is never reported as refused. A write without a number is not repeated once it may be
+stored. A session's number is never used for two operations.
+"""
+
+from __future__ import annotations
+
+import random
+import time
+from collections.abc import Generator, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any, Literal, TypeVar
+
+import httpx
+
+from ._data import Document, Written
+from ._errors import PendingWrite, ShoalError, UnknownOutcome
+
+T = TypeVar("T")
+
+#: The codes after which another node, or a later attempt, may succeed.
+RETRYABLE = {"unavailable", "overloaded", "rate_limited", "not_serving", "hints_full", "timeout", "unknown", "connect", "protocol"}
+#: One attempt may take this part of a call's time, so that a silent node leaves time for others.
+ATTEMPT_PART = 0.3
+#: The node gets this part of an attempt's time, so that its answer still arrives.
+NODE_PART = 0.9
+PAUSE_FIRST_SECONDS = 0.025
+PAUSE_MAX_SECONDS = 1.0
+#: A session is replaced after this time, or when it has written this many keys. Nodes accept it for at least two days.
+SESSION_SECONDS = 24 * 3600
+SESSION_KEYS_MAX = 65_536
+#: The settings of a keyspace are fetched again after this time, because another one may have taken its name.
+SETTINGS_SECONDS = 60
+
+
+@dataclass(frozen=True)
+class Request:
+    """A request that any node can answer."""
+
+    method: str
+    path: str
+    parameters: dict[str, Any] = field(default_factory=dict)
+    headers: dict[str, str] = field(default_factory=dict)
+    body: bytes = b""
+    #: The effect of sending it twice.
+    repeat: Literal["reads", "counts_once", "counts_again"] = "reads"
+
+
+@dataclass(frozen=True)
+class Send:
+    """A step: send this. Its result is the response, or the error of the transport."""
+
+    request: httpx.Request
+
+
+@dataclass(frozen=True)
+class Sleep:
+    """A step: wait."""
+
+    seconds: float
+
+
+@dataclass(frozen=True)
+class Lock:
+    """A step: wait until no other call holds this name, and hold it until the call ends. Its result is whether that happened in time."""
+
+    name: str
+    seconds: float
+
+
+Call = Generator[Send | Sleep | Lock, Any, T]
+
+
+@dataclass
+class Session:
+    """A session, with the number of its last write to each key. `None`: that write may be under way, so the key needs another session."""
+
+    name: str
+    began: float
+    numbers: dict[str, int | None] = field(default_factory=dict)
+
+    def can_write(self, path: str) -> bool:
+        """Returns whether the next write to this key can be numbered."""
+        is_young = 0 <= time.time() - self.began < SESSION_SECONDS and len(self.numbers) < SESSION_KEYS_MAX
+        return is_young and self.numbers.get(path, 0) is not None
+
+
+class Cluster:
+    """The nodes of a client, and its session."""
+
+    def __init__(self, urls: str | Sequence[str], token: str | None, timeout: float) -> None:
+        self.urls = [url.strip().rstrip("/") for url in (urls.split(",") if isinstance(urls, str) else urls)]
+        if not self.urls or not all(url.startswith(("http://", "https://")) for url in self.urls):
+            raise ShoalError("config", f"invalid URLs {urls!r}: each must begin with http:// or https://")
+        if not timeout > 0:
+            raise ShoalError("config", f"invalid timeout {timeout}: it must be positive")
+        self.headers = {"Authorization": f"Bearer {token.strip()}"} if token else {}
+        self.timeout = timeout
+        self.node = random.randrange(len(self.urls))
+        self.session: Session | None = None
+        self.settings: dict[str, tuple[float, Document]] = {}
+
+    def deadline(self) -> float:
+        """Returns the end of a call that begins now, on the monotonic clock."""
+        return time.monotonic() + self.timeout
+
+    def prepare(self, request: Request, node: int, seconds: float) -> httpx.Request:
+        """Returns the request for one node."""
+        return httpx.Request(
+            request.method,
+            f"{self.urls[node]}/v1/{request.path}",
+            params={name: value for name, value in request.parameters.items() if value is not None},
+            headers={**self.headers, **request.headers},
+            content=request.body,
+            extensions={"timeout": httpx.Timeout(seconds).as_dict()},
+        )
+
+    def pause_after(self, node: int, failures_count: int) -> float:
+        """Turns to the node after this one. Returns how long to wait: not at all until each node was tried."""
+        self.node = (node + 1) % len(self.urls)
+        rounds = failures_count // len(self.urls)
+        return random.uniform(0, min(PAUSE_FIRST_SECONDS * 2 ** min(rounds, 10), PAUSE_MAX_SECONDS)) if rounds else 0
+
+    def ask(self, request: Request, deadline: float, may_be_stored: bool = False) -> Call[httpx.Response]:
+        """Sends a request to one node after the other. Returns the answer if it is a success, or says that a key is absent."""
+        failures_count = 0
+        error = ShoalError("timeout", "no answer before the deadline")
+        while (seconds := deadline - time.monotonic()) > 0:
+            node, attempt = self.node, request
+            if request.repeat != "counts_again":
+                seconds = min(seconds, self.timeout * ATTEMPT_PART)
+            if request.path.startswith(("data/", "batch")):
+                attempt = replace(request, parameters={**request.parameters, "timeout_ms": max(1, int(seconds * NODE_PART * 1000))})
+            answer = yield Send(self.prepare(attempt, node, seconds))
+            failure = Failure.of(answer)
+            if failure is None:
+                assert isinstance(answer, httpx.Response)
+                return answer
+
+            error, failures_count = failure.error, failures_count + 1
+            may_be_stored |= failure.may_have_happened and request.repeat != "reads"
+            if error.code not in RETRYABLE:
+                break
+            pause = max(self.pause_after(node, failures_count), failure.pause_seconds)
+            if may_be_stored and request.repeat == "counts_again" or time.monotonic() + pause >= deadline:
+                break
+            yield Sleep(pause)
+        raise UnknownOutcome(str(error)) if may_be_stored else error
+
+    def settings_of(self, path: str, deadline: float) -> Call[Document]:
+        """Returns the settings of the keyspace that an address begins with."""
+        name = path.split("/")[0]
+        until, settings = self.settings.get(name, (0, {}))
+        if time.monotonic() >= until:
+            settings = (yield from self.ask(Request("GET", f"keyspaces/{name}"), deadline)).json()
+            self.settings[name] = (time.monotonic() + SETTINGS_SECONDS, settings)
+        return settings
+
+    def write(self, request: Request, deadline: float) -> Call[Written]:
+        """Numbers a write, and sends it until there is a verdict. Writes to one key wait for each other."""
+        if (yield from self.settings_of(request.path.removeprefix("data/"), deadline)).get("ttl_max"):
+            # An expiring keyspace takes no numbered writes.
+            return Written.of((yield from self.ask(replace(request, repeat="counts_again"), deadline)).json())
+        if not (yield Lock(request.path, deadline - time.monotonic())):
+            raise ShoalError("timeout", "earlier writes to this key have used up the time")
+        try:
+            return (yield from self.write_in_session(request, deadline))
+        except ShoalError as error:
+            # The key may lack the session's numbers, for example after a write with few acks.
+            if error.code not in ("session_expired", "number_too_early"):
+                raise
+            self.session = None
+            return (yield from self.write_in_session(request, deadline))
+
+    def write_in_session(self, request: Request, deadline: float) -> Call[Written]:
+        """Sends a write with the next number of its key."""
+        session = yield from self.session_for(request.path, deadline)
+        last = session.numbers.get(request.path) or 0
+        parameters = {name: str(value) for name, value in request.parameters.items() if value is not None}
+        headers = {**request.headers, "Shoal-Session": f"{session.name}:{last + 1}"}
+        # If the caller is cancelled, the number stays reserved.
+        session.numbers[request.path] = None
+        try:
+            pending = PendingWrite(request.method, request.path, parameters, headers, request.body)
+            written = yield from self.send(pending, deadline, may_be_stored=False)
+        except ShoalError as error:
+            session.numbers[request.path] = None if error.code == "unknown" else last
+            raise
+        # A crowded key does not record the number.
+        session.numbers[request.path] = last if written.at_least_once else last + 1
+        return written
+
+    def send(self, write: PendingWrite, deadline: float, may_be_stored: bool) -> Call[Written]:
+        """Sends a numbered write until there is a verdict."""
+        request = Request(write.method, write.path, write.parameters, write.headers, write.body, "counts_once")
+        try:
+            return Written.of((yield from self.ask(request, deadline, may_be_stored)).json())
+        except UnknownOutcome as error:
+            raise UnknownOutcome(error.detail, write) from None
+
+    def session_for(self, path: str, deadline: float) -> Call[Session]:
+        """Returns a session that can write this key."""
+        if (session := self.session) is None or not session.can_write(path):
+            answer = yield from self.ask(Request("POST", "sessions"), deadline)
+            # Concurrent calls must agree on one session, because a key remembers only 200.
+            if (session := self.session) is None or not session.can_write(path):
+                session = self.session = Session(answer.json()["session"], time.time())
+        return session
+
+
+@dataclass(frozen=True)
+class Failure:
+    """The end of an attempt that has not succeeded."""
+
+    error: ShoalError
+    may_have_happened: bool = False
+    pause_seconds: float = 0
+
+    @staticmethod
+    def of(answer: httpx.Response | httpx.RequestError) -> Failure | None:
+        """Returns the failure that an answer stands for; `None` if it is a success, or says that a key is absent."""
+        if isinstance(answer, httpx.RequestError):
+            is_unsent = isinstance(answer, (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout))
+            code = "timeout" if isinstance(answer, httpx.TimeoutException) and not is_unsent else "connect"
+            return Failure(ShoalError(code, f"{answer.request.url.netloc.decode()}: {answer!r}"), not is_unsent)
+        content_type = answer.headers.get("Content-Type", "")
+        if answer.is_success and (answer.status_code == 204 or content_type.startswith("application/json")):
+            return None
+        if not content_type.startswith("application/problem+json"):
+            return Failure(ShoalError("protocol", f"the answer {answer.status_code} is not from a node of Shoal"), True)
+        problem = answer.json()
+        if problem["code"] == "not_found" and answer.request.method == "GET":
+            return None
+        return Failure(error_of(problem), problem["code"] == "unknown", problem.get("retry_after_ms", 0) / 1000)
+
+
+def error_of(problem: Document) -> ShoalError:
+    """Returns the error for a problem of the API."""
+    return UnknownOutcome(problem["detail"]) if problem["code"] == "unknown" else ShoalError(problem["code"], problem["detail"])

@@ -1,0 +1,172 @@
+"""The two clients. They perform the steps of calls: one blocks, and the other awaits."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+import threading
+import time
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import ExitStack, aclosing, closing
+from typing import Any, TypeVar
+from weakref import WeakValueDictionary
+
+import httpx
+
+from ._calls import Call, Cluster, Lock, Send, Sleep
+from ._data import Address, Change, Entry
+from ._methods import Methods
+from ._watch import Watch, is_stream
+
+T = TypeVar("T")
+
+#: Most rows that one request of a scan asks for.
+PAGE_ROWS = 1000
+
+
+class Client(Methods):
+    """A client of the nodes at `urls`, such as `"http://n1:7400,http://n2:7400"`. Threads can share it; make one for each process.
+
+    `ca` is the file that `shoal connect-info --ca` prints. `timeout` is the longest duration of a call in seconds, retries included.
+    """
+
+    def __init__(
+        self,
+        urls: str | Sequence[str],
+        *,
+        token: str | None = None,
+        ca: str | None = None,
+        timeout: float = 10,
+        transport: httpx.BaseTransport | None = None,
+    ) -> None:
+        self._cluster = Cluster(urls, token, timeout)
+        self._http = httpx.Client(verify=ssl.create_default_context(cafile=ca), transport=transport)
+        self._locks: WeakValueDictionary[str, threading.Semaphore] = WeakValueDictionary()
+        self._locks_lock = threading.Lock()
+
+    def __enter__(self) -> Client:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Closes the connections."""
+        self._http.close()
+
+    def scan(self, address: Address | str, *, prefix: str | None = None, reverse: bool = False) -> Iterator[Entry]:
+        """Yields the keys of a collection in order, or those of a keyspace in no particular order."""
+        parameters: dict[str, Any] = {"prefix": prefix, "reverse": reverse or None, "limit": PAGE_ROWS}
+        while parameters.get("cursor", True):
+            entries, parameters["cursor"] = self._run(self._page(address, parameters))
+            yield from entries
+
+    def watch(self, collection: Address | str) -> Iterator[Change]:
+        """Yields the content of a collection, and then every change. It continues at another node when its own stops."""
+        watch = Watch(self._cluster, f"data/{Address.path_of(collection)}/")
+        while True:
+            try:
+                with closing(self._http.send(watch.request(), stream=True)) as response:
+                    if is_stream(response):
+                        for chunk in response.iter_bytes():
+                            yield from watch.read(chunk)
+                    else:
+                        response.read()
+                        time.sleep(watch.pause_after(response))
+            except httpx.RequestError as error:
+                time.sleep(watch.pause_after(error))
+
+    def _run(self, call: Call[T]) -> T:
+        with ExitStack() as held:
+            result = None
+            while True:
+                try:
+                    step = call.send(result)
+                except StopIteration as end:
+                    return end.value  # type: ignore[no-any-return]
+                result = self._perform(step, held)
+
+    def _perform(self, step: Send | Sleep | Lock, held: ExitStack) -> Any:
+        if isinstance(step, Sleep):
+            return time.sleep(step.seconds)
+        if isinstance(step, Send):
+            try:
+                return self._http.send(step.request)
+            except httpx.RequestError as error:
+                return error
+        with self._locks_lock:
+            lock = self._locks.setdefault(step.name, threading.Semaphore())
+        return lock.acquire(timeout=max(step.seconds, 0)) and held.callback(lock.release)
+
+
+class AsyncClient(Methods):
+    """The same as `Client`, for asyncio. The tasks of one event loop can share it."""
+
+    def __init__(
+        self,
+        urls: str | Sequence[str],
+        *,
+        token: str | None = None,
+        ca: str | None = None,
+        timeout: float = 10,
+        transport: httpx.AsyncBaseTransport | None = None,
+    ) -> None:
+        self._cluster = Cluster(urls, token, timeout)
+        self._http = httpx.AsyncClient(verify=ssl.create_default_context(cafile=ca), transport=transport)
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+
+    async def __aenter__(self) -> AsyncClient:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Closes the connections."""
+        await self._http.aclose()
+
+    async def scan(self, address: Address | str, *, prefix: str | None = None, reverse: bool = False) -> AsyncIterator[Entry]:
+        """Yields the keys of a collection in order, or those of a keyspace in no particular order."""
+        parameters: dict[str, Any] = {"prefix": prefix, "reverse": reverse or None, "limit": PAGE_ROWS}
+        while parameters.get("cursor", True):
+            entries, parameters["cursor"] = await self._run(self._page(address, parameters))
+            for entry in entries:
+                yield entry
+
+    async def watch(self, collection: Address | str) -> AsyncIterator[Change]:
+        """Yields the content of a collection, and then every change. It continues at another node when its own stops."""
+        watch = Watch(self._cluster, f"data/{Address.path_of(collection)}/")
+        while True:
+            try:
+                async with aclosing(await self._http.send(watch.request(), stream=True)) as response:
+                    if is_stream(response):
+                        async for chunk in response.aiter_bytes():
+                            for change in watch.read(chunk):
+                                yield change
+                    else:
+                        await response.aread()
+                        await asyncio.sleep(watch.pause_after(response))
+            except httpx.RequestError as error:
+                await asyncio.sleep(watch.pause_after(error))
+
+    async def _run(self, call: Call[T]) -> T:
+        with ExitStack() as held:
+            result = None
+            while True:
+                try:
+                    step = call.send(result)
+                except StopIteration as end:
+                    return end.value  # type: ignore[no-any-return]
+                result = await self._perform(step, held)
+
+    async def _perform(self, step: Send | Sleep | Lock, held: ExitStack) -> Any:
+        if isinstance(step, Sleep):
+            return await asyncio.sleep(step.seconds)
+        if isinstance(step, Send):
+            try:
+                return await self._http.send(step.request)
+            except httpx.RequestError as error:
+                return error
+        # Calls wait in order, and each ends at its deadline. So the earlier ones end before this one's time is up.
+        lock = self._locks.setdefault(step.name, asyncio.Lock())
+        return await lock.acquire() and held.callback(lock.release)

@@ -1,0 +1,225 @@
+"""Addresses, operations and results, and their forms in the JSON API (docs/formats/http.md)."""
+
+from __future__ import annotations
+
+import base64
+import json
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Literal
+from urllib.parse import quote
+
+from ._errors import ShoalError
+
+Element = str | int | bytes
+Document = dict[str, Any]
+
+
+class Address:
+    """A keyspace, a collection or a key, from its parts: `Address("app", "users", name)`.
+
+    Methods also take a string such as `"app/users/ada"`, which is split at each slash. Use an `Address` if a part comes from a user.
+    """
+
+    def __init__(self, *parts: str | bytes) -> None:
+        if not parts or not all(parts):
+            raise ShoalError("config", f"invalid address {parts!r}: a part is empty")
+        # A URL would lose the parts `.` and `..` if their dots were not encoded.
+        self._path = "/".join(quote(part, safe="").replace(".", "%2E") for part in parts)
+
+    @staticmethod
+    def path_of(address: Address | str) -> str:
+        """Returns the address as a part of a URL."""
+        return (Address(*address.split("/")) if isinstance(address, str) else address)._path
+
+    def __repr__(self) -> str:
+        return f"Address({self._path})"
+
+
+@dataclass(frozen=True)
+class Operation:
+    """A change of one key. A removal takes away what its replica holds, or with `after` only what a read has seen."""
+
+    document: Document
+
+    @staticmethod
+    def put(value: Any) -> Operation:
+        """Writes a JSON value. In a keyspace with siblings, it replaces other values only with `after`."""
+        return Operation({"put": value})
+
+    @staticmethod
+    def delete() -> Operation:
+        """Removes the content, of any type."""
+        return Operation({"delete": True, "context": "none"})
+
+    @staticmethod
+    def counter_add(by: int) -> Operation:
+        """Adds to a counter. `by` may be negative."""
+        return Operation({"counter_add": by})
+
+    @staticmethod
+    def counter_reset() -> Operation:
+        """Takes away all additions that the replica has, also with `after`."""
+        return Operation({"counter_reset": True})
+
+    @staticmethod
+    def set_add(element: Element) -> Operation:
+        """Adds an element to a set."""
+        return Operation({"set_add": _encode_name(element)})
+
+    @staticmethod
+    def set_remove(element: Element) -> Operation:
+        """Removes an element from a set. A concurrent addition wins."""
+        return Operation({"set_remove": _encode_name(element)})
+
+    @staticmethod
+    def set_clear() -> Operation:
+        """Removes all elements of a set."""
+        return Operation({"set_clear": True})
+
+    @staticmethod
+    def flag(on: bool) -> Operation:
+        """Enables or disables a flag. A concurrent enable wins."""
+        return Operation({"flag": on})
+
+    def at(self, *fields: str) -> Operation:
+        """Returns the operation for a field of a map: `Operation.counter_add(1).at("milk", "wanted")`."""
+        return Operation({**self.document, "path": list(fields)})
+
+    def after(self, read: Entry) -> Operation:
+        """Returns the operation that replaces or removes exactly what `read` has seen."""
+        # To a node, a removal with the context `none` means all content.
+        if read.context == "none" and "put" not in self.document:
+            raise ShoalError("context_required", "the read has found nothing, so there is nothing to remove")
+        return Operation({**self.document, "context": read.context})
+
+
+@dataclass(frozen=True)
+class Content:
+    """The content of a key or of a map field."""
+
+    #: One document for each type. Only concurrent writes leave several.
+    documents: Sequence[Document]
+
+    @property
+    def is_absent(self) -> bool:
+        """Whether there is no content."""
+        return not self.documents
+
+    @property
+    def type(self) -> Literal["register", "counter", "set", "flag", "map"] | None:
+        """The type; `None` if there is no content. Raises `type_conflict` if there are several."""
+        if len(self.documents) > 1:
+            raise ShoalError("type_conflict", f"the content has several types: {[one['type'] for one in self.documents]}")
+        return self.documents[0]["type"] if self.documents else None
+
+    @property
+    def siblings(self) -> list[Any]:
+        """All concurrent values of a register: JSON values, or bytes. Raises `wrong_type` for other types."""
+        values = self._member("register", "values", [])
+        return [value["json"] if "json" in value else base64.b64decode(value["base64"]) for value in values]
+
+    @property
+    def value(self) -> Any:
+        """A register's value, an `int`, a `bool`, a `set`, or a `dict` for a map; `None` if there is no content.
+
+        Raises `siblings` if a register has several values.
+        """
+        if self.type is None:
+            return None
+        if self.type == "register":
+            values = self.siblings
+            if len(values) > 1:
+                raise ShoalError("siblings", f"expected one value, found {len(values)} siblings")
+            return values[0]
+        value = self.documents[0]["value"]
+        if self.type == "set":
+            return {_decode_name(element) for element in value["json"]}
+        return {name: self.at(name).value for name in value} if self.type == "map" else value
+
+    def at(self, *fields: str) -> Content:
+        """Returns the content of a map field. Raises `wrong_type` if the path leads through another type."""
+        if not fields:
+            return self
+        found = self._member("map", "value", {}).get(fields[0], [])
+        return Content(found if isinstance(found, list) else [found]).at(*fields[1:])
+
+    def _member(self, wanted: str, name: str, absent: Any) -> Any:
+        if self.type not in (None, wanted):
+            raise ShoalError("wrong_type", f"this is a {self.type}, not a {wanted}")
+        return self.documents[0][name] if self.documents else absent
+
+
+@dataclass(frozen=True)
+class Entry(Content):
+    """A key as it was read."""
+
+    #: The names are bytes if they are not UTF-8. Both are `None` after a read of an absent key.
+    collection: str | bytes | None = None
+    key: str | bytes | None = None
+    #: Stands for the content that was read; see `Operation.after`.
+    context: str = "none"
+    #: Whether fewer replicas were asked than the keyspace requires.
+    weak: bool = False
+
+    @staticmethod
+    def of(record: Document) -> Entry:
+        """Reads a record, or the problem `not_found`."""
+        documents = record.get("conflict", [record] if "type" in record else [])
+        names = [_decode_name(record.get(name)) for name in ("collection", "key")]
+        return Entry(documents, names[0], names[1], record.get("context", "none"), record.get("weak", False))
+
+    def with_context(self, context: str | None) -> Entry:
+        """Returns the entry with the context of a header, if there is one."""
+        return replace(self, context=context or self.context)
+
+
+@dataclass(frozen=True)
+class Written:
+    """The acknowledgement of a write."""
+
+    #: Replicas that have the write on disk, and how many of them stand in for others.
+    acks: int
+    fallbacks: int
+    #: Whether fewer acks were awaited than the keyspace requires.
+    weak: bool
+    #: Whether the key was crowded, so that a repetition would count again.
+    at_least_once: bool
+
+    @staticmethod
+    def of(document: Document) -> Written:
+        """Reads an acknowledgement."""
+        return Written(document["acks"], document["fallbacks"], document["weak"], document.get("at_least_once", False))
+
+
+@dataclass(frozen=True)
+class Change:
+    """An event of a watch. After `restarted`, changes may have been missed, and all current content follows."""
+
+    kind: Literal["changed", "deleted", "caught_up", "restarted"]
+    #: Absent, except after `changed`. It names the key after `deleted`, too.
+    entry: Entry
+
+
+@dataclass(frozen=True)
+class Keyspace:
+    """A keyspace with its settings (docs/modelling.md)."""
+
+    name: str
+    settings: Document
+
+
+def encode_json(value: Any) -> bytes:
+    """Returns a value as JSON. Raises `value` if it has no such form."""
+    try:
+        return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
+    except (TypeError, ValueError) as error:
+        raise ShoalError("value", f"the value is not JSON: {error}") from error
+
+
+def _encode_name(name: Element) -> Any:
+    return {"base64": base64.b64encode(name).decode()} if isinstance(name, bytes) else name
+
+
+def _decode_name(name: Any) -> Any:
+    return base64.b64decode(name["base64"]) if isinstance(name, dict) else name

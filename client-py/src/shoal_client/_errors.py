@@ -1,0 +1,36 @@
+"""Errors. Each has a code of docs/errors.md."""
+
+from dataclasses import dataclass, field
+
+
+class ShoalError(Exception):
+    """A request has failed. Compare `code`, because the text can change. Nothing was stored, except after an `UnknownOutcome`."""
+
+    def __init__(self, code: str, detail: str) -> None:
+        super().__init__(code, detail)
+        self.code, self.detail = code, detail
+
+    def __str__(self) -> str:
+        return f"{self.code}: {self.detail}"
+
+
+@dataclass(frozen=True)
+class PendingWrite:
+    """A write with its number in a session. It counts once, however often `repeat` sends it in the next seven days."""
+
+    method: str
+    path: str
+    parameters: dict[str, str]
+    headers: dict[str, str] = field(repr=False)
+    body: bytes = field(repr=False)
+
+
+class UnknownOutcome(ShoalError):
+    """Some replica may have stored the write. Pass `write` to `repeat`; calling the first method again is another write.
+
+    `write` is `None` if the request had no session. Read the key then, and decide.
+    """
+
+    def __init__(self, detail: str, write: PendingWrite | None = None) -> None:
+        super().__init__("unknown", detail)
+        self.args, self.write = (detail, write), write

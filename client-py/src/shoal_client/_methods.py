@@ -1,0 +1,160 @@
+"""The methods that both clients have. Each is written once, as a call."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Sequence
+from functools import partial, wraps
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, Literal, ParamSpec, TypeVar, overload
+
+from ._calls import Call, Cluster, Request, error_of
+from ._data import Address, Document, Entry, Keyspace, Operation, Written, encode_json
+from ._errors import PendingWrite, ShoalError
+
+if TYPE_CHECKING:
+    from ._client import AsyncClient, Client
+
+P = ParamSpec("P")
+T = TypeVar("T")
+Quorum = Literal["strict", "sloppy"]
+
+
+class method(Generic[P, T]):
+    """Makes a call into a method that returns its result for `Client`, and a coroutine for `AsyncClient`."""
+
+    def __init__(self, begin: Callable[Concatenate[Methods, P], Call[T]]) -> None:
+        self.begin, self.__doc__ = begin, begin.__doc__
+
+    @overload
+    def __get__(self, client: Client, owner: object) -> Callable[P, T]: ...
+    @overload
+    def __get__(self, client: AsyncClient, owner: object) -> Callable[P, Coroutine[Any, Any, T]]: ...
+    def __get__(self, client: Any, owner: object) -> Any:
+        if client is None:
+            return self.begin
+        return partial(wraps(self.begin)(lambda client, *args, **named: client._run(self.begin(client, *args, **named))), client)
+
+
+class Methods:
+    """Each method raises `ShoalError`. `r` and `w` replace the quorums of the keyspace, and `expires_in` is in seconds."""
+
+    _cluster: Cluster
+
+    @method
+    def get(self, address: Address | str, *, r: int | None = None) -> Call[Entry]:
+        """Reads a key. An absent key is not an error, but an entry that `is_absent`."""
+        return self._read(address, self._cluster.deadline(), r)
+
+    @method
+    def put(
+        self,
+        address: Address | str,
+        value: Any,
+        *,
+        after: Entry | None = None,
+        content_type: str = "application/octet-stream",
+        expires_in: int | None = None,
+        w: int | None = None,
+    ) -> Call[Written]:
+        """Writes a JSON value, or bytes of `content_type`. It replaces what the read `after` has seen, or else the present value."""
+        deadline = self._cluster.deadline()
+        has_siblings = (yield from self._cluster.settings_of(Address.path_of(address), deadline))["conflict"] == "siblings"
+        seen = after or ((yield from self._read(address, deadline)) if has_siblings else Entry([]))
+        return (yield from self._cluster.write(_put(address, value, seen, content_type, {"expires_in": expires_in, "w": w}), deadline))
+
+    @method
+    def update(self, address: Address | str, merge: Callable[[list[Any]], Any], *, expires_in: int | None = None) -> Call[Written]:
+        """Reads the siblings of a register, and replaces them by the result of `merge`. A concurrent write becomes a new sibling."""
+        deadline = self._cluster.deadline()
+        seen = yield from self._read(address, deadline)
+        request = _put(address, merge(seen.siblings), seen, "application/octet-stream", {"expires_in": expires_in})
+        return (yield from self._cluster.write(request, deadline))
+
+    @method
+    def delete(self, address: Address | str, *, after: Entry | None = None) -> Call[Written]:
+        """Removes what the read `after` has seen, or else all that a replica holds."""
+        operation = Operation.delete().after(after) if after else Operation.delete()
+        return self._cluster.write(_post(address, operation, {}), self._cluster.deadline())
+
+    @method
+    def apply(
+        self,
+        address: Address | str,
+        operation: Operation,
+        *,
+        expires_in: int | None = None,
+        w: int | None = None,
+        quorum: Quorum | None = None,
+    ) -> Call[Written]:
+        """Applies an operation. It counts once, however often the client has to send it."""
+        request = _post(address, operation, {"expires_in": expires_in, "w": w, "quorum": quorum})
+        return self._cluster.write(request, self._cluster.deadline())
+
+    @method
+    def repeat(self, write: PendingWrite) -> Call[Written]:
+        """Sends the write of an `UnknownOutcome` again."""
+        return self._cluster.send(write, self._cluster.deadline(), may_be_stored=True)
+
+    @method
+    def get_many(self, addresses: Sequence[Address | str]) -> Call[list[Entry | ShoalError]]:
+        """Reads up to 1,000 keys with one request. Returns an entry or an error for each."""
+        answers = yield from self._batch([{"at": Address.path_of(address), "get": True} for address in addresses], "reads")
+        return [Entry.of(one.get("record", one)) if one.get("code") in (None, "not_found") else error_of(one) for one in answers]
+
+    @method
+    def apply_many(self, operations: Sequence[tuple[Address | str, Operation]]) -> Call[list[Written | ShoalError]]:
+        """Applies up to 1,000 independent operations with one request. Returns an acknowledgement or an error for each.
+
+        They have no session, so the request is not repeated once it may be stored.
+        """
+        items = [{"at": Address.path_of(address), **operation.document} for address, operation in operations]
+        answers = yield from self._batch(items, "counts_again")
+        return [error_of(answer) if "code" in answer else Written.of(answer) for answer in answers]
+
+    @method
+    def keyspaces(self) -> Call[list[Keyspace]]:
+        """Lists the keyspaces."""
+        answer = yield from self._cluster.ask(Request("GET", "keyspaces"), self._cluster.deadline())
+        return [Keyspace(settings.pop("name"), settings) for settings in answer.json()]
+
+    @method
+    def create_keyspace(self, /, name: str, *, conflict: Literal["siblings", "lww"], **settings: Any) -> Call[None]:
+        """Creates a keyspace, or raises `keyspace_exists`. The settings are `n`, `r`, `w`, `layout`, `quorum`, `ttl` and `ttl_max`."""
+        return self._change_keyspace("PUT", name, encode_json({"conflict": conflict, **settings}))
+
+    @method
+    def drop_keyspace(self, name: str) -> Call[None]:
+        """Removes a keyspace with all its data."""
+        return self._change_keyspace("DELETE", name, b"")
+
+    def _read(self, address: Address | str, deadline: float, r: int | None = None) -> Call[Entry]:
+        answer = yield from self._cluster.ask(Request("GET", f"data/{Address.path_of(address)}", {"r": r}), deadline)
+        return Entry.of(answer.json()).with_context(answer.headers.get("Shoal-Context"))
+
+    def _page(self, address: Address | str, parameters: Document) -> Call[tuple[list[Entry], str | None]]:
+        """Reads the next page of a scan. Returns its entries, and the cursor if there are more."""
+        request = Request("GET", f"data/{Address.path_of(address)}/", parameters)
+        page = (yield from self._cluster.ask(request, self._cluster.deadline())).json()
+        # An entry of an incomplete page is weak: it may be outdated, and others may be missing.
+        return [Entry.of({"weak": not page["complete"], **row}) for row in page["rows"]], page.get("cursor")
+
+    def _batch(self, items: list[Document], repeat: Literal["reads", "counts_again"]) -> Call[list[Document]]:
+        if not items:
+            return []
+        request = Request("POST", "batch", body=encode_json(items), repeat=repeat)
+        return list((yield from self._cluster.ask(request, self._cluster.deadline())).json())
+
+    def _change_keyspace(self, verb: str, name: str, body: bytes) -> Call[None]:
+        request = Request(verb, f"keyspaces/{Address.path_of(Address(name))}", body=body, repeat="counts_again")
+        yield from self._cluster.ask(request, self._cluster.deadline())
+        self._cluster.settings.clear()
+
+
+def _post(address: Address | str, operation: Operation, parameters: Document) -> Request:
+    return Request("POST", f"data/{Address.path_of(address)}", parameters, body=encode_json(operation.document))
+
+
+def _put(address: Address | str, value: Any, seen: Entry, content_type: str, parameters: Document) -> Request:
+    if not isinstance(value, bytes):
+        return _post(address, Operation.put(value).after(seen), parameters)
+    headers = {"Content-Type": content_type, "Shoal-Context": seen.context}
+    return Request("PUT", f"data/{Address.path_of(address)}", parameters, headers, value)

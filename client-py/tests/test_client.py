@@ -1,0 +1,234 @@
+"""Tests the Python client against three real nodes. SHOAL_PROGRAM is the `shoal` to start."""
+
+import asyncio
+import itertools
+import os
+import pathlib
+import pickle
+import re
+import signal
+import sys
+import tempfile
+import time
+import unittest
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from typing import Any
+
+import httpx
+from shoal_client import Address, AsyncClient, Client, Entry, Operation, ShoalError, UnknownOutcome, Written
+
+ROOT = pathlib.Path(__file__).resolve().parents[2]
+sys.path.insert(0, str(ROOT / "bench"))
+from servers import Servers  # type: ignore[import-not-found]
+
+#: Long enough for a busy machine. No test waits for it.
+TIMEOUT = 300
+servers: Any
+token: str
+urls: list[str]
+
+
+def setUpModule() -> None:
+    global servers, token, urls
+    directory = tempfile.TemporaryDirectory()
+    unittest.addModuleCleanup(directory.cleanup)
+    # A node refuses variables that look like settings and are none.
+    servers = Servers(pathlib.Path(os.environ.pop("SHOAL_PROGRAM")).resolve(), pathlib.Path(directory.name), 3)
+    unittest.addModuleCleanup(servers.stop)
+    servers.start_all()
+    deadline = time.monotonic() + TIMEOUT
+    while (created := servers.run("token", "create", "tests", "--grant", "admin:*")) is None:
+        assert time.monotonic() < deadline, "the nodes do not serve"
+    token, urls = created[0]["token"], [f"http://127.0.0.1:{port}" for port in servers.ports]
+    assert servers.run("--timeout", TIMEOUT, "keyspace", "create", "app", "--conflict", "siblings") is not None
+
+
+class Lossy(httpx.HTTPTransport):
+    """Loses the answers to those writes for which `loses` returns true. The nodes have stored them."""
+
+    def __init__(self, loses: Callable[[], bool]) -> None:
+        super().__init__()
+        self.loses = loses
+
+    def handle_request(self, request: httpx.Request) -> httpx.Response:
+        response = super().handle_request(request)
+        if request.method != "GET" and response.is_success and "sessions" not in request.url.path and self.loses():
+            response.close()
+            raise httpx.ReadError("lost")
+        return response
+
+
+class Blocking(unittest.TestCase):
+    def setUp(self) -> None:
+        self.shoal = self.connect()
+        self.collection = f"app/{self._testMethodName}"
+        self.key = f"{self.collection}/key"
+
+    def connect(self, **options: Any) -> Client:
+        client = Client(urls, **{"token": token, "timeout": TIMEOUT, **options})
+        self.addCleanup(client.close)
+        return client
+
+    @contextmanager
+    def failing(self, code: str) -> Iterator[None]:
+        with self.assertRaises(ShoalError) as raised:
+            yield
+        self.assertEqual(raised.exception.code, code, raised.exception)
+
+    def test_the_example_of_the_readme_runs(self) -> None:
+        example = re.findall("```python\n(.*?)```", (ROOT / "client-py/README.md").read_text(), re.DOTALL)[0]
+        exec(re.sub(r'Client\(".*"\)', "connect()", example), {"connect": self.connect})
+
+    def test_values_come_back_as_they_were_written(self) -> None:
+        for value in [None, 0, "ü\u2028", [1.5, {"a": False}], b"\xff\x00", b""]:
+            self.shoal.put(self.key, value)
+            self.assertEqual(self.shoal.get(self.key).siblings, [value])
+        self.shoal.delete(self.key)
+        self.assertTrue(self.shoal.get(self.key).is_absent)
+
+    def test_a_write_after_a_read_keeps_what_that_read_has_not_seen(self) -> None:
+        self.shoal.put(self.key, 1)
+        read = self.shoal.get(self.key)
+        self.shoal.put(self.key, 2)
+        self.shoal.put(self.key, 3, after=read)
+        self.shoal.delete(self.key, after=read)
+        self.assertCountEqual(self.shoal.get(self.key).siblings, [2, 3])
+        with self.failing("siblings"):
+            self.shoal.get(self.key).value
+
+    def test_a_delete_after_a_read_of_nothing_removes_nothing(self) -> None:
+        reads = [self.shoal.get(self.key), *self.shoal.get_many([self.key])]
+        self.shoal.put(self.key, 1)
+        for read in reads:
+            assert isinstance(read, Entry)
+            try:
+                self.shoal.delete(self.key, after=read)
+            except ShoalError as error:
+                self.assertEqual(error.code, "context_required")
+        self.assertEqual(self.shoal.get(self.key).value, 1)
+
+    def test_a_map_holds_all_types(self) -> None:
+        for operation in [
+            *[Operation.set_add(element).at("set") for element in ("a", 7, b"\xff", "gone")],
+            Operation.set_remove("gone").at("set"),
+            Operation.counter_add(-3).at("inner", "counter"),
+            Operation.flag(True).at("flag"),
+            Operation.put({"x": 1}).at("register"),
+            *[operation.at("emptied") for operation in (Operation.set_add(1), Operation.set_clear())],
+            *[operation.at("reset") for operation in (Operation.counter_add(1), Operation.counter_reset())],
+        ]:
+            self.shoal.apply(self.key, operation)
+        read = self.shoal.get(self.key)
+        self.assertEqual(read.value, {"set": {"a", 7, b"\xff"}, "inner": {"counter": -3}, "flag": True, "register": {"x": 1}})
+        self.assertEqual((read.at("inner", "counter").type, read.at("none", "none").is_absent), ("counter", True))
+
+    def test_a_scan_returns_keys_of_any_bytes_in_order_over_several_pages(self) -> None:
+        keys: list[str | bytes] = ["%2F", ".", "..", *[f"{number:04}" for number in range(1100)], "a/b?c#d e", b"\xff"]
+        writes = [(Address(*self.collection.split("/"), key), Operation.flag(True)) for key in keys]
+        self.shoal.apply(*writes[2])
+        while writes:
+            batch, writes = writes[:200], writes[200:]
+            writes += [write for write, result in zip(batch, self.shoal.apply_many(batch)) if not isinstance(result, Written)]
+        self.assertEqual([entry.key for entry in self.shoal.scan(self.collection)], keys)
+        self.assertEqual([entry.key for entry in self.shoal.scan(self.collection, prefix=".", reverse=True)], ["..", "."])
+
+    def test_each_item_of_a_batch_has_its_own_result(self) -> None:
+        self.shoal.put(self.key, 1)
+        [refused] = self.shoal.apply_many([(self.key, Operation.counter_add(1))])
+        results = [refused, *self.shoal.get_many([self.key, f"{self.key}2", "nowhere/a/b"])]
+        shown = [result.value if isinstance(result, Entry) else getattr(result, "code") for result in results]
+        self.assertEqual(shown, ["wrong_type", 1, None, "unknown_keyspace"])
+
+    def test_threads_count_exactly_while_answers_are_lost(self) -> None:
+        losses = itertools.cycle([True, False, False])
+        lossy = self.connect(transport=Lossy(lambda: next(losses)))
+        with ThreadPoolExecutor(8) as threads:
+            list(threads.map(lambda _: lossy.apply(self.key, Operation.counter_add(1)), range(40)))
+        self.assertEqual(self.shoal.get(self.key).value, 40)
+
+    def test_an_unknown_write_can_be_repeated_and_does_not_block_its_key(self) -> None:
+        def loses() -> bool:
+            # The next attempt is refused, which says nothing about this one.
+            lossy._cluster.headers["Authorization"] = "Bearer wrong"
+            return True
+
+        transport = Lossy(loses)
+        lossy = self.connect(transport=transport)
+        with self.assertRaises(UnknownOutcome) as raised:
+            lossy.apply(self.key, Operation.counter_add(1))
+        lossy._cluster.headers, transport.loses = self.shoal._cluster.headers, lambda: False
+        lossy.apply(self.key, Operation.counter_add(10))
+        self.shoal.repeat(pickle.loads(pickle.dumps(raised.exception)).write)
+        self.assertEqual(self.shoal.get(self.key).value, 11)
+
+    def test_a_batch_whose_answer_is_lost_is_not_sent_again(self) -> None:
+        with self.failing("unknown"):
+            self.connect(transport=Lossy(lambda: True)).apply_many([(self.key, Operation.counter_add(1))])
+        self.assertEqual(self.shoal.get(self.key).value, 1)
+
+    def test_errors_have_codes_and_a_refusal_uses_up_no_number(self) -> None:
+        self.shoal.apply(self.key, Operation.counter_add(1))
+        session = self.shoal._cluster.session
+        for code, call in [
+            ("wrong_type", lambda: self.shoal.apply(self.key, Operation.flag(True))),
+            ("value", lambda: self.shoal.put(self.key, float("nan"))),
+            ("config", lambda: self.shoal.get("app//key")),
+            ("config", lambda: Client("shoal://n1:7400")),
+            ("unauthenticated", lambda: self.connect(token="wrong").get(self.key)),
+            ("unknown_keyspace", lambda: next(self.shoal.watch("nowhere/a"))),
+        ]:
+            with self.failing(code):
+                call()  # type: ignore[no-untyped-call]
+        self.shoal.apply(self.key, Operation.counter_add(1))
+        self.assertEqual(self.shoal.get(self.key).value, 2)
+        self.assertIs(self.shoal._cluster.session, session)
+
+    def test_keyspaces_are_created_listed_and_dropped(self) -> None:
+        self.shoal.create_keyspace("cache", conflict="lww", layout="key", ttl_max=3600)
+        for value in (1, b"2", 3):
+            self.shoal.put("cache/key", value, expires_in=3000)
+            self.assertEqual([(entry.key, entry.value) for entry in self.shoal.scan("cache")], [("key", value)])
+        self.assertEqual({one.name: one.settings["layout"] for one in self.shoal.keyspaces()}, {"app": "collection", "cache": "key"})
+        self.shoal.drop_keyspace("cache")
+        self.assertEqual([one.name for one in self.shoal.keyspaces()], ["app"])
+
+    def test_writes_and_a_watch_go_on_when_their_node_is_killed(self) -> None:
+        changes = self.shoal.watch(self.collection)
+        self.assertEqual(next(changes).kind, "caught_up")
+        node = self.shoal._cluster.node
+        servers.end(node, signal.SIGKILL)
+        self.addCleanup(servers.start, node)
+
+        self.shoal.put(self.key, "a\u2028b")
+        self.assertEqual(next(change.entry.value for change in changes if change.kind == "changed"), "a\u2028b")
+        self.shoal.delete(self.key)
+        self.assertEqual(next(change.entry.key for change in changes if change.kind == "deleted"), "key")
+
+
+class Awaiting(unittest.IsolatedAsyncioTestCase):
+    async def test_tasks_count_in_one_session_and_a_watch_sees_the_sum(self) -> None:
+        async with AsyncClient(urls, token=token, timeout=TIMEOUT) as shoal:
+            await asyncio.gather(*[shoal.apply(f"app/tasks/{n % 2}", Operation.counter_add(1)) for n in range(40)])
+            self.assertEqual([entry.value async for entry in shoal.scan("app/tasks")], [20, 20])
+            assert shoal._cluster.session
+            self.assertEqual(list(shoal._cluster.session.numbers.values()), [20, 20])
+            async for change in shoal.watch("app/tasks"):
+                if change.entry.value == 20:
+                    break
+
+    async def test_a_cancelled_write_does_not_swallow_the_next_one(self) -> None:
+        class Cancelling(httpx.AsyncHTTPTransport):
+            async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
+                response = await super().handle_async_request(request)
+                if response.is_success and "cancelled" in request.url.path and not first.done():
+                    await response.aclose()
+                    raise asyncio.CancelledError
+                return response
+
+        async with AsyncClient(urls, token=token, timeout=TIMEOUT, transport=Cancelling()) as shoal:
+            first = asyncio.create_task(shoal.apply("app/cancelled/key", Operation.counter_add(1)))
+            await asyncio.wait([first])
+            await shoal.apply("app/cancelled/key", Operation.counter_add(1))
+            self.assertEqual((first.cancelled(), (await shoal.get("app/cancelled/key")).value), (True, 2))
