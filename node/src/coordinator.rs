@@ -388,7 +388,7 @@ impl<T: Copy> Coordinator<T> {
             missed_writes: Vec::new(),
             wake: None,
             noted: StepCounters::default(),
-            may_linger: entry.lingers || self.lingering_count < LINGERING_MAX,
+            may_linger: entry.lingers || self.lingering_count < LINGERING_MAX && !self.flow.is_backed_up(),
             answer_bytes_max: self.budget.answer_bytes_max(),
             shared_rows: &mut self.shared_rows,
         };
@@ -412,13 +412,13 @@ impl<T: Copy> Coordinator<T> {
             let partition = entry.op.partition().filter(|_| !matches!(request, ReplicaRequest::Hold { .. }));
             let question = Ask { to, ask, deadline, request, partition, principal, horizon, caller: entry.caller };
             if let ReplicaRequest::Watch(WatchAsk::Show { place, .. }) = &question.request
-                && !self.shows.is_first(now, &question, place)
+                && !self.shows.is_first(now, &question, place, |first| self.flow.is_waiting(first))
             {
                 continue;
             }
             if to == around.me {
                 self.unsent.push_back(question);
-            } else {
+            } else if !self.flow.sheds(&question.request) {
                 self.flow.send(now, question, entry.held.account().held(), &mut self.unsent);
             }
         }

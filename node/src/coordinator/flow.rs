@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use shoal_protocol::id::{NodeId, PrincipalId, RequestId};
-use shoal_protocol::peer::ReplicaRequest;
+use shoal_protocol::peer::{ApplyCause, ReplicaRequest};
 use shoal_protocol::time::Instant;
 use shoal_protocol::watch::WatchAsk;
 
@@ -29,6 +29,8 @@ pub(super) struct Flow<T> {
     open: BTreeMap<RequestId, SentAsk>,
     /// When to check again whether waiting questions can be sent; `None` if none waits.
     look_at: Option<Instant>,
+    /// Bytes of the deltas in waiting questions.
+    waiting_bytes: usize,
 }
 
 /// Questions of similar size to one node. They share a window.
@@ -59,7 +61,7 @@ struct SentAsk {
 
 impl<T> Flow<T> {
     pub(super) const fn new() -> Self {
-        Self { lanes: BTreeMap::new(), open: BTreeMap::new(), look_at: None }
+        Self { lanes: BTreeMap::new(), open: BTreeMap::new(), look_at: None, waiting_bytes: 0 }
     }
 
     /// Sends a question now, or as soon as the window has room for it. Its client holds `held_bytes` of memory.
@@ -96,16 +98,35 @@ impl<T> Flow<T> {
     /// Drops a question, unless it was sent already. Returns whether it was dropped.
     pub(super) fn withdraw(&mut self, to: NodeId, ask: RequestId) -> bool {
         let mut lanes = self.lanes.range_mut(FlowLane { to, is_long: false }..=FlowLane { to, is_long: true });
-        lanes.any(|(_, lane)| {
-            let at = lane.waiting.iter().position(|(_, waiting)| waiting.ask == ask);
-            at.and_then(|at| lane.waiting.remove(at)).is_some()
-        })
+        let withdrawn = lanes.find_map(|(_, lane)| {
+            let at = lane.waiting.iter().position(|(_, waiting)| waiting.ask == ask)?;
+            lane.waiting.remove(at)
+        });
+        self.waiting_bytes -= withdrawn.as_ref().map_or(0, |(_, ask)| delta_bytes(&ask.request));
+        withdrawn.is_some()
+    }
+
+    /// Returns whether a request is a read repair that would add to too many waiting deltas.
+    pub(super) fn sheds(&self, request: &ReplicaRequest) -> bool {
+        self.is_backed_up()
+            && matches!(request, ReplicaRequest::Apply { delta, cause: ApplyCause::ReadRepair, .. } if delta.len() > SHORT_BYTES as usize)
+    }
+
+    /// Returns whether a question has not been sent yet.
+    pub(super) fn is_waiting(&self, ask: RequestId) -> bool {
+        !self.open.contains_key(&ask) && self.waiting().any(|waiting| waiting.ask == ask)
+    }
+
+    /// Returns whether so many deltas wait that no more may do so without a client that waits for them. No budget counts those.
+    pub(super) const fn is_backed_up(&self) -> bool {
+        self.waiting_bytes > WINDOW_BYTES
     }
 
     /// Forgets all questions to `node`, because the connection to it is lost.
     pub(super) fn lost(&mut self, node: NodeId) {
         self.lanes.retain(|lane, _| lane.to != node);
         self.open.retain(|_, open| open.lane.to != node);
+        self.count_waiting();
     }
 
     pub(super) const fn next_deadline(&self) -> Option<Instant> {
@@ -141,10 +162,7 @@ impl<T> Flow<T> {
                 lane.under_way += bytes;
                 *lane.counts.entry(ask.principal).or_default() += 1;
                 lane.sent_bytes += bytes as u64;
-                if matches!(
-                    ask.request,
-                    ReplicaRequest::Get { .. } | ReplicaRequest::Scan(_) | ReplicaRequest::Watch(_)
-                ) {
+                if is_reading(&ask.request) {
                     ask.deadline = ask.deadline.max(now + READ_WITHIN);
                 }
                 self.open
@@ -155,6 +173,15 @@ impl<T> Flow<T> {
                 self.look_at = Some(now + LOOK_AGAIN_AFTER);
             }
         }
+        self.count_waiting();
+    }
+
+    fn waiting(&self) -> impl Iterator<Item = &Ask<T>> {
+        self.lanes.values().flat_map(|lane| &lane.waiting).map(|(_, ask)| ask)
+    }
+
+    fn count_waiting(&mut self) {
+        self.waiting_bytes = self.waiting().map(|ask| delta_bytes(&ask.request)).sum();
     }
 }
 
@@ -177,6 +204,15 @@ impl<T> PeerWindow<T> {
 /// meanwhile.
 pub(super) const fn room_for(bytes: u32) -> u32 {
     bytes.saturating_add(bytes / 8)
+}
+
+/// Returns the bytes of the delta or operation in a question that counts.
+fn delta_bytes(request: &ReplicaRequest) -> usize {
+    if is_reading(request) { 0 } else { weight(request) }
+}
+
+const fn is_reading(request: &ReplicaRequest) -> bool {
+    matches!(request, ReplicaRequest::Get { .. } | ReplicaRequest::Scan(_) | ReplicaRequest::Watch(_))
 }
 
 /// Returns the bytes that a question and its answer can have, or 0 if both are short.

@@ -246,7 +246,8 @@ impl Read {
 
     pub(crate) fn is_finished(&self) -> bool {
         // Late answers serve only read repair, which is not worth another copy of a long object.
-        self.answered && (self.waiting.is_empty() || self.room_bytes.is_some())
+        self.answered
+            && (self.waiting.is_empty() || self.room_bytes.is_some() || self.merged.bytes() > MEDIUM_BYTES as usize)
     }
 
     /// Drops what replicas have shown, and has them asked again.

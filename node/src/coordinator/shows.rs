@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shoal_protocol::address::Place;
-use shoal_protocol::id::{NodeId, RequestId};
+use shoal_protocol::id::{NodeId, PrincipalId, RequestId};
 use shoal_protocol::time::Instant;
 
 use super::Ask;
@@ -28,19 +28,29 @@ pub(super) struct Shows {
 struct OpenShow {
     to: NodeId,
     place: Place,
+    principal: Option<PrincipalId>,
     deadline: Instant,
     followers: Vec<RequestId>,
 }
 
 impl Shows {
     /// Returns whether a question for the object at `place` must be sent. If not, it follows a question that was sent
-    /// before.
-    pub(super) fn is_first<T>(&mut self, now: Instant, question: &Ask<T>, place: &Place) -> bool {
-        let Ask { to, ask, deadline, .. } = *question;
+    /// before. It follows none of another principal that `is_waiting` for room, because that can take long.
+    pub(super) fn is_first<T>(
+        &mut self,
+        now: Instant,
+        question: &Ask<T>,
+        place: &Place,
+        is_waiting: impl Fn(RequestId) -> bool,
+    ) -> bool {
+        let Ask { to, ask, deadline, principal, .. } = *question;
         let is_live = |open: &OpenShow| open.deadline >= now + ANSWERED_WITHIN;
         let first = self.leading.insert((to, place.clone()), ask);
         let mut followers = Vec::new();
-        if let Some(first) = first
+        let is_stuck = |first: &RequestId| {
+            self.open.get(first).is_some_and(|open| open.principal != principal) && is_waiting(*first)
+        };
+        if let Some(first) = first.filter(|first| !is_stuck(first))
             && let Some(mut open) = self.open.remove(&first)
         {
             if is_live(&open) {
@@ -58,14 +68,17 @@ impl Shows {
             self.leading.retain(|_, first| *first == ask || self.open.contains_key(first));
         }
 
-        self.open.insert(ask, OpenShow { to, place: place.clone(), deadline, followers });
+        self.open.insert(ask, OpenShow { to, place: place.clone(), principal, deadline, followers });
         true
     }
 
     /// Returns the questions that follow `ask`. They have the same answer.
     pub(super) fn answered(&mut self, ask: RequestId) -> Vec<RequestId> {
         let Some(open) = self.open.remove(&ask) else { return Vec::new() };
-        self.leading.remove(&(open.to, open.place));
+        let object = (open.to, open.place);
+        if self.leading.get(&object) == Some(&ask) {
+            self.leading.remove(&object);
+        }
         open.followers
     }
 
@@ -111,7 +124,7 @@ mod tests {
         let mut shows = Shows::default();
         let late = Instant(60_000_000);
         let ask = |shows: &mut Shows, node, key, number| {
-            shows.is_first(Instant(0), &show(NodeId(node), RequestId(number), late), &place(key))
+            shows.is_first(Instant(0), &show(NodeId(node), RequestId(number), late), &place(key), |_| false)
         };
         assert!(ask(&mut shows, 1, "a", 1) && ask(&mut shows, 2, "a", 2) && ask(&mut shows, 1, "b", 3));
         assert!(!ask(&mut shows, 1, "a", 4) && !ask(&mut shows, 1, "a", 5));
@@ -123,12 +136,28 @@ mod tests {
     }
 
     #[test]
+    fn a_question_follows_that_of_another_principal_only_if_it_was_sent() {
+        let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
+        let mut shows = Shows::default();
+        let mut ask = |number, principal| {
+            let question = Ask {
+                principal: Some(PrincipalId(principal)),
+                ..show(NodeId(1), RequestId(number), Instant(60_000_000))
+            };
+            shows.is_first(Instant(0), &question, &place, |first| first == RequestId(1))
+        };
+        assert_eq!([ask(1, 7), ask(2, 7), ask(3, 8), ask(4, 9)], [true, false, true, false]);
+        assert_eq!([1, 3].map(|first| shows.answered(RequestId(first))), [[RequestId(2)], [RequestId(4)]]);
+    }
+
+    #[test]
     fn a_question_without_an_answer_holds_up_no_later_one() {
         let place =
             |number: usize| Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: number.to_string().into() };
         let mut shows = Shows::default();
         let late = Instant(60_000_000);
-        let mut ask = |now, number| shows.is_first(Instant(now), &show(NodeId(1), RequestId(number), late), &place(0));
+        let mut ask =
+            |now, number| shows.is_first(Instant(now), &show(NodeId(1), RequestId(number), late), &place(0), |_| false);
         assert!(ask(0, 1) && !ask(1, 2));
         assert!(ask(late.0, 3), "the first may never be answered");
         assert_eq!(shows.answered(RequestId(1)), []);
@@ -137,7 +166,7 @@ mod tests {
         for number in 0..10 * OPEN_COUNT_MIN {
             let now = Instant(number as u64 * 1_000_000);
             let ask = RequestId(number as u64);
-            assert!(shows.is_first(now, &show(NodeId(1), ask, now), &place(number)));
+            assert!(shows.is_first(now, &show(NodeId(1), ask, now), &place(number), |_| false));
         }
         assert!(shows.open.len() <= OPEN_COUNT_MIN && shows.leading.len() <= OPEN_COUNT_MIN);
     }

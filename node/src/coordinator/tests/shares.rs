@@ -272,3 +272,24 @@ fn the_write_of_a_client_that_left_counts_with_its_content() {
     scene.run(|coordinator, around, _| coordinator.forget(around.now.instant, |_| true));
     assert!(scene.held() > 100_000, "{}", scene.trace);
 }
+
+#[test]
+fn answered_writes_do_not_pile_up_for_a_slow_replica_and_are_noted_as_missed() {
+    let mut scene = Scene::new();
+    let BatchItem::Write(small) = write(Some(1)) else { unreachable!() };
+    let long = client::Write { delta: value(1 << 20).encode(), ..small };
+    for _ in 0..100 {
+        scene.start(DataRequest::Write(long.clone()));
+        scene.start_all();
+        scene.answer(1, applied());
+    }
+    let kept_count = scene.coordinator.lingering_count();
+    assert!(kept_count < 40, "{kept_count} MiB are under way or wait");
+    assert_eq!(scene.trace.matches("1 owes it to 2").count(), 100 - kept_count);
+
+    // The replica answers again, and gets only the writes that were kept.
+    while let Some((ask, _)) = scene.asks.pop() {
+        scene.run(|coordinator, around, out| coordinator.answered(around, ask, applied(), out));
+    }
+    assert_eq!(scene.trace.matches("ask 2 apply").count(), kept_count);
+}
