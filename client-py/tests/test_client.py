@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import multiprocessing
 import os
 import pathlib
 import pickle
@@ -113,7 +114,7 @@ class Blocking(unittest.TestCase):
         for operation in [
             *[Operation.set_add(element).at("set") for element in ("a", 7, b"\xff", "gone")],
             Operation.set_remove("gone").at("set"),
-            Operation.counter_add(-3).at("inner", "counter"),
+            Operation.counter_add(-3).at("inner").at("counter"),
             Operation.flag(True).at("flag"),
             Operation.put({"x": 1}).at("register"),
             *[operation.at("emptied") for operation in (Operation.set_add(1), Operation.set_clear())],
@@ -148,6 +149,20 @@ class Blocking(unittest.TestCase):
             list(threads.map(lambda _: lossy.apply(self.key, Operation.counter_add(1)), range(40)))
         self.assertEqual(self.shoal.get(self.key).value, 40)
 
+    def test_threads_of_one_client_update_a_key_one_after_the_other(self) -> None:
+        with ThreadPoolExecutor(8) as threads:
+            list(threads.map(lambda _: self.shoal.update(self.key, lambda values: sum(values) + 1), range(24)))
+        self.assertEqual(self.shoal.get(self.key).siblings, [24])
+
+    def test_the_writes_of_child_processes_all_count(self) -> None:
+        add = (self.key, Operation.counter_add(1))
+        self.shoal.apply(*add)
+        for _ in range(3):
+            child = multiprocessing.get_context("fork").Process(target=self.shoal.apply, args=add)
+            child.start()
+            child.join()
+        self.assertEqual(self.shoal.get(self.key).value, 4)
+
     def test_an_unknown_write_can_be_repeated_and_does_not_block_its_key(self) -> None:
         def loses() -> bool:
             # The next attempt is refused, which says nothing about this one.
@@ -176,6 +191,9 @@ class Blocking(unittest.TestCase):
             ("value", lambda: self.shoal.put(self.key, float("nan"))),
             ("config", lambda: self.shoal.get("app//key")),
             ("config", lambda: Client("shoal://n1:7400")),
+            ("config", lambda: Client(urls, token="secret\nnote")),
+            ("config", lambda: self.shoal.put(self.key, b"", content_type="a\nb")),
+            ("untrusted", lambda: Client(urls[0].replace("http", "https"), timeout=TIMEOUT).get(self.key)),
             ("unauthenticated", lambda: self.connect(token="wrong").get(self.key)),
             ("unknown_keyspace", lambda: next(self.shoal.watch("nowhere/a"))),
         ]:
@@ -217,6 +235,19 @@ class Awaiting(unittest.IsolatedAsyncioTestCase):
             async for change in shoal.watch("app/tasks"):
                 if change.entry.value == 20:
                     break
+
+    async def test_many_tasks_fetch_the_settings_and_a_session_once(self) -> None:
+        paths = []
+
+        class Noting(httpx.AsyncHTTPTransport):
+            async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
+                response = await super().handle_async_request(request)
+                paths.extend([request.url.path] * response.is_success)
+                return response
+
+        async with AsyncClient(urls, token=token, timeout=TIMEOUT, transport=Noting()) as shoal:
+            await asyncio.gather(*[shoal.put(f"app/many/{n}", n) for n in range(200)])
+        self.assertEqual([path for path in paths if "/data/" not in path], ["/v1/keyspaces/app", "/v1/sessions"])
 
     async def test_a_cancelled_write_does_not_swallow_the_next_one(self) -> None:
         class Cancelling(httpx.AsyncHTTPTransport):

@@ -9,8 +9,9 @@ stored. A session's number is never used for two operations.
 from __future__ import annotations
 
 import random
+import re
 import time
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Literal, TypeVar
 
@@ -27,6 +28,9 @@ RETRYABLE = {"unavailable", "overloaded", "rate_limited", "not_serving", "hints_
 ATTEMPT_PART = 0.3
 #: The node gets this part of an attempt's time, so that its answer still arrives.
 NODE_PART = 0.9
+#: Most requests under way. The pool of httpx becomes very slow if hundreds wait in it.
+REQUESTS_MAX = 20
+TIMEOUT_MAX_SECONDS = 24 * 3600
 PAUSE_FIRST_SECONDS = 0.025
 PAUSE_MAX_SECONDS = 1.0
 #: A session is replaced after this time, or when it has written this many keys. Nodes accept it for at least two days.
@@ -65,13 +69,25 @@ class Sleep:
 
 @dataclass(frozen=True)
 class Lock:
-    """A step: wait until no other call holds this name, and hold it until the call ends. Its result is whether that happened in time."""
+    """A step: wait until fewer than `count` calls hold this name.
+
+    Its result is a function that releases the name before the call ends; `None` if the time was up.
+    """
 
     name: str
     seconds: float
+    count: int = 1
 
 
 Call = Generator[Send | Sleep | Lock, Any, T]
+
+
+def hold(name: str, deadline: float, count: int = 1) -> Call[Callable[[], None]]:
+    """Waits for a lock, and returns the function that releases it."""
+    release: Callable[[], None] | None = yield Lock(name, deadline - time.monotonic(), count)
+    if release is None:
+        raise ShoalError("timeout", "earlier calls of this client have used up the time")
+    return release
 
 
 @dataclass
@@ -93,10 +109,12 @@ class Cluster:
 
     def __init__(self, urls: str | Sequence[str], token: str | None, timeout: float) -> None:
         self.urls = [url.strip().rstrip("/") for url in (urls.split(",") if isinstance(urls, str) else urls)]
-        if not self.urls or not all(url.startswith(("http://", "https://")) for url in self.urls):
-            raise ShoalError("config", f"invalid URLs {urls!r}: each must begin with http:// or https://")
-        if not timeout > 0:
-            raise ShoalError("config", f"invalid timeout {timeout}: it must be positive")
+        if not self.urls or not all(re.fullmatch(r"https?://(\[[\w:.]+]|[\w.-]+)(:\d{1,5})?(/[\w./-]*)?", url) for url in self.urls):
+            raise ShoalError("config", f"invalid URLs {urls!r}: each must have the form http://HOST:PORT or https://HOST:PORT")
+        if not isinstance(timeout, (int, float)) or not 0 < timeout <= TIMEOUT_MAX_SECONDS:
+            raise ShoalError("config", f"invalid timeout {timeout}: it must be positive, and at most {TIMEOUT_MAX_SECONDS} seconds")
+        if token and not re.fullmatch(r"[!-~]+", token.strip()):
+            raise ShoalError("config", "invalid token: it must be one word of ASCII characters")
         self.headers = {"Authorization": f"Bearer {token.strip()}"} if token else {}
         self.timeout = timeout
         self.node = random.randrange(len(self.urls))
@@ -128,13 +146,16 @@ class Cluster:
         """Sends a request to one node after the other. Returns the answer if it is a success, or says that a key is absent."""
         failures_count = 0
         error = ShoalError("timeout", "no answer before the deadline")
-        while (seconds := deadline - time.monotonic()) > 0:
+        while release := (yield Lock("requests", deadline - time.monotonic(), REQUESTS_MAX)):
+            if (seconds := deadline - time.monotonic()) <= 0:
+                break
             node, attempt = self.node, request
             if request.repeat != "counts_again":
                 seconds = min(seconds, self.timeout * ATTEMPT_PART)
             if request.path.startswith(("data/", "batch")):
                 attempt = replace(request, parameters={**request.parameters, "timeout_ms": max(1, int(seconds * NODE_PART * 1000))})
             answer = yield Send(self.prepare(attempt, node, seconds))
+            release()
             failure = Failure.of(answer)
             if failure is None:
                 assert isinstance(answer, httpx.Response)
@@ -153,19 +174,19 @@ class Cluster:
     def settings_of(self, path: str, deadline: float) -> Call[Document]:
         """Returns the settings of the keyspace that an address begins with."""
         name = path.split("/")[0]
-        until, settings = self.settings.get(name, (0, {}))
-        if time.monotonic() >= until:
-            settings = (yield from self.ask(Request("GET", f"keyspaces/{name}"), deadline)).json()
-            self.settings[name] = (time.monotonic() + SETTINGS_SECONDS, settings)
-        return settings
+        if self.settings.get(name, (0, {}))[0] <= time.monotonic():
+            release = yield from hold(f"keyspaces/{name}", deadline)
+            if self.settings.get(name, (0, {}))[0] <= time.monotonic():
+                answer = yield from self.ask(Request("GET", f"keyspaces/{name}"), deadline)
+                self.settings[name] = (time.monotonic() + SETTINGS_SECONDS, answer.json())
+            release()
+        return self.settings[name][1]
 
     def write(self, request: Request, deadline: float) -> Call[Written]:
-        """Numbers a write, and sends it until there is a verdict. Writes to one key wait for each other."""
+        """Numbers a write, and sends it until there is a verdict. The caller holds the lock of its path."""
         if (yield from self.settings_of(request.path.removeprefix("data/"), deadline)).get("ttl_max"):
             # An expiring keyspace takes no numbered writes.
             return Written.of((yield from self.ask(replace(request, repeat="counts_again"), deadline)).json())
-        if not (yield Lock(request.path, deadline - time.monotonic())):
-            raise ShoalError("timeout", "earlier writes to this key have used up the time")
         try:
             return (yield from self.write_in_session(request, deadline))
         except ShoalError as error:
@@ -204,10 +225,12 @@ class Cluster:
     def session_for(self, path: str, deadline: float) -> Call[Session]:
         """Returns a session that can write this key."""
         if (session := self.session) is None or not session.can_write(path):
-            answer = yield from self.ask(Request("POST", "sessions"), deadline)
             # Concurrent calls must agree on one session, because a key remembers only 200.
+            release = yield from hold("sessions", deadline)
             if (session := self.session) is None or not session.can_write(path):
+                answer = yield from self.ask(Request("POST", "sessions"), deadline)
                 session = self.session = Session(answer.json()["session"], time.time())
+            release()
         return session
 
 
@@ -222,6 +245,10 @@ class Failure:
     @staticmethod
     def of(answer: httpx.Response | httpx.RequestError) -> Failure | None:
         """Returns the failure that an answer stands for; `None` if it is a success, or says that a key is absent."""
+        if isinstance(answer, httpx.LocalProtocolError):
+            return Failure(ShoalError("config", f"invalid request: {answer}"))
+        if isinstance(answer, httpx.ConnectError) and "CERTIFICATE_VERIFY_FAILED" in str(answer):
+            return Failure(ShoalError("untrusted", f"{answer}; pass as `ca` the file that `shoal connect-info --ca` prints"))
         if isinstance(answer, httpx.RequestError):
             is_unsent = isinstance(answer, (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout))
             code = "timeout" if isinstance(answer, httpx.TimeoutException) and not is_unsent else "connect"

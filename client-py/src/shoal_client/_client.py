@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import ssl
 import threading
 import time
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Generator, Sequence
 from contextlib import ExitStack, aclosing, closing
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
@@ -25,7 +26,7 @@ PAGE_ROWS = 1000
 
 
 class Client(Methods):
-    """A client of the nodes at `urls`, such as `"http://n1:7400,http://n2:7400"`. Threads can share it; make one for each process.
+    """A client of the nodes at `urls`, such as `"http://n1:7400,http://n2:7400"`. Threads can share it.
 
     `ca` is the file that `shoal connect-info --ca` prints. `timeout` is the longest duration of a call in seconds, retries included.
     """
@@ -35,14 +36,13 @@ class Client(Methods):
         urls: str | Sequence[str],
         *,
         token: str | None = None,
-        ca: str | None = None,
+        ca: str | os.PathLike[str] | None = None,
         timeout: float = 10,
         transport: httpx.BaseTransport | None = None,
     ) -> None:
         self._cluster = Cluster(urls, token, timeout)
-        self._http = httpx.Client(verify=ssl.create_default_context(cafile=ca), transport=transport)
-        self._locks: WeakValueDictionary[str, threading.Semaphore] = WeakValueDictionary()
-        self._locks_lock = threading.Lock()
+        self._options: dict[str, Any] = {"verify": ssl.create_default_context(cafile=ca), "transport": transport}
+        self._open()
 
     def __enter__(self) -> Client:
         return self
@@ -52,19 +52,24 @@ class Client(Methods):
 
     def close(self) -> None:
         """Closes the connections."""
+        self._follow_fork()
         self._http.close()
 
-    def scan(self, address: Address | str, *, prefix: str | None = None, reverse: bool = False) -> Iterator[Entry]:
+    def scan(self, address: Address | str, *, prefix: str | None = None, reverse: bool = False) -> Generator[Entry, None, None]:
         """Yields the keys of a collection in order, or those of a keyspace in no particular order."""
         parameters: dict[str, Any] = {"prefix": prefix, "reverse": reverse or None, "limit": PAGE_ROWS}
         while parameters.get("cursor", True):
             entries, parameters["cursor"] = self._run(self._page(address, parameters))
             yield from entries
 
-    def watch(self, collection: Address | str) -> Iterator[Change]:
-        """Yields the content of a collection, and then every change. It continues at another node when its own stops."""
+    def watch(self, collection: Address | str) -> Generator[Change, None, None]:
+        """Yields the content of a collection, and then every change.
+
+        It continues at another node when its own stops, and after about two minutes if its own stands still.
+        """
         watch = Watch(self._cluster, f"data/{Address.path_of(collection)}/")
         while True:
+            self._follow_fork()
             try:
                 with closing(self._http.send(watch.request(), stream=True)) as response:
                     if is_stream(response):
@@ -76,7 +81,19 @@ class Client(Methods):
             except httpx.RequestError as error:
                 time.sleep(watch.pause_after(error))
 
+    def _open(self) -> None:
+        self._http = httpx.Client(**self._options)
+        self._locks: WeakValueDictionary[str, threading.Semaphore] = WeakValueDictionary()
+        self._locks_lock = threading.Lock()
+        self._cluster.session, self._pid = None, os.getpid()
+
+    def _follow_fork(self) -> None:
+        """Gives a child process its own connections and session. With those of its parent, its writes would count as repetitions."""
+        if self._pid != os.getpid():
+            self._open()
+
     def _run(self, call: Call[T]) -> T:
+        self._follow_fork()
         with ExitStack() as held:
             result = None
             while True:
@@ -95,25 +112,28 @@ class Client(Methods):
             except httpx.RequestError as error:
                 return error
         with self._locks_lock:
-            lock = self._locks.setdefault(step.name, threading.Semaphore())
-        return lock.acquire(timeout=max(step.seconds, 0)) and held.callback(lock.release)
+            lock = self._locks.setdefault(step.name, threading.Semaphore(step.count))
+        return _release(lock, held) if lock.acquire(timeout=max(step.seconds, 0)) else None
 
 
 class AsyncClient(Methods):
     """The same as `Client`, for asyncio. The tasks of one event loop can share it."""
+
+    _awaits = True
 
     def __init__(
         self,
         urls: str | Sequence[str],
         *,
         token: str | None = None,
-        ca: str | None = None,
+        ca: str | os.PathLike[str] | None = None,
         timeout: float = 10,
         transport: httpx.AsyncBaseTransport | None = None,
     ) -> None:
         self._cluster = Cluster(urls, token, timeout)
-        self._http = httpx.AsyncClient(verify=ssl.create_default_context(cafile=ca), transport=transport)
-        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._options: dict[str, Any] = {"verify": ssl.create_default_context(cafile=ca), "transport": transport}
+        self._pid = os.getpid()
+        self._loop: asyncio.AbstractEventLoop | None = None
 
     async def __aenter__(self) -> AsyncClient:
         return self
@@ -123,9 +143,10 @@ class AsyncClient(Methods):
 
     async def close(self) -> None:
         """Closes the connections."""
+        self._follow_loop()
         await self._http.aclose()
 
-    async def scan(self, address: Address | str, *, prefix: str | None = None, reverse: bool = False) -> AsyncIterator[Entry]:
+    async def scan(self, address: Address | str, *, prefix: str | None = None, reverse: bool = False) -> AsyncGenerator[Entry, None]:
         """Yields the keys of a collection in order, or those of a keyspace in no particular order."""
         parameters: dict[str, Any] = {"prefix": prefix, "reverse": reverse or None, "limit": PAGE_ROWS}
         while parameters.get("cursor", True):
@@ -133,10 +154,14 @@ class AsyncClient(Methods):
             for entry in entries:
                 yield entry
 
-    async def watch(self, collection: Address | str) -> AsyncIterator[Change]:
-        """Yields the content of a collection, and then every change. It continues at another node when its own stops."""
+    async def watch(self, collection: Address | str) -> AsyncGenerator[Change, None]:
+        """Yields the content of a collection, and then every change.
+
+        It continues at another node when its own stops, and after about two minutes if its own stands still.
+        """
         watch = Watch(self._cluster, f"data/{Address.path_of(collection)}/")
         while True:
+            self._follow_loop()
             try:
                 async with aclosing(await self._http.send(watch.request(), stream=True)) as response:
                     if is_stream(response):
@@ -149,7 +174,17 @@ class AsyncClient(Methods):
             except httpx.RequestError as error:
                 await asyncio.sleep(watch.pause_after(error))
 
+    def _follow_loop(self) -> None:
+        """Gives each event loop its own connections, and a child process also its own session."""
+        if self._pid != os.getpid():
+            self._cluster.session, self._pid, self._loop = None, os.getpid(), None
+        if self._loop is not asyncio.get_running_loop():
+            self._loop = asyncio.get_running_loop()
+            self._http = httpx.AsyncClient(**self._options)
+            self._locks: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
+
     async def _run(self, call: Call[T]) -> T:
+        self._follow_loop()
         with ExitStack() as held:
             result = None
             while True:
@@ -168,5 +203,13 @@ class AsyncClient(Methods):
             except httpx.RequestError as error:
                 return error
         # Calls wait in order, and each ends at its deadline. So the earlier ones end before this one's time is up.
-        lock = self._locks.setdefault(step.name, asyncio.Lock())
-        return await lock.acquire() and held.callback(lock.release)
+        lock = self._locks.setdefault(step.name, asyncio.Semaphore(step.count))
+        await lock.acquire()
+        return _release(lock, held)
+
+
+def _release(lock: threading.Semaphore | asyncio.Semaphore, held: ExitStack) -> Callable[[], None]:
+    """Returns a function that releases a lock once. `held` calls it at the end of the call."""
+    once = held.enter_context(ExitStack())
+    once.callback(lock.release)
+    return once.close

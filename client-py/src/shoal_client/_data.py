@@ -15,25 +15,25 @@ Element = str | int | bytes
 Document = dict[str, Any]
 
 
+@dataclass(frozen=True, init=False)
 class Address:
     """A keyspace, a collection or a key, from its parts: `Address("app", "users", name)`.
 
     Methods also take a string such as `"app/users/ada"`, which is split at each slash. Use an `Address` if a part comes from a user.
     """
 
+    _path: str
+
     def __init__(self, *parts: str | bytes) -> None:
-        if not parts or not all(parts):
-            raise ShoalError("config", f"invalid address {parts!r}: a part is empty")
+        if not parts or not all(part and isinstance(part, (str, bytes)) for part in parts):
+            raise ShoalError("config", f"invalid address {parts!r}: each part must be text or bytes, and not empty")
         # A URL would lose the parts `.` and `..` if their dots were not encoded.
-        self._path = "/".join(quote(part, safe="").replace(".", "%2E") for part in parts)
+        object.__setattr__(self, "_path", "/".join(quote(part, safe="").replace(".", "%2E") for part in parts))
 
     @staticmethod
     def path_of(address: Address | str) -> str:
         """Returns the address as a part of a URL."""
         return (Address(*address.split("/")) if isinstance(address, str) else address)._path
-
-    def __repr__(self) -> str:
-        return f"Address({self._path})"
 
 
 @dataclass(frozen=True)
@@ -82,12 +82,16 @@ class Operation:
         """Enables or disables a flag. A concurrent enable wins."""
         return Operation({"flag": on})
 
-    def at(self, *fields: str) -> Operation:
+    def at(self, field: str, *inner: str) -> Operation:
         """Returns the operation for a field of a map: `Operation.counter_add(1).at("milk", "wanted")`."""
-        return Operation({**self.document, "path": list(fields)})
+        return Operation({**self.document, "path": [*self.document.get("path", []), field, *inner]})
 
     def after(self, read: Entry) -> Operation:
-        """Returns the operation that replaces or removes exactly what `read` has seen."""
+        """Returns the operation that replaces or removes only what `read` has seen.
+
+        There are two exceptions. A counter also loses later additions; subtract the value that was read to keep them. In an expiring
+        keyspace, a delete also hides the values that were written before it.
+        """
         # To a node, a removal with the context `none` means all content.
         if read.context == "none" and "put" not in self.document:
             raise ShoalError("context_required", "the read has found nothing, so there is nothing to remove")
@@ -183,7 +187,7 @@ class Written:
     fallbacks: int
     #: Whether fewer acks were awaited than the keyspace requires.
     weak: bool
-    #: Whether the key was crowded, so that a repetition would count again.
+    #: Whether the key was crowded. If the client had to send the write several times, it may then have counted each time.
     at_least_once: bool
 
     @staticmethod

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Sequence
-from functools import partial, wraps
+from functools import wraps
+from types import MethodType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, Literal, ParamSpec, TypeVar, overload
 
-from ._calls import Call, Cluster, Request, error_of
+from ._calls import Call, Cluster, Request, error_of, hold
 from ._data import Address, Document, Entry, Keyspace, Operation, Written, encode_json
 from ._errors import PendingWrite, ShoalError
 
@@ -22,22 +23,30 @@ class method(Generic[P, T]):
     """Makes a call into a method that returns its result for `Client`, and a coroutine for `AsyncClient`."""
 
     def __init__(self, begin: Callable[Concatenate[Methods, P], Call[T]]) -> None:
-        self.begin, self.__doc__ = begin, begin.__doc__
+        @wraps(begin)
+        def blocking(client: Any, /, *args: P.args, **named: P.kwargs) -> Any:
+            return client._run(begin(client, *args, **named))
+
+        @wraps(begin)
+        async def awaiting(client: Any, /, *args: P.args, **named: P.kwargs) -> Any:
+            return await client._run(begin(client, *args, **named))
+
+        self.blocking, self.awaiting, self.__doc__ = blocking, awaiting, begin.__doc__
 
     @overload
     def __get__(self, client: Client, owner: object) -> Callable[P, T]: ...
     @overload
     def __get__(self, client: AsyncClient, owner: object) -> Callable[P, Coroutine[Any, Any, T]]: ...
-    def __get__(self, client: Any, owner: object) -> Any:
-        if client is None:
-            return self.begin
-        return partial(wraps(self.begin)(lambda client, *args, **named: client._run(self.begin(client, *args, **named))), client)
+    def __get__(self, client: Any, owner: Any) -> Any:
+        function = self.awaiting if owner._awaits else self.blocking
+        return function if client is None else MethodType(function, client)
 
 
 class Methods:
     """Each method raises `ShoalError`. `r` and `w` replace the quorums of the keyspace, and `expires_in` is in seconds."""
 
     _cluster: Cluster
+    _awaits = False
 
     @method
     def get(self, address: Address | str, *, r: int | None = None) -> Call[Entry]:
@@ -56,24 +65,28 @@ class Methods:
         w: int | None = None,
     ) -> Call[Written]:
         """Writes a JSON value, or bytes of `content_type`. It replaces what the read `after` has seen, or else the present value."""
-        deadline = self._cluster.deadline()
+        deadline = yield from self._turn_at(address)
         has_siblings = (yield from self._cluster.settings_of(Address.path_of(address), deadline))["conflict"] == "siblings"
         seen = after or ((yield from self._read(address, deadline)) if has_siblings else Entry([]))
         return (yield from self._cluster.write(_put(address, value, seen, content_type, {"expires_in": expires_in, "w": w}), deadline))
 
     @method
     def update(self, address: Address | str, merge: Callable[[list[Any]], Any], *, expires_in: int | None = None) -> Call[Written]:
-        """Reads the siblings of a register, and replaces them by the result of `merge`. A concurrent write becomes a new sibling."""
-        deadline = self._cluster.deadline()
+        """Reads the siblings of a register, and replaces them by the result of `merge`.
+
+        A concurrent write of another client becomes a new sibling. In an `lww` keyspace, one of the two writes is lost.
+        """
+        deadline = yield from self._turn_at(address)
         seen = yield from self._read(address, deadline)
         request = _put(address, merge(seen.siblings), seen, "application/octet-stream", {"expires_in": expires_in})
         return (yield from self._cluster.write(request, deadline))
 
     @method
     def delete(self, address: Address | str, *, after: Entry | None = None) -> Call[Written]:
-        """Removes what the read `after` has seen, or else all that a replica holds."""
+        """Removes what the read `after` has seen (but see `Operation.after`), or else all that a replica holds."""
         operation = Operation.delete().after(after) if after else Operation.delete()
-        return self._cluster.write(_post(address, operation, {}), self._cluster.deadline())
+        deadline = yield from self._turn_at(address)
+        return (yield from self._cluster.write(_post(address, operation, {}), deadline))
 
     @method
     def apply(
@@ -85,9 +98,10 @@ class Methods:
         w: int | None = None,
         quorum: Quorum | None = None,
     ) -> Call[Written]:
-        """Applies an operation. It counts once, however often the client has to send it."""
+        """Applies an operation. It counts once, however often the client has to send it, unless the result says `at_least_once`."""
         request = _post(address, operation, {"expires_in": expires_in, "w": w, "quorum": quorum})
-        return self._cluster.write(request, self._cluster.deadline())
+        deadline = yield from self._turn_at(address)
+        return (yield from self._cluster.write(request, deadline))
 
     @method
     def repeat(self, write: PendingWrite) -> Call[Written]:
@@ -126,12 +140,20 @@ class Methods:
         """Removes a keyspace with all its data."""
         return self._change_keyspace("DELETE", name, b"")
 
+    def _turn_at(self, address: Address | str) -> Call[float]:
+        """Waits until this client's earlier writes to a key have ended. Returns the deadline of the call."""
+        deadline = self._cluster.deadline()
+        yield from hold(f"data/{Address.path_of(address)}", deadline)
+        return deadline
+
     def _read(self, address: Address | str, deadline: float, r: int | None = None) -> Call[Entry]:
         answer = yield from self._cluster.ask(Request("GET", f"data/{Address.path_of(address)}", {"r": r}), deadline)
         return Entry.of(answer.json()).with_context(answer.headers.get("Shoal-Context"))
 
     def _page(self, address: Address | str, parameters: Document) -> Call[tuple[list[Entry], str | None]]:
         """Reads the next page of a scan. Returns its entries, and the cursor if there are more."""
+        if isinstance(parameters["prefix"], bytes):
+            raise ShoalError("config", "a prefix must be text")
         request = Request("GET", f"data/{Address.path_of(address)}/", parameters)
         page = (yield from self._cluster.ask(request, self._cluster.deadline())).json()
         # An entry of an incomplete page is weak: it may be outdated, and others may be missing.
@@ -146,7 +168,7 @@ class Methods:
     def _change_keyspace(self, verb: str, name: str, body: bytes) -> Call[None]:
         request = Request(verb, f"keyspaces/{Address.path_of(Address(name))}", body=body, repeat="counts_again")
         yield from self._cluster.ask(request, self._cluster.deadline())
-        self._cluster.settings.clear()
+        self._cluster.settings[name] = (0, {})
 
 
 def _post(address: Address | str, operation: Operation, parameters: Document) -> Request:
@@ -154,7 +176,7 @@ def _post(address: Address | str, operation: Operation, parameters: Document) ->
 
 
 def _put(address: Address | str, value: Any, seen: Entry, content_type: str, parameters: Document) -> Request:
-    if not isinstance(value, bytes):
+    if not isinstance(value, (bytes, bytearray, memoryview)):
         return _post(address, Operation.put(value).after(seen), parameters)
     headers = {"Content-Type": content_type, "Shoal-Context": seen.context}
-    return Request("PUT", f"data/{Address.path_of(address)}", parameters, headers, value)
+    return Request("PUT", f"data/{Address.path_of(address)}", parameters, headers, bytes(value))
