@@ -19,12 +19,12 @@ use crate::budget::Hold;
 #[derive(Debug, Default)]
 pub(super) struct OldClients {
     connections: BTreeSet<ConnectionId>,
-    lines: BTreeMap<PrincipalId, Line>,
+    lines: BTreeMap<PrincipalId, AnswerLine>,
 }
 
 /// The answers of one principal that still have a floor.
 #[derive(Debug, Default)]
-struct Line {
+struct AnswerLine {
     waiting: VecDeque<Answer>,
     paused_until: Instant,
 }

@@ -9,6 +9,7 @@
 //! Invariants: a sum never grows in a merge, and never vanishes in one. Resets of a part of a sum are combined by taking the greater one.
 
 use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 
 use super::{Cell, Counter, Totals};
 use crate::id::Actor;
@@ -24,7 +25,7 @@ struct Span {
     cell: Cell,
 }
 
-/// Cells of one counter, in the order of `through`.
+/// Cells in the order of `through`.
 pub(crate) struct Spans(Vec<Span>);
 
 impl Counter {
@@ -35,12 +36,12 @@ impl Counter {
     }
 
     pub(crate) fn sums(&self) -> Spans {
-        self.spans(|actor| actor.summed_days().is_some())
+        Spans::of(self.iter(), is_sum)
     }
 
     /// Returns the cells of the actors that have ended by `day`, and the sums of such cells.
     pub(crate) fn ended_by(&self, day: Day) -> Spans {
-        self.spans(|actor| actor.has_ended_by(day))
+        Spans::of(self.iter(), |actor| actor.has_ended_by(day))
     }
 
     /// Returns the counter of a replica that has all additions of the actors that ended by `day`, once it has summed them.
@@ -67,14 +68,10 @@ impl Counter {
     pub(crate) fn merged_around_sums(&self, other: &Self) -> Self {
         let through = self.summed_through().max(other.summed_through()).unwrap_or_default();
         let (mine, theirs) = (self.ended_by(through), other.ended_by(through));
-        let own_sums = self.sums().0.into_iter().map(|sum| (sum, &theirs));
-        let mut candidates: Vec<_> = own_sums.chain(other.sums().0.into_iter().map(|sum| (sum, &mine))).collect();
-        candidates.sort_by_key(|(sum, _)| (Reverse(sum.through), sum.since));
-
         let mut sums: Vec<Span> = Vec::new();
-        for (sum, other_side) in candidates {
+        for sum in Spans::of(self.iter().chain(other.iter()), is_sum).0.into_iter().rev() {
             if sums.last().is_none_or(|later| sum.through < later.since) {
-                sums.push(sum.with_resets_of(other_side.ending_in(&sum)));
+                sums.push(sum.with_resets_of(mine.ending_in(&sum)).with_resets_of(theirs.ending_in(&sum)));
             }
         }
 
@@ -86,13 +83,6 @@ impl Counter {
         Self::from_cells(cells.into_iter().chain(sums.0.into_iter().map(Span::into_sum)))
     }
 
-    fn spans(&self, select: impl Fn(Actor) -> bool) -> Spans {
-        let selected = self.iter().filter(|(actor, _)| select(*actor));
-        let mut spans: Vec<Span> = selected.map(|(actor, cell)| Span::of(actor, *cell)).collect();
-        spans.sort_by_key(|span| span.through);
-        Spans(spans)
-    }
-
     /// Replaces the cells of the actors that have ended by `day`.
     fn with_sums(&self, sums: impl IntoIterator<Item = Span>, day: Day) -> Self {
         let others = self.iter().filter(|(actor, _)| !actor.has_ended_by(day)).map(|(actor, cell)| (actor, *cell));
@@ -101,6 +91,16 @@ impl Counter {
 }
 
 impl Spans {
+    /// Sorts the selected cells. Of those with the same last day, the longest one comes last.
+    fn of<'a>(cells: impl Iterator<Item = (Actor, &'a Cell)>, select: impl Fn(Actor) -> bool) -> Self {
+        let spans: Vec<Span> =
+            cells.filter(|(actor, _)| select(*actor)).map(|(actor, cell)| Span::of(actor, *cell)).collect();
+        // A heap makes the browser client smaller than `sort` does.
+        let order: BinaryHeap<_> =
+            spans.iter().enumerate().map(|(at, span)| (span.through, Reverse(span.since), at)).collect();
+        Self(order.into_sorted_vec().into_iter().map(|(_, _, at)| spans[at]).collect())
+    }
+
     /// Returns whether one of these cells shares a day with the cell of `actor`.
     pub(crate) fn overlap(&self, actor: Actor) -> bool {
         let asked = Span::of(actor, Cell::default());
@@ -115,8 +115,7 @@ impl Spans {
     }
 
     /// Returns one sum for each run of days.
-    fn runs(mut self) -> Vec<Span> {
-        self.0.sort_by_key(|span| span.since);
+    fn runs(self) -> Vec<Span> {
         let mut sums: Vec<Span> = Vec::new();
         for span in self.0 {
             let empty = Span { cell: Cell::default(), ..span };
@@ -130,7 +129,7 @@ impl Spans {
 impl Span {
     fn of(actor: Actor, cell: Cell) -> Self {
         let (since, through) = actor.summed_days().unwrap_or((actor.last_day(), actor.last_day()));
-        Self { since: since.min(through), through, is_sum: actor.summed_days().is_some(), cell }
+        Self { since: since.min(through), through, is_sum: is_sum(actor), cell }
     }
 
     fn into_sum(self) -> (Actor, Cell) {
@@ -174,6 +173,10 @@ impl Cell {
         let total = |reset: u64, live: u128| u64::try_from(u128::from(reset) + live - common).unwrap_or(u64::MAX);
         Self { p: total(pr, live[0]), n: total(nr, live[1]), pr, nr }
     }
+}
+
+const fn is_sum(actor: Actor) -> bool {
+    actor.summed_days().is_some()
 }
 
 /// Most sums of one counter. The first one takes in the runs that exceed this number.
