@@ -111,8 +111,8 @@ impl Object {
         self.merge_into(&Self::of_context(removed));
         if self.has_ended_cells(horizon) {
             self.change_counters(&current.body, &|counter, known| {
-                // The answer may be from replicas that have not summed these cells yet.
-                let parts = known.ended_by(horizon);
+                // The answer may be from replicas that have not summed these cells yet. A late reset alone does not show that.
+                let parts = known.only(|_, cell| cell.is_live()).ended_by(horizon);
                 let is_later_sum = |actor: Actor| actor.summed_days().is_some() && parts.overlap(actor);
                 counter.only(|actor, _| !actor.has_ended_by(horizon) || known.contains(actor) || is_later_sum(actor))
             });
@@ -282,6 +282,16 @@ mod tests {
         assert_eq!(view(&merge(&copy, &whole)), View::Counter(10));
         copy.drop_forgotten(&Object::default(), Day(3));
         assert_eq!(view(&copy), View::Absent);
+    }
+
+    #[test]
+    fn a_copy_drops_its_sum_if_an_answer_has_only_a_late_reset_of_a_part() {
+        let total = Totals::default().plus(5);
+        let part = bind(&Operation::CounterAdd { by: 5 }, &mint(2, total), &Object::default()).unwrap();
+        let late = bind(&Operation::CounterReset, &mint(20, None), &part).unwrap();
+        let (_, mut copy) = counter();
+        copy.drop_forgotten(&late, Day(15));
+        assert_eq!(view(&merge(&copy, &late)), View::Absent);
     }
 
     #[test]
