@@ -123,5 +123,5 @@ rules! {
 /// Number of seeds for each story. They differ in timing, in the disks, and in the clients' other operations.
 const SEEDS: u64 = 5;
 /// Limit on the seeds with which a mutant must be noticed. One seed may not be enough, because the holders of a key
-/// are random in a layout with more than three nodes.
-const MUTANT_SEEDS: u64 = 30;
+/// are random in a layout with more than three nodes. The rarest mutant also needs a race, and shows in about one run of 25.
+const MUTANT_SEEDS: u64 = 200;
