@@ -1,6 +1,7 @@
 //! The client: keyspaces, keys and typed handles. Requests fail over between nodes.
 //!
-//! Shape: `Client` -> `Keyspace` -> `Collection` -> `Key` -> `Register`, `Counter`, `Set`, `Flag`, `Map`.
+//! Shape: `Client` -> `Keyspace` -> `Collection` -> `Key` -> `Register`, `Counter`, `Set`, `Flag`, `Map`;
+//! in a consistent keyspace, `Versioned` and `Lock`.
 //! Handles are cheap to clone and carry the options of their requests. The client's session binds every write
 //! before it is first sent, so the retries inside a call, and `Client::repeat` after an unknown outcome,
 //! count once.
@@ -13,7 +14,9 @@ mod engine;
 mod entry;
 mod key;
 mod keyspace;
+mod lock;
 mod operate;
+mod proposing;
 mod queues;
 mod scan;
 mod shared_session;
@@ -21,6 +24,7 @@ pub mod signing;
 #[cfg(test)]
 mod tests;
 mod typed;
+mod versioned;
 mod watch;
 
 use std::sync::Arc;
@@ -34,8 +38,10 @@ pub use builder::Builder;
 pub use entry::{Entry, Snapshot};
 pub use key::Key;
 pub use keyspace::{Collection, Keyspace};
+pub use lock::{Lease, Lock};
 pub use scan::{Count, Cursor, Page, Row, Rows, Scan};
 pub use typed::{Counter, Flag, Map, Register, Set};
+pub use versioned::{Current, Versioned};
 pub use watch::{Watch, WatchCursor, WatchFrom};
 
 use crate::error::Error;

@@ -6,6 +6,7 @@
 //! Invariant: `unknown` is never reported as success or as failure.
 
 use shoal_protocol::address::AddressError;
+use shoal_protocol::conditional::Unmet;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::TypeTag;
 
@@ -18,9 +19,12 @@ pub enum Error {
     /// A node refused the request, and nothing was stored. For meaning and remedy see the inner error.
     #[error(transparent)]
     Request(RequestError),
+    /// The condition of a write to a consistent keyspace does not hold. Nothing has changed.
+    #[error(transparent)]
+    Unmet(Unmet),
     /// Some replica may have stored the operation. To retry, pass `operation` to `Client::repeat`; then it
-    /// counts once. Calling the original method again creates a new operation. Without a session, and at a
-    /// crowded key, there is no operation to repeat: read the key, then decide.
+    /// counts once. Calling the original method again creates a new operation. Without a session, at a
+    /// crowded key and in a consistent keyspace, there is no operation to repeat: read the key, then decide.
     #[error("unknown outcome: {reason}")]
     Unknown {
         /// The bound operation; `None` for operations that a node must mint.
@@ -85,6 +89,7 @@ impl Error {
     pub const fn code(&self) -> &'static str {
         match self {
             Self::Request(error) => error.code(),
+            Self::Unmet(unmet) => unmet.code(),
             Self::Unknown { .. } => "unknown",
             Self::Timeout => "timeout",
             Self::Connect { .. } => "connect",
@@ -110,6 +115,7 @@ impl Error {
             Self::Request(error) => error.may_have_happened(),
             Self::Unknown { .. } | Self::Protocol { .. } => true,
             Self::Timeout
+            | Self::Unmet(_)
             | Self::Connect { .. }
             | Self::Untrusted { .. }
             | Self::Config { .. }
@@ -126,6 +132,7 @@ impl Error {
             Self::Unknown { operation, .. } => operation.as_deref(),
             Self::Request(_)
             | Self::Timeout
+            | Self::Unmet(_)
             | Self::Connect { .. }
             | Self::Untrusted { .. }
             | Self::Config { .. }
@@ -188,6 +195,16 @@ pub const EXIT_CODES: &[(&str, u8)] = &[
     ("incompatible", 1),
     ("doubled", 1),
     ("crowded", 1),
+    ("ticket_refused", 1),
+    ("exists", 5),
+    ("changed", 5),
+    ("absent", 5),
+    ("too_little", 5),
+    ("too_much", 5),
+    ("not_a_number", 5),
+    ("held", 5),
+    ("not_held", 5),
+    ("fenced", 5),
     ("timeout", 6),
     ("connect", 4),
     ("untrusted", 7),

@@ -41,17 +41,18 @@ pub use shoal_protocol::client::{
     KeyspaceChange, KeyspaceInfo, KeyspaceLayout, KeyspaceSpec, MemberStatus, MemberView, NodeEndpoint, QuorumMode,
     Routes, Status, Written,
 };
+pub use shoal_protocol::conditional::{Change, Condition, Done, Unmet, Version};
 pub use shoal_protocol::error::RequestError;
 pub use shoal_protocol::id::Class;
 pub use shoal_protocol::member::Liveness;
-pub use shoal_protocol::object::{Conflict, ContentType, Element, Operation, Value, View};
+pub use shoal_protocol::object::{Conflict, ContentType, Element, LeaseTerms, Operation, Value, View};
 
 #[cfg(feature = "quic")]
 pub use client::signing;
 #[cfg(feature = "quic")]
 pub use client::{
-    Batch, BatchAnswer, Builder, Client, Collection, Count, Counter, Cursor, Entry, Flag, Key, Keyspace, Map, Page,
-    Register, Row, Rows, Scan, Set, Snapshot, Watch, WatchCursor, WatchFrom,
+    Batch, BatchAnswer, Builder, Client, Collection, Count, Counter, Current, Cursor, Entry, Flag, Key, Keyspace,
+    Lease, Lock, Map, Page, Register, Row, Rows, Scan, Set, Snapshot, Versioned, Watch, WatchCursor, WatchFrom,
 };
 pub use error::Error;
 pub use session::{BoundOperation, StoredSession};

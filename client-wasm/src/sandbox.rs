@@ -141,6 +141,9 @@ impl Sandbox {
 
     fn asked(&mut self, connection: u32, id: RequestId, request: ClientRequest, wall: WallTime) {
         let answer = match request {
+            ClientRequest::Data(DataRequest::Propose(_)) => {
+                Err(RequestError::BadRequest { reason: "the sandbox has no consistent keyspaces".into() })
+            }
             ClientRequest::Keyspace(KeyspaceRequest::Show { name }) => {
                 Ok(ClientResponse::Keyspace(self.keyspace(name)))
             }

@@ -15,6 +15,7 @@
 mod backup;
 mod bench;
 mod cluster;
+mod conditional;
 mod config;
 mod connect;
 mod data;
@@ -28,6 +29,7 @@ mod import;
 mod inspect;
 mod keyspace;
 mod locate;
+mod lock;
 mod log;
 mod members;
 mod output;
@@ -90,6 +92,11 @@ enum Command {
     Count(data::CountArgs),
     /// Print changes to a collection or a key as they happen; a state may be printed twice.
     Watch(watch::Args),
+    /// Add to a number in a consistent keyspace, within bounds.
+    Add(conditional::AddArgs),
+    /// Take numbers of a sequence in a consistent keyspace.
+    Next(conditional::NextArgs),
+    Lock(lock::Args),
     /// Registers: one value, or several concurrent ones (siblings).
     #[command(subcommand)]
     Register(typed::RegisterCommand),
@@ -207,6 +214,9 @@ async fn dispatch(connect: Connect, command: Command, out: &mut Output) -> Resul
         Command::Scan(args) => data::scan(args, &connect, out).await,
         Command::Count(args) => data::count(args, &connect, out).await,
         Command::Watch(args) => watch::run(args, &connect, out).await,
+        Command::Add(args) => conditional::add(args, &connect, out).await,
+        Command::Next(args) => conditional::next(args, &connect, out).await,
+        Command::Lock(args) => lock::run(args, &connect).await,
         Command::Register(command) => typed::register(command, &connect, out).await,
         Command::Counter(command) => typed::counter(command, &connect, out).await,
         Command::Set(command) => typed::set(command, &connect, out).await,

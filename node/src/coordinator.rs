@@ -6,7 +6,7 @@
 //! Shape: the node calls `start`, `start_batch`, `answered`, `peer_down`, `view_changed` and `tick`. After each call it
 //! sends the questions of `poll_ask`, and performs the `Effect`s that were appended.
 //! `admission` starts a request, at once or when there is time and memory for it, and `validate` checks it. From then
-//! on it is an `Op`, one of `read`, `write`, `scan`, `watch` and `batch`, and `Coordinator::step` calls it for every
+//! on it is an `Op`, one of `read`, `write`, `scan`, `watch`, `proposing` and `batch`, and `Coordinator::step` calls it for every
 //! event.
 //! Invariants: every request gets exactly one answer, at its deadline at the latest. If some replica may have
 //! stored a write, the answer is success or `unknown`, never a failure. The coordinator uses no sockets and
@@ -19,6 +19,7 @@ mod backlog;
 mod batch;
 mod call;
 mod cluster_view;
+mod confirming;
 mod effect;
 mod figures;
 mod flow;
@@ -26,6 +27,7 @@ mod hedge;
 mod hot;
 mod op;
 mod payload;
+mod proposing;
 mod quorum;
 mod read;
 mod scan;
@@ -49,10 +51,12 @@ use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::{Day, Instant};
 use shoal_protocol::watch::WatchAsk;
 
+pub(crate) use self::acks::WriteAcks;
 use self::backlog::Backlog;
 use self::call::ReplySlot;
 pub use self::call::{Call, OpId, Origin};
 pub use self::cluster_view::ClusterView;
+use self::confirming::Unconfirmed;
 pub use self::effect::{Ask, Effect, MissedWrite};
 use self::figures::StepCounters;
 pub use self::figures::{CoordinatorFigures, Times};
@@ -61,11 +65,12 @@ use self::hedge::Hedge;
 pub use self::hot::HotCollection;
 use self::hot::HotCollections;
 use self::op::Op;
+pub(crate) use self::quorum::Tally;
 use self::shared_rows::SharedRows;
 use self::shows::Shows;
 use self::step::{Step, StepContext};
 use self::unanswered::AbandonedPages;
-pub(crate) use self::validate::{clock_dispute, names, session_lives};
+pub(crate) use self::validate::{clock_dispute, majorities, names, session_lives};
 use self::waiting::Waiting;
 use crate::budget::{Budget, Hold};
 
@@ -440,18 +445,28 @@ impl<T: Copy> Coordinator<T> {
             self.timers.insert((at, id));
         }
 
-        // Answer the caller, once.
+        self.answer_once(around, id, step, out);
+    }
+
+    /// Gives the caller the answer that a step has found, and drops the operation if it has ended.
+    fn answer_once(&mut self, around: ClusterView<'_>, id: OpId, step: Step, out: &mut Vec<Effect<T>>) {
+        let (Some(entry), now) = (self.ops.get_mut(&id), around.now.instant) else { return };
         let (step, is_refused) = size::hold(&mut entry.held, &entry.op, step);
         if matches!(step, Step::Answer(Ok(_))) {
-            self.figures.reached(&entry.op, around.now.instant.since(entry.began));
+            self.figures.reached(&entry.op, now.since(entry.began));
         }
         if let Step::Answer(result) = step
             && let Some(origin) = entry.origin.take()
         {
             let rest = entry.held.account().hold();
             let held = std::mem::replace(&mut entry.held, rest);
-            let reply = ReplySlot { origin, caller: entry.caller, held };
-            self.deliver(around, reply, result, out);
+            let (reply, deadline) = (ReplySlot { origin, caller: entry.caller, held }, entry.deadline);
+            match (entry.op.unconfirmed_keyspace(), result) {
+                (Some(keyspace), Ok(response)) => {
+                    self.confirm(around, reply, Unconfirmed { keyspace, deadline, response }, out)
+                }
+                (_, result) => self.deliver(around, reply, result, out),
+            }
         }
         if is_refused { self.remove(now, id) } else { self.retire(now, id) }
     }

@@ -12,6 +12,7 @@ mod members;
 mod repair;
 mod transfer;
 mod value;
+mod versioning;
 
 pub(crate) use explain::{ExplainedKey, content, role};
 pub(crate) use forgetting::{date, forgotten};
@@ -22,3 +23,4 @@ pub(crate) use members::{members, state_word, status, views};
 pub(crate) use repair::{Names, repair};
 pub(crate) use transfer::Transfer;
 pub(crate) use value::{element_json, plain};
+pub(crate) use versioning::Versioning;

@@ -15,6 +15,7 @@ pub mod host;
 mod leases;
 pub mod node;
 mod operator;
+pub mod proposer;
 pub mod repair;
 pub mod replica;
 pub mod ring;

@@ -28,6 +28,7 @@ mod old_clients;
 mod operator;
 mod pauses;
 mod peers;
+mod proposer;
 mod repair;
 #[cfg(test)]
 mod rig;
@@ -73,6 +74,7 @@ use crate::leases::Leases;
 pub use crate::leases::LeasesError;
 use crate::operator::Gatherings;
 pub use crate::operator::Measures;
+use crate::proposer::ProposerInput;
 use crate::repair::{DeliveryId, RepairInput};
 use crate::replica::{REFILLS_BLOB, RefillsError};
 use crate::storage::{CellId, Recovered, Store};
@@ -113,6 +115,10 @@ pub(crate) enum Asker {
         principal: Option<PrincipalId>,
         is_repair: bool,
     },
+    Proposer {
+        ask: RequestId,
+        principal: Option<PrincipalId>,
+    },
     Handoff(DeliveryId),
     Repair(RequestId),
     /// A client's request to show the data of all nodes; see `crate::operator`.
@@ -126,7 +132,7 @@ impl Asker {
     /// Returns whether the question names no view, and its answer counts towards no quorum.
     const fn is_repair(self) -> bool {
         match self {
-            Self::Coordinator { .. } => false,
+            Self::Coordinator { .. } | Self::Proposer { .. } => false,
             Self::Peer { is_repair, .. } => is_repair,
             Self::Handoff(_) | Self::Repair(_) | Self::Gathering { .. } => true,
         }
@@ -135,9 +141,10 @@ impl Asker {
     /// Returns the client that the question is asked for.
     const fn principal(self) -> Option<PrincipalId> {
         match self {
-            Self::Coordinator { principal, .. } | Self::Peer { principal, .. } | Self::Gathering { principal, .. } => {
-                principal
-            }
+            Self::Coordinator { principal, .. }
+            | Self::Proposer { principal, .. }
+            | Self::Peer { principal, .. }
+            | Self::Gathering { principal, .. } => principal,
             Self::Handoff(_) | Self::Repair(_) => None,
         }
     }
@@ -245,7 +252,7 @@ impl Node {
         let mut node = Self {
             cluster: ClusterState::new(config.node, system, gossip, now),
             cells: Cells::new(config.boot_nonce, stores, config.limits.objects, refills.as_deref())?,
-            clients: ClientRequests::new(first_request, config.limits.client_bytes_max),
+            clients: ClientRequests::new(first_request, &config.limits, repair_seed),
             repairs: Repairs::new(&config, damaged.len(), repair_seed),
             leases,
             transition: Transition::default(),
@@ -358,6 +365,7 @@ impl Node {
         // The transition is missing here, because `handle` checks it after each input.
         let deadlines = [
             self.clients.coordinator.next_deadline(),
+            self.clients.proposer.next_deadline(),
             self.clients.lookups.next_deadline(),
             self.clients.pauses.next_deadline(),
             self.clients.old_clients.next_deadline(),
@@ -390,6 +398,9 @@ impl Node {
     /// Lets each room do the work that is due.
     fn tick(&mut self, now: Now, out: &mut Vec<Effect>) {
         self.coordinate(now, out, |coordinator, view, effects| coordinator.tick(view, effects));
+        if self.clients.proposer.next_deadline().is_some_and(|at| at <= now.instant) {
+            self.run_proposer(now, ProposerInput::Tick, out);
+        }
         // A tick makes the system state check everything, and other rooms cause many ticks. So it
         // only gets those that it asked for.
         if self.cluster.system.next_deadline().is_some_and(|at| at <= now.instant) {

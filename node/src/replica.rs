@@ -24,6 +24,7 @@ mod surplus;
 #[cfg(test)]
 mod tests;
 mod turns;
+mod voting;
 mod waiting;
 mod watching;
 
@@ -32,6 +33,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use shoal_protocol::address::Place;
+use shoal_protocol::conditional::Vote;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
 use shoal_protocol::id::{Lsn, Partition, PrincipalId};
@@ -42,6 +44,7 @@ use shoal_protocol::time::{Calendar, Hlc, Instant, Now, WallTime};
 
 pub use self::refills::{DotFloor, RefillsError};
 pub use self::repaired::{RepairCount, Repaired};
+pub use self::voting::vote;
 
 use self::authors::Authors;
 use self::growth::Growth;
@@ -73,6 +76,14 @@ pub enum ReplicaEffect<T> {
         lsn: Lsn,
         /// The delta's canonical bytes, if this replica minted it.
         minted: Option<Bytes>,
+    },
+    /// Answer with a vote, which is synced now. The node adds what it adds to an ack.
+    Voted {
+        to: T,
+        partition: Partition,
+        /// Position of the key's last change in the partition's change feed.
+        lsn: Lsn,
+        vote: Vote,
     },
     /// The request gets no answer, because its caller no longer waits or its outcome is unknown.
     Dropped {
@@ -253,7 +264,7 @@ impl<T: Clone> Replica<T> {
 
     /// Refuses the writes that wait, because the node's view has changed. They were accepted under the old
     /// view and are not applied yet, so the coordinator can safely send them again. Reads go on: they only
-    /// had to arrive before the change. Read repair may be from before a new horizon.
+    /// had to arrive before the change. A vote must be given before it. Read repair may be from before a new horizon.
     pub fn view_changed(&mut self, out: &mut Vec<ReplicaEffect<T>>) {
         let unleased = std::mem::take(&mut self.unleased).into_iter();
         let is_write = |question: &Question<T>| {
@@ -261,6 +272,7 @@ impl<T: Clone> Replica<T> {
                 question.request,
                 ReplicaRequest::Admit { .. }
                     | ReplicaRequest::Mint { .. }
+                    | ReplicaRequest::Vote { .. }
                     | ReplicaRequest::Apply { cause: ApplyCause::ReadRepair, .. }
             )
         };
@@ -334,7 +346,9 @@ impl<T: Clone> Replica<T> {
     /// because their outcome is unknown.
     fn failed(&mut self, failure: StoreFailure, out: &mut Vec<ReplicaEffect<T>>) {
         for answer in self.unsynced.take_all().chain(self.slowed.take_all()) {
-            if let ReplicaEffect::Answer { to, .. } | ReplicaEffect::Ack { to, .. } = answer {
+            if let ReplicaEffect::Answer { to, .. } | ReplicaEffect::Ack { to, .. } | ReplicaEffect::Voted { to, .. } =
+                answer
+            {
                 out.push(ReplicaEffect::Dropped { to });
             }
         }

@@ -1,9 +1,10 @@
-//! Safety rules for the transition between layouts and for forgetting, each of which a test can switch off.
+//! Safety rules for the transition between layouts, for forgetting and for conditional writes, each of which a test can switch off.
 //!
 //! Shape: code that keeps a rule first asks `is_broken`. With the feature `mutants`, a test can break one
 //! rule for its thread, which is enough because one thread runs a whole simulated history. Without the
 //! feature the check is compiled away.
-//! Source: docs/design/layouts.md#from-one-layout-to-the-next, docs/design/forgetting.md.
+//! Source: docs/design/layouts.md#from-one-layout-to-the-next, docs/design/forgetting.md,
+//! docs/design/conditional-writes.md#rules.
 //! Invariant: only tests break rules.
 
 #[cfg(feature = "mutants")]
@@ -52,9 +53,43 @@ pub enum Rule {
     RemoversEnd,
     /// Hints lose the content of the actors that have ended by the horizon.
     HintsAreSifted,
+    /// A replica accepts no ballot of an epoch before the one that it has promised.
+    PromisesAreKept,
+    /// A replica promises each epoch once.
+    EpochsAreUnique,
+    /// A replica that is catching up does not vote.
+    VotesNeedMemory,
+    /// A replica that has promised a later epoch does not vouch for its state in a read.
+    CopiesAreNoVotes,
+    /// A read shows only a state that a majority vouches for.
+    ReadsNeedVotes,
+    /// The vote of a store that was replaced since does not count.
+    ReplacedStoresDoNotVote,
+    /// A write that finds its receipt is not made again.
+    ReceiptsAreRead,
+    /// A refused write gets a receipt, too.
+    RefusalsGetReceipts,
+    /// A write is not made if its receipt may have been dropped.
+    DroppedReceiptsCount,
+    /// The age of a lease counts from its latest renewal.
+    RenewalsResetAges,
 }
 
 impl Rule {
+    /// The rules of conditional writes.
+    pub const CONDITIONAL: [Self; 10] = [
+        Self::PromisesAreKept,
+        Self::EpochsAreUnique,
+        Self::VotesNeedMemory,
+        Self::CopiesAreNoVotes,
+        Self::ReadsNeedVotes,
+        Self::ReplacedStoresDoNotVote,
+        Self::ReceiptsAreRead,
+        Self::RefusalsGetReceipts,
+        Self::DroppedReceiptsCount,
+        Self::RenewalsResetAges,
+    ];
+
     /// The rules of forgetting.
     pub const FORGETTING: [Self; 9] = [
         Self::ActorsEnd,

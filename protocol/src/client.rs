@@ -19,6 +19,7 @@ use crate::access::Credential;
 use crate::address::{KeyspaceName, Place};
 use crate::causality::EncodedContext;
 use crate::cluster::Layouts;
+use crate::conditional::Outcome;
 use crate::error::RequestError;
 use crate::feature::Features;
 use crate::healing::{Explanation, ForgettingReport, RepairView};
@@ -211,6 +212,8 @@ pub enum ClientResponse {
     Explained(Explanation),
     /// All valid credentials, in id order.
     Credentials(Vec<Credential>),
+    /// The outcome of a conditional write.
+    Decided(Outcome),
 }
 
 impl ClientResponse {
@@ -334,6 +337,14 @@ pub struct KeyspaceSpec {
     /// Such a keyspace has only registers, under `lww`, and its `ttl_s` is at most this. Cannot be changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_max_s: Option<u32>,
+}
+
+impl KeyspaceSpec {
+    /// Returns whether this is a *consistent keyspace*, whose reads and writes are linearizable.
+    #[must_use]
+    pub const fn is_consistent(&self) -> bool {
+        matches!(self.conflict, Conflict::Refuse)
+    }
 }
 
 /// Changes of a keyspace's settings; `None` leaves a setting unchanged.

@@ -22,6 +22,12 @@ impl Distance {
         let doublings = micros.ilog2();
         Self(4 * doublings + (micros >> (doublings - 2) & 3) as u32)
     }
+
+    /// Returns the shortest round trip of this distance; 0 for a near node.
+    #[must_use]
+    pub const fn round_trip(self) -> Duration {
+        Duration::from_micros(if self.0 == 0 { 0 } else { (4 + self.0 as u64 % 4) << (self.0 / 4 - 2) })
+    }
 }
 
 /// The shortest round trip that counts as far. Guess: twice that between the zones of one cloud region.

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::address::KeyspaceName;
 use crate::codec::{self, CodecError};
+use crate::conditional::Stamp;
 use crate::id::{CredentialId, KeyspaceId};
 use crate::object::{AdmitError, TypeTag};
 
@@ -52,7 +53,8 @@ pub enum RequestError {
     #[error("limit `{limit}` exceeded: {actual}, the maximum is {max}")]
     Limit {
         /// Name of the limit: `value`, `siblings`, `depth`, `object`, `actors`, `ranges`, `collection`,
-        /// `key`, `batch`, `scan`, `frame`, `keyspaces`, `credentials`, `credential_name`, `grants`, `ttl_max`.
+        /// `key`, `batch`, `scan`, `frame`, `keyspaces`, `credentials`, `credential_name`, `grants`, `ttl_max`,
+        /// `consistent_value`.
         limit: String,
         /// Value that the operation would lead to.
         actual: u64,
@@ -195,6 +197,13 @@ pub enum RequestError {
     /// `Write` with `can_fall_back` gets this answer.
     #[error("the key is crowded; write without a session")]
     Crowded,
+    /// The key cannot tell whether the write with this ticket was made: the stamp is too old or too far ahead. This attempt
+    /// changed nothing. If there was no other attempt, send the write again with the given stamp.
+    #[error("the key does not accept this ticket, because its stamp is too old or too far ahead")]
+    TicketRefused {
+        /// A stamp that the key accepts.
+        stamp: Stamp,
+    },
 }
 
 /// Decodes a node's answer to a client. If the answer has a variant that only newer versions know, the outcome
@@ -272,6 +281,7 @@ impl RequestError {
             Self::Incompatible { .. } => "incompatible",
             Self::Doubled { .. } => "doubled",
             Self::Crowded => "crowded",
+            Self::TicketRefused { .. } => "ticket_refused",
         }
     }
 

@@ -16,8 +16,10 @@ impl Features {
     pub const EXPIRING_KEYSPACES: Self = Self(1);
     /// The node or client knows contexts with a floor, and the node takes part in forgetting.
     pub const FORGETTING: Self = Self(2);
+    /// The node or client knows `Conflict::Refuse` and conditional writes.
+    pub const CONSISTENT_KEYSPACES: Self = Self(4);
     /// The features of this version.
-    pub const OWN: Self = Self(Self::EXPIRING_KEYSPACES.0 | Self::FORGETTING.0);
+    pub const OWN: Self = Self(Self::EXPIRING_KEYSPACES.0 | Self::FORGETTING.0 | Self::CONSISTENT_KEYSPACES.0);
 
     /// Returns whether this set has all of `wanted`.
     #[must_use]

@@ -13,6 +13,7 @@ pub mod causality;
 pub mod client;
 pub mod cluster;
 pub mod codec;
+pub mod conditional;
 pub mod distance;
 pub mod error;
 pub mod feature;

@@ -36,6 +36,7 @@ mod operation;
 mod projection;
 mod register;
 mod value;
+mod versioned;
 #[cfg(test)]
 mod work;
 
@@ -54,6 +55,7 @@ pub use numbered::{NumberError, Numbered};
 pub use operation::{Operation, Path};
 pub use projection::{Conflict, View};
 pub use value::{ContentType, JSON_DEPTH_MAX, MediaType, TypeTag, Value, ValueError, json_depth};
+pub use versioned::{LeaseTerms, Ledger, Receipt, Versioned};
 
 pub use crate::msgpack::DecodeError;
 

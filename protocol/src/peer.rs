@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::address::Place;
 use crate::causality::Context;
 use crate::client::{MemberStatus, brings_content};
+use crate::conditional::{Outcome, Proposal, VoteAsk, Voted};
 use crate::error::RequestError;
 use crate::healing::RepairReport;
 use crate::id::{
@@ -177,6 +178,18 @@ pub enum ReplicaRequest {
         /// The object.
         place: Place,
     },
+    /// Decide a read or write of a consistent keyspace, by asking the replicas to vote. Answer: `Current` for a read,
+    /// `Decided` for a write. A refusal other than `unknown` means that this request has changed nothing.
+    #[serde(rename = "P")]
+    Propose(Proposal),
+    /// Vote on the state of a key of a consistent keyspace. Answer: `Voted`.
+    #[serde(rename = "V")]
+    Vote {
+        /// The key.
+        place: Place,
+        /// The question.
+        ask: VoteAsk,
+    },
 }
 
 impl ReplicaRequest {
@@ -190,7 +203,9 @@ impl ReplicaRequest {
             | Self::Mint { place, .. }
             | Self::Bind { place, .. }
             | Self::Hold { place, .. }
-            | Self::Held { place, .. } => place.keyspace,
+            | Self::Held { place, .. }
+            | Self::Propose(Proposal { place, .. })
+            | Self::Vote { place, .. } => place.keyspace,
             Self::Watch(ask) => ask.place().keyspace,
             Self::Scan(scan) => scan.keyspace,
         }
@@ -202,7 +217,14 @@ impl ReplicaRequest {
         match self {
             Self::Apply { delta, .. } | Self::Admit { delta, .. } | Self::Hold { delta, .. } => Some(delta.len()),
             Self::Mint { operation, .. } | Self::Bind { operation, .. } => Some(operation.bytes_count()),
-            Self::Get { .. } | Self::Held { .. } | Self::Watch(_) | Self::Scan(_) => None,
+            Self::Vote { ask: VoteAsk::Accept { object }, .. } => Some(object.len()),
+            Self::Propose(proposal) if proposal.write.is_some() => Some(proposal.written_bytes()),
+            Self::Get { .. }
+            | Self::Held { .. }
+            | Self::Watch(_)
+            | Self::Scan(_)
+            | Self::Propose(_)
+            | Self::Vote { .. } => None,
         }
     }
 
@@ -212,12 +234,14 @@ impl ReplicaRequest {
         match self {
             Self::Admit { delta, .. } => brings_content(delta),
             Self::Mint { operation, .. } | Self::Bind { operation, .. } => operation.brings_content(),
+            Self::Propose(proposal) => proposal.brings_content(),
             Self::Apply { .. }
             | Self::Hold { .. }
             | Self::Get { .. }
             | Self::Held { .. }
             | Self::Watch(_)
-            | Self::Scan(_) => false,
+            | Self::Scan(_)
+            | Self::Vote { .. } => false,
         }
     }
 
@@ -231,7 +255,9 @@ impl ReplicaRequest {
             | Self::Mint { place, .. }
             | Self::Bind { place, .. }
             | Self::Hold { place, .. }
-            | Self::Held { place, .. } => place.partition(class),
+            | Self::Held { place, .. }
+            | Self::Propose(Proposal { place, .. })
+            | Self::Vote { place, .. } => place.partition(class),
             Self::Watch(ask) => ask.place().partition(class),
             Self::Scan(scan) => scan.partition,
         }
@@ -401,6 +427,15 @@ pub enum PeerResponse {
         #[serde(default)]
         collection: Bytes,
     },
+    /// The receiver's vote.
+    Voted(Box<Voted>),
+    /// The state of a key of a consistent keyspace, at a moment between the request and this answer.
+    Current {
+        /// Canonical bytes, without receipts.
+        object: Bytes,
+    },
+    /// The outcome of a conditional write. A majority has stored it.
+    Decided(Outcome),
 }
 
 impl PeerResponse {
@@ -413,8 +448,12 @@ impl PeerResponse {
     /// Returns the bytes of the stored objects that the answer shows.
     #[must_use]
     pub fn shown_bytes(&self) -> usize {
-        if let Self::State { object, .. } | Self::Watch(WatchAnswer::Shown { object, .. }) = self {
+        if let Self::State { object, .. } | Self::Current { object } | Self::Watch(WatchAnswer::Shown { object, .. }) =
+            self
+        {
             object.len()
+        } else if let Self::Voted(voted) = self {
+            voted.vote.object.as_ref().map_or(0, Bytes::len)
         } else if let Self::Rows { rows, .. } = self {
             rows.iter().map(|(collection, key, object)| collection.len() + key.len() + object.len()).sum()
         } else {

@@ -5,10 +5,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rand_chacha::ChaCha8Rng;
-use rand_core::SeedableRng;
+use rand_core::{Rng, SeedableRng};
 
 use super::Client;
 use super::engine::{Engine, Settings};
+use super::proposing::Lanes;
 use super::queues::CounterQueues;
 use super::shared_session::SharedSession;
 use crate::error::Error;
@@ -131,11 +132,13 @@ impl Builder {
             .map_err(|error| Error::Config { reason: format!("cannot get random bytes: {error}") })?;
         let tokens = Tokens::new(self.access_token.unwrap_or(TokenSource::None));
         let clock = Clock::start();
+        let mut rng = ChaCha8Rng::from_seed(seed);
         let engine = Engine {
             settings: Settings { deadline: self.deadline, sessionless: self.sessionless, unrouted: self.unrouted },
             pool: Pool::new(dial, Greeting { tokens, software: self.software }, clock.clone()),
             clock,
-            rng: Mutex::new(ChaCha8Rng::from_seed(seed)),
+            lanes: Lanes::new(rng.next_u64()),
+            rng: Mutex::new(rng),
             budget: Mutex::new(RetryBudget::default()),
             routes: RouteTable::new(&addresses),
             keyspaces: Mutex::default(),

@@ -19,6 +19,7 @@ use shoal_protocol::id::{Class, Partition};
 use shoal_protocol::time::Instant;
 use tokio::time::{sleep_until, timeout_at};
 
+use super::proposing::Lanes;
 use super::queues::CounterQueues;
 use super::shared_session::SharedSession;
 use crate::error::Error;
@@ -37,6 +38,7 @@ pub(crate) struct Engine {
     pub(super) keyspaces: Mutex<BTreeMap<KeyspaceName, Arc<KeyspaceInfo>>>,
     pub(super) session: Mutex<Option<Arc<SharedSession>>>,
     pub(super) counter_queues: CounterQueues,
+    pub(super) lanes: Lanes,
     /// Held while a new session is requested.
     pub(super) renewing: tokio::sync::Mutex<()>,
 }
@@ -67,7 +69,7 @@ pub(super) struct Ask {
 }
 
 /// Set once an attempt may have reached its node.
-type Left = Arc<AtomicBool>;
+pub(super) type Left = Arc<AtomicBool>;
 
 /// The answer to one attempt of a request.
 pub(super) struct Reply<T> {
@@ -218,7 +220,7 @@ impl Engine {
     }
 
     /// Starts attempts with `start`, as `attempts` decides, until one succeeds or no further one can help.
-    async fn drive<T, F: Future<Output = Result<T, End>>>(
+    pub(super) async fn drive<T, F: Future<Output = Result<T, End>>>(
         &self,
         mut attempts: Attempts,
         targets: &[Arc<Target>],
@@ -246,6 +248,7 @@ impl Engine {
                 Step::Wait(until) if running.is_empty() => sleep_until(self.clock.host(until)).await,
                 Step::Wait(until) => {
                     let Ok((target, result)) = timeout_at(self.clock.host(until), first_of(&mut running)).await else {
+                        attempts.note_avoided(open.iter().all(|(target, _)| self.pool.is_avoided(target)));
                         continue;
                     };
                     open.retain(|(other, _)| *other != target);
@@ -289,14 +292,14 @@ impl Engine {
         }
     }
 
-    fn attempts(&self, repeat: Repeat, deadline: Instant, candidates: &Candidates) -> Attempts {
+    pub(super) fn attempts(&self, repeat: Repeat, deadline: Instant, candidates: &Candidates) -> Attempts {
         let nodes_count = u32::try_from(candidates.targets.len()).unwrap_or(u32::MAX);
         Attempts::new(repeat, self.clock.instant(), deadline, nodes_count)
     }
 
     /// Returns the time limit for the node. It is a little shorter than the remaining time, so that the
     /// node's answer still arrives in time.
-    fn deadline_ms(&self, deadline: Instant) -> u32 {
+    pub(super) fn deadline_ms(&self, deadline: Instant) -> u32 {
         let left = deadline.since(self.clock.instant());
         let left = left.saturating_sub((left / 10).min(ANSWER_TRAVELS));
         u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1)

@@ -6,11 +6,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::Written;
-use shoal_protocol::object::{Operation, Path, TypeTag, Value, View};
+use shoal_protocol::conditional::Version;
+use shoal_protocol::object::{LeaseTerms, Operation, Path, TypeTag, Value, View};
 use shoal_protocol::time::WallTime;
 
 use super::Key;
-use super::operate::Read;
+use super::operate::{Read, version_in};
 use crate::error::Error;
 use crate::session::Observed;
 use crate::{nested, value};
@@ -22,6 +23,8 @@ pub struct Snapshot {
     observed: Observed,
     context: EncodedContext,
     view: View,
+    version: Option<Version>,
+    lease: Option<LeaseTerms>,
     replies: u8,
     weak: bool,
 }
@@ -30,14 +33,27 @@ impl Snapshot {
     pub(super) fn new(key: Key, read: Read, wall: WallTime) -> Self {
         let Read { got, object } = read;
         let view = object.view(key.info.spec.conflict, wall);
+        let (version, lease) = version_in(&key.info, &object);
         let observed = Observed { object, contexts: vec![got.context.clone()] };
-        Self { key, observed, context: got.context, view, replies: got.replies, weak: got.weak }
+        Self { key, observed, context: got.context, view, version, lease, replies: got.replies, weak: got.weak }
     }
 
     /// Returns the content.
     #[must_use]
     pub const fn view(&self) -> &View {
         &self.view
+    }
+
+    /// Returns the version of the value, in a consistent keyspace.
+    #[must_use]
+    pub const fn version(&self) -> Option<Version> {
+        self.version
+    }
+
+    /// Returns the lease, if the key is a lock that is held.
+    #[must_use]
+    pub const fn lease(&self) -> Option<LeaseTerms> {
+        self.lease
     }
 
     /// Returns whether the key has no content.

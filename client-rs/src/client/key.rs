@@ -11,7 +11,7 @@ use shoal_protocol::object::Operation;
 use shoal_protocol::time::WallTime;
 
 use super::operate::Options;
-use super::{Client, Counter, Flag, Map, Register, Set, Snapshot};
+use super::{Client, Counter, Flag, Lock, Map, Register, Set, Snapshot, Versioned};
 use crate::error::Error;
 use crate::nested;
 use crate::session::{Intent, Observed};
@@ -70,6 +70,18 @@ impl Key {
     #[must_use]
     pub fn map(&self) -> Map {
         Map::at(self.clone(), Vec::new())
+    }
+
+    /// Returns a key of a consistent keyspace as a versioned value.
+    #[must_use]
+    pub fn versioned(&self) -> Versioned {
+        Versioned::new(self.clone())
+    }
+
+    /// Returns a key of a consistent keyspace as a lock.
+    #[must_use]
+    pub fn lock(&self) -> Lock {
+        Lock::new(self.versioned())
     }
 
     /// Reads the content, of any type.

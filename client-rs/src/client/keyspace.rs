@@ -8,7 +8,7 @@ use shoal_protocol::client::{KeyspaceInfo, KeyspaceLayout, ScanScope};
 use shoal_protocol::id::PARTITIONS_COUNT;
 
 use super::typed::typed_keys;
-use super::{Client, Counter, Flag, Key, Map, Register, Scan, Set};
+use super::{Client, Counter, Flag, Key, Lock, Map, Register, Scan, Set, Versioned};
 use crate::error::Error;
 
 /// A keyspace, as it was looked up.

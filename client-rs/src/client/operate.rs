@@ -10,8 +10,9 @@ use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{
     ClientRequest, ClientResponse, DataRequest, Get, Got, KeyspaceInfo, Operate, QuorumMode, Written,
 };
+use shoal_protocol::conditional::Version;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::object::{Object, Operation};
+use shoal_protocol::object::{LeaseTerms, Object, Operation, Versioned};
 use shoal_protocol::time::Instant;
 
 use super::Key;
@@ -46,6 +47,13 @@ impl Engine {
     /// Reads one object. `options` replaces the key's own options.
     pub(super) async fn get(self: &Arc<Self>, key: &Key, options: &Options) -> Result<Read, Error> {
         let deadline = self.deadline(options.deadline);
+        if key.info.spec.is_consistent() && options.r.is_none() {
+            let ClientResponse::Got(got) = self.propose(key, None, deadline).await? else {
+                return Err(not_a("object"));
+            };
+            return Ok(Read { object: decode(&got.object)?, got });
+        }
+
         self.refresh_routes(key.info.spec.class);
         self.revive_lost();
         let place = key.place.clone();
@@ -220,6 +228,12 @@ pub(super) fn read(session: &SharedSession, clock: &Clock, key: &Key, got: Got) 
 /// Decodes an object from a node.
 pub(super) fn decode(bytes: &bytes::Bytes) -> Result<Object, Error> {
     Object::decode_shared(bytes).map_err(|error| Error::Protocol { reason: error.to_string() })
+}
+
+/// Returns the version and the lease of an object, if its keyspace is consistent.
+pub(super) fn version_in(info: &KeyspaceInfo, object: &Object) -> (Option<Version>, Option<LeaseTerms>) {
+    let state = info.spec.is_consistent().then(|| Versioned::of(object)).flatten();
+    state.map(|state| (state.version(), state.ledger.lease)).unwrap_or_default()
 }
 
 /// Creates the error for an answer of the wrong kind.

@@ -21,11 +21,12 @@ use shoal_protocol::client::{
     self, ClientRequest, ClientResponse, DataRequest, KeyspaceInfo, SCAN_LIMIT_MAX, ScanScope,
 };
 use shoal_protocol::codec;
-use shoal_protocol::object::View;
+use shoal_protocol::conditional::Version;
+use shoal_protocol::object::{LeaseTerms, View};
 
 use super::Client;
 use super::engine::Ask;
-use super::operate::{decode, not_a};
+use super::operate::{decode, not_a, version_in};
 use crate::error::Error;
 use crate::retry::Repeat;
 use crate::value;
@@ -64,6 +65,10 @@ pub struct Row {
     pub view: Option<View>,
     /// The causal context; `None` in a scan of keys only.
     pub context: Option<EncodedContext>,
+    /// The version of the value, in a consistent keyspace.
+    pub version: Option<Version>,
+    /// The lease, if the key is a lock that is held.
+    pub lease: Option<LeaseTerms>,
 }
 
 impl Row {
@@ -267,13 +272,10 @@ impl Scan {
     }
 
     fn row(&self, row: client::Row) -> Result<Row, Error> {
-        let view = if self.values {
-            let wall = self.client.engine.clock.now().wall;
-            Some(decode(&row.object)?.view(self.info.spec.conflict, wall))
-        } else {
-            None
-        };
-        Ok(Row { collection: row.collection, key: row.key, view, context: row.context })
+        let object = self.values.then(|| decode(&row.object)).transpose()?;
+        let view = object.as_ref().map(|object| object.view(self.info.spec.conflict, self.client.time()));
+        let (version, lease) = object.map(|object| version_in(&self.info, &object)).unwrap_or_default();
+        Ok(Row { collection: row.collection, key: row.key, view, context: row.context, version, lease })
     }
 }
 

@@ -61,6 +61,22 @@ macro_rules! typed_keys {
         pub fn map(&self, key: impl Into<Bytes>) -> Result<Map, Error> {
             Ok(self.key(key)?.map())
         }
+
+        /// Returns a key of a consistent keyspace as a versioned value.
+        ///
+        /// # Errors
+        /// See `key`.
+        pub fn versioned(&self, key: impl Into<Bytes>) -> Result<Versioned, Error> {
+            Ok(self.key(key)?.versioned())
+        }
+
+        /// Returns a key of a consistent keyspace as a lock.
+        ///
+        /// # Errors
+        /// See `key`.
+        pub fn lock(&self, key: impl Into<Bytes>) -> Result<Lock, Error> {
+            Ok(self.key(key)?.lock())
+        }
     };
 }
 pub(super) use typed_keys;

@@ -19,7 +19,7 @@ use shoal_protocol::error::RequestError;
 use tokio::time::{sleep, timeout};
 
 use super::engine::Ask;
-use super::operate::decode;
+use super::operate::{decode, version_in};
 use super::scan::{self, Row};
 use super::{Client, Collection, Key};
 use crate::error::Error;
@@ -183,13 +183,14 @@ async fn ask(client: &Client, info: &KeyspaceInfo, watching: &Watching) -> Resul
 }
 
 /// Returns whether the same request may succeed later.
-fn is_passing(error: &Error) -> bool {
+pub(super) fn is_passing(error: &Error) -> bool {
     match error {
         Error::Timeout | Error::Connect { .. } => true,
         // The next request uses a new session.
         Error::Request(RequestError::SessionExpired | RequestError::ForeignSession) => true,
         Error::Request(error) => error.is_retryable(),
         Error::Unknown { .. }
+        | Error::Unmet(_)
         | Error::Untrusted { .. }
         | Error::Config { .. }
         | Error::Siblings { .. }
@@ -211,7 +212,8 @@ fn with_view(client: &Client, info: &KeyspaceInfo, event: WatchEvent) -> Result<
                 session.observe(clock, &place, &object);
             }
             let view = Some(object.view(info.spec.conflict, clock.now().wall));
-            WatchEvent::Changed(Row { collection, key, view, context })
+            let (version, lease) = version_in(info, &object);
+            WatchEvent::Changed(Row { collection, key, view, context, version, lease })
         }
     })
 }

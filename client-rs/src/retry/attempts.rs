@@ -85,6 +85,8 @@ pub struct Attempts {
     /// Whether the next attempt adds load: it repeats work that a live node may still be doing or has
     /// refused.
     costs_budget: bool,
+    /// Whether the running attempts wait for nodes that seem dead. A hedge then adds no load.
+    is_avoided: bool,
     may_have_happened: bool,
     sent: bool,
     final_answer: bool,
@@ -108,6 +110,7 @@ impl Attempts {
             not_before: now,
             silent_since: now,
             costs_budget: false,
+            is_avoided: false,
             may_have_happened: false,
             sent: false,
             final_answer: false,
@@ -125,6 +128,17 @@ impl Attempts {
     #[must_use]
     pub fn one_by_one(self) -> Self {
         Self { hedge_after: Duration::MAX, ..self }
+    }
+
+    /// Lets a silent attempt be hedged after this time at the latest.
+    #[must_use]
+    pub fn hedged_after(self, time: Duration) -> Self {
+        Self { hedge_after: self.hedge_after.min(time), ..self }
+    }
+
+    /// Sets whether all running attempts wait for nodes that answer no other request either.
+    pub const fn note_avoided(&mut self, is_avoided: bool) {
+        self.is_avoided = is_avoided;
     }
 
     /// Sets how many of the running attempts were sent. Only those can have been stored.
@@ -225,7 +239,7 @@ impl Attempts {
         let connecting = self.running_left == 0;
         let after = if connecting { self.hedge_after.min(CONNECTING_AFTER) } else { self.hedge_after };
         if now >= self.silent_since + after {
-            if connecting || budget.spend() {
+            if connecting || self.is_avoided || budget.spend() {
                 return self.start(now);
             }
             self.silent_since = now;

@@ -157,6 +157,11 @@ impl Pool {
         (node.distance, connection.in_flight_count())
     }
 
+    /// Returns whether the node has lately answered no request at all.
+    pub(crate) fn is_avoided(&self, target: &Target) -> bool {
+        locked(&self.nodes).get(target.name()).is_some_and(|node| node.breaker.open_until().is_some())
+    }
+
     /// Returns whether an avoided node may be tried again.
     pub(crate) fn has_due(&self, now: Instant) -> bool {
         locked(&self.nodes).values().any(|node| node.breaker.open_until().is_some_and(|until| until <= now))

@@ -260,6 +260,7 @@ impl Pair {
             ReplicaEffect::Persisted(_)
             | ReplicaEffect::Dropped { .. }
             | ReplicaEffect::Leased
+            | ReplicaEffect::Voted { .. }
             | ReplicaEffect::Reopened { .. }
             | ReplicaEffect::Damaged(_)
             | ReplicaEffect::Refilled => {}

@@ -36,7 +36,7 @@ pub(super) struct Args {
     /// The workloads to run, in turn.
     #[arg(long = "mix", value_enum, value_delimiter = ',', default_value = "put,get", value_name = "MIX,...")]
     mixes: Vec<Mix>,
-    /// A keyspace in which the last write wins (lww). The benchmark writes keys `bench-...` there and leaves
+    /// A keyspace in which the last write wins (lww), or a consistent one. The benchmark writes keys `bench-...` there and leaves
     /// them.
     #[arg(long, default_value = "cache", value_parser = name)]
     keyspace: KeyspaceName,

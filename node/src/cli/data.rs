@@ -5,11 +5,12 @@
 //! sibling.
 
 use futures_util::StreamExt;
-use shoal_client::{Client, Cursor, Scan, nested};
+use shoal_client::{Change, Client, Cursor, Scan, nested};
 use shoal_protocol::address::{Address, decode_part, encode_part};
 use shoal_protocol::client::Written;
 use shoal_protocol::object::{Conflict, Operation, TypeTag, Value, View};
 
+use super::conditional::{self, ConditionArgs};
 use super::connect::{Connect, address};
 use super::failure::{Failure, INCOMPLETE};
 use super::output::{Output, excerpt, note};
@@ -40,6 +41,11 @@ pub(super) struct PutArgs {
     pub(super) blind: bool,
     #[command(flatten)]
     pub(super) acks: AckArgs,
+    /// Only if the key is absent. Needs a consistent keyspace.
+    #[arg(long, conflicts_with = "if_version")]
+    pub(super) if_absent: bool,
+    #[command(flatten)]
+    pub(super) conditions: ConditionArgs,
 }
 
 /// Delete the content of a key, of any type.
@@ -53,6 +59,8 @@ pub(super) struct DelArgs {
     blind: bool,
     #[command(flatten)]
     acks: AckArgs,
+    #[command(flatten)]
+    conditions: ConditionArgs,
 }
 
 /// Print the rows of a collection in key order, or those of a whole keyspace in no particular order.
@@ -114,15 +122,25 @@ pub(super) async fn get(args: GetArgs, connect: &Connect, out: &mut Output) -> R
 
 pub(super) async fn put(args: PutArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let value = args.value.read()?;
-    let written = connect.in_session(async |client| put_value(&client, &args, value).await).await?;
-    print_written(&args.target.address, &written, out)
+    let put = async |client| {
+        let Some(key) = args.conditions.key(&client, &args.target.address, args.if_absent).await? else {
+            return print_written(&args.target.address, &put_value(&client, &args, value).await?, out);
+        };
+        if !args.target.path.is_empty() || args.acks.is_given() || args.value.expires() {
+            return Err(Failure::usage(
+                "a consistent keyspace has no maps, and takes neither --w, --sloppy nor --expires-in",
+            ));
+        }
+        conditional::apply(&key, Change::Put { value, condition: args.conditions.condition(args.if_absent) }, out).await
+    };
+    connect.in_session(put).await
 }
 
 async fn put_value(client: &Client, args: &PutArgs, value: Value) -> Result<Written, Failure> {
     let target = &args.target;
     let key = args.value.expiring(args.acks.of(client.key(&target.address).await?));
     let operation = match (target.conflict(client).await?, args.blind) {
-        (Conflict::Lww, true) => Operation::Put { value },
+        (Conflict::Lww, true) | (Conflict::Refuse, _) => Operation::Put { value },
         // A write that has observed another one replaces it, whatever the clocks show.
         (Conflict::Lww, false) => {
             let snapshot = key.read().await?;
@@ -140,14 +158,23 @@ async fn put_value(client: &Client, args: &PutArgs, value: Value) -> Result<Writ
 }
 
 pub(super) async fn del(args: DelArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
-    let deleted = connect.in_session(async |client| delete(&client, &args).await).await?;
-    match deleted {
-        Some(written) => print_written(&args.address, &written, out),
-        None if out.is_json() => {
-            out.document(&serde_json::json!({ "address": args.address.to_string(), "acks": null }))
+    let delete = async |client| {
+        if let Some(key) = args.conditions.key(&client, &args.address, false).await? {
+            if args.acks.is_given() {
+                return Err(Failure::usage("a consistent keyspace takes neither --w nor --sloppy"));
+            }
+            return conditional::apply(&key, Change::Delete { condition: args.conditions.condition(false) }, out).await;
         }
-        None => Ok(()),
-    }
+
+        match delete(&client, &args).await? {
+            Some(written) => print_written(&args.address, &written, out),
+            None if out.is_json() => {
+                out.document(&serde_json::json!({ "address": args.address.to_string(), "acks": null }))
+            }
+            None => Ok(()),
+        }
+    };
+    connect.in_session(delete).await
 }
 
 async fn delete(client: &Client, args: &DelArgs) -> Result<Option<Written>, Failure> {

@@ -233,9 +233,11 @@ async fn ready(addresses: &[String], ca: &str, token: &str) -> Result<(), Failur
     let url = format!("shoal://{}/?ca={ca}", addresses.join(","));
     let client = Client::builder().access_token(token).connect(&url).await?;
     let class = Class { n: 3, r: 0, w: 0 };
-    for (name, layout, conflict) in
-        [("app", KeyspaceLayout::Collection, Conflict::Siblings), ("cache", KeyspaceLayout::Key, Conflict::Lww)]
-    {
+    for (name, layout, conflict) in [
+        ("app", KeyspaceLayout::Collection, Conflict::Siblings),
+        ("cache", KeyspaceLayout::Key, Conflict::Lww),
+        ("core", KeyspaceLayout::Collection, Conflict::Refuse),
+    ] {
         let spec = KeyspaceSpec { class, layout, conflict, quorum: QuorumMode::Strict, ttl_s: None, ttl_max_s: None };
         match client.create_keyspace(name, spec).await {
             Err(error) if error.code() != "keyspace_exists" => return Err(error.into()),

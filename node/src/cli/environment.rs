@@ -57,8 +57,16 @@ fn is_of_kubernetes(name: &str, value: &str) -> bool {
 }
 
 /// Variables that are read in addition to a server's settings.
-const OF_COMMANDS: [&str; 7] =
-    ["SHOAL_CONFIG", "SHOAL_LOG", "SHOAL_LOG_FORMAT", "SHOAL_SECRET", "SHOAL_TOKEN", "SHOAL_TOKEN_FILE", "SHOAL_URL"];
+const OF_COMMANDS: [&str; 8] = [
+    super::lock::FENCE_VARIABLE,
+    "SHOAL_CONFIG",
+    "SHOAL_LOG",
+    "SHOAL_LOG_FORMAT",
+    "SHOAL_SECRET",
+    "SHOAL_TOKEN",
+    "SHOAL_TOKEN_FILE",
+    "SHOAL_URL",
+];
 
 #[cfg(test)]
 mod tests {

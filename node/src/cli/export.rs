@@ -121,7 +121,8 @@ async fn copy(
     let bar = progress::bytes(None);
     loop {
         let page = scan.page().await?;
-        for row in page.rows {
+        // A lock that was imported without its lease would stay taken for ever.
+        for row in page.rows.into_iter().filter(|row| row.lease.is_none()) {
             let view = row.view.unwrap_or(View::Absent);
             state.conflicts += u64::from(matches!(view, View::Conflict(_)));
             state.records += 1;

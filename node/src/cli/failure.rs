@@ -31,6 +31,8 @@ enum FailureKind {
     Coded(FailureCode),
     /// The reader of standard output has gone, so there is nothing to report.
     ReaderGone,
+    /// A command that this process has run ended with this code, and has reported its error itself.
+    Exit(u8),
 }
 
 /// How scripts recognize a failure: by the name in its message, and by the exit code of the process.
@@ -47,6 +49,11 @@ impl Failure {
 
     pub(super) fn usage(message: impl fmt::Display) -> Self {
         Self::new(USAGE, message)
+    }
+
+    /// Passes on the exit code of another program.
+    pub(super) const fn exit(code: u8) -> Self {
+        Self { kind: FailureKind::Exit(code), message: String::new(), hint: None, operation: None }
     }
 
     pub(super) fn not_found(address: &Address) -> Self {
@@ -71,6 +78,7 @@ impl Failure {
     pub(super) fn report(&self) -> ExitCode {
         match self.kind {
             FailureKind::ReaderGone => ExitCode::SUCCESS,
+            FailureKind::Exit(code) => ExitCode::from(code),
             FailureKind::Coded(code) => {
                 note(self);
                 ExitCode::from(code.exit)
@@ -82,6 +90,7 @@ impl Failure {
         match self.kind {
             FailureKind::Coded(code) => code.name,
             FailureKind::ReaderGone => "reader_gone",
+            FailureKind::Exit(_) => "exit",
         }
     }
 }

@@ -42,9 +42,13 @@ pub(super) struct CreateArgs {
     /// Name: 1 to 64 of a-z 0-9 _ -
     #[arg(value_parser = name)]
     name: KeyspaceName,
-    /// How concurrent writes to a register are resolved: keep all values as siblings, or keep the last one.
-    #[arg(long, value_enum)]
-    conflict: ConflictArg,
+    /// How concurrent writes to a register are resolved: keep all values as siblings, keep the last one, or let a majority
+    /// decide on each write and refuse those whose condition does not hold.
+    #[arg(long, value_enum, required_unless_present = "consistent")]
+    conflict: Option<ConflictArg>,
+    /// Create a consistent keyspace, for unique names, locks and stock. The same as `--conflict refuse`.
+    #[arg(long, conflicts_with = "conflict")]
+    consistent: bool,
     /// How keys are distributed: all keys of a collection together and in order, or each key separately.
     #[arg(long, value_enum, default_value_t = LayoutArg::Collection)]
     layout: LayoutArg,
@@ -90,6 +94,7 @@ pub(super) struct SetArgs {
 enum ConflictArg {
     Siblings,
     Lww,
+    Refuse,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -126,8 +131,9 @@ impl CreateArgs {
                 LayoutArg::Key => KeyspaceLayout::Key,
             },
             conflict: match self.conflict {
-                ConflictArg::Siblings => Conflict::Siblings,
-                ConflictArg::Lww => Conflict::Lww,
+                Some(ConflictArg::Siblings) => Conflict::Siblings,
+                Some(ConflictArg::Lww) => Conflict::Lww,
+                Some(ConflictArg::Refuse) | None => Conflict::Refuse,
             },
             quorum: self.quorum.mode(),
             ttl_s: self.ttl,
@@ -192,6 +198,7 @@ const fn conflict(info: &KeyspaceInfo) -> &'static str {
     match info.spec.conflict {
         Conflict::Siblings => "siblings",
         Conflict::Lww => "lww",
+        Conflict::Refuse => "refuse",
     }
 }
 

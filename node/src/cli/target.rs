@@ -10,6 +10,7 @@ use super::connect::{Connect, address};
 use super::failure::Failure;
 use super::output::{Output, note};
 use super::value::plain_view;
+use crate::documents::Versioning;
 use crate::host::record::{self, Typed};
 
 /// A key, or a place inside the map at the key.
@@ -35,6 +36,10 @@ pub(super) struct AckArgs {
 }
 
 impl AckArgs {
+    pub(super) const fn is_given(self) -> bool {
+        self.w.is_some() || self.sloppy
+    }
+
     /// Applies these options to the key.
     pub(super) fn of(self, key: Key) -> Key {
         let key = self.w.map_or(key.clone(), |w| key.w(w));
@@ -131,7 +136,8 @@ impl Target {
                 let field = &self.path;
                 let address = self.address.to_string();
                 let context = snapshot.context().to_string();
-                out.document(&ReadDocument { address, field, content, context })
+                let versioning = Versioning::new(snapshot.version(), snapshot.lease());
+                out.document(&ReadDocument { address, field, content, context, versioning })
             });
         }
         if views.len() > 1 {
@@ -200,4 +206,6 @@ struct ReadDocument<'a> {
     #[serde(flatten)]
     content: Typed<'a>,
     context: String,
+    #[serde(flatten)]
+    versioning: Versioning,
 }

@@ -193,7 +193,12 @@ pub(super) async fn map(command: MapCommand, connect: &Connect, out: &mut Output
         }
         MapCommand::SetField { change: WriteArgs { target, acks }, name: field, value } => {
             let target = target.field(field);
-            data::put(PutArgs { target, value, blind: false, acks }, connect, out).await
+            data::put(
+                PutArgs { target, value, blind: false, acks, if_absent: false, conditions: Default::default() },
+                connect,
+                out,
+            )
+            .await
         }
         MapCommand::RemoveField { change, name: field } => {
             change.operate(vec![Operation::MapRemove { field }], connect, out).await

@@ -41,6 +41,10 @@ impl ValueArgs {
         self.expires_in.map_or(key.clone(), |seconds| key.expires_in(Duration::from_secs(seconds.into())))
     }
 
+    pub(super) const fn expires(&self) -> bool {
+        self.expires_in.is_some()
+    }
+
     pub(super) fn read(&self) -> Result<Value, Failure> {
         let bytes = source(&self.value)?;
         if let Some(name) = &self.content_type {

@@ -15,7 +15,7 @@ use crate::budget::{Account, Hold};
 pub enum Origin<T> {
     /// To the client. The value is the node's id for the client's request.
     Outside(T),
-    /// To a batch, which answers the client when it has the answers to all its items.
+    /// To a batch, or to a page that is being confirmed. It answers the client when it has the answers to all its items.
     Batch {
         /// The operation of the batch.
         op: OpId,
@@ -86,14 +86,17 @@ impl<T: Copy> Coordinator<T> {
             Origin::Outside(to) => out.push(Effect::Answer { to, result, held }),
             Origin::Write(op) => self.step(around, op, out, |op, cx| match op {
                 Op::Write(write) => write.start_after(cx, result.ok()),
-                Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Batch(_) => Step::Pending,
+                Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Batch(_) | Op::Proposing(_) | Op::Confirming(_) => {
+                    Step::Pending
+                }
             }),
             Origin::Batch { op, index } => {
                 // The batch counts the bytes of its items' answers itself.
                 drop(held);
                 self.step(around, op, out, |op, cx| match op {
                     Op::Batch(batch) => batch.record(cx, index, result),
-                    Op::Read(_) | Op::Write(_) | Op::Scan(_) | Op::Watch(_) => Step::Pending,
+                    Op::Confirming(confirming) => confirming.record(index, result),
+                    Op::Read(_) | Op::Write(_) | Op::Scan(_) | Op::Watch(_) | Op::Proposing(_) => Step::Pending,
                 });
             }
         }

@@ -47,10 +47,15 @@ pub struct ClusterView<'a> {
 }
 
 impl ClusterView<'_> {
+    /// Returns the distance of the farthest node.
+    pub(crate) fn farthest(&self) -> Distance {
+        self.far.values().copied().max().unwrap_or(Distance::NEAR)
+    }
+
     /// Sorts replicas into the order in which they are asked: this node first, then the nearest ones, and those that are
     /// suspected or catching up last. Equal ones keep their order.
     /// Source: docs/design/requests.md#nearest-replicas.
-    pub(super) fn sort_by_preference(&self, replicas: &mut [NodeId]) {
+    pub(crate) fn sort_by_preference(&self, replicas: &mut [NodeId]) {
         replicas.sort_by_key(|node| {
             let doubts = (self.replaced.contains_key(node), self.suspects.contains(node));
             (doubts, *node != self.me, self.far.get(node), self.in_other_zones.contains(node))

@@ -63,7 +63,9 @@ impl CoordinatorFigures {
         match op {
             Op::Read(_) => self.reads.note(took),
             Op::Write(_) => self.writes.note(took),
-            Op::Scan(_) | Op::Watch(_) | Op::Batch(_) => {}
+            Op::Proposing(proposing) if proposing.is_write() => self.writes.note(took),
+            Op::Proposing(_) => self.reads.note(took),
+            Op::Scan(_) | Op::Watch(_) | Op::Batch(_) | Op::Confirming(_) => {}
         }
     }
 

@@ -14,6 +14,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use shoal_protocol::conditional::Proposal;
 use shoal_protocol::id::{NodeId, PrincipalId, RequestId};
 use shoal_protocol::peer::{ApplyCause, ReplicaRequest};
 use shoal_protocol::time::Instant;
@@ -212,7 +213,13 @@ fn delta_bytes(request: &ReplicaRequest) -> usize {
 }
 
 const fn is_reading(request: &ReplicaRequest) -> bool {
-    matches!(request, ReplicaRequest::Get { .. } | ReplicaRequest::Scan(_) | ReplicaRequest::Watch(_))
+    matches!(
+        request,
+        ReplicaRequest::Get { .. }
+            | ReplicaRequest::Scan(_)
+            | ReplicaRequest::Watch(_)
+            | ReplicaRequest::Propose(Proposal { write: None, .. })
+    )
 }
 
 /// Returns the bytes that a question and its answer can have, or 0 if both are short.
@@ -229,6 +236,11 @@ fn weight(request: &ReplicaRequest) -> usize {
         ReplicaRequest::Mint { operation, .. } | ReplicaRequest::Bind { operation, .. } => {
             long(operation.bytes_count())
         }
+        // The longest answer has twice this size, and a link buffers four windows.
+        ReplicaRequest::Propose(proposal) if proposal.write.is_none() => MEDIUM_BYTES as usize,
+        ReplicaRequest::Propose(proposal) => long(proposal.written_bytes()),
+        // The proposer limits its questions itself.
+        ReplicaRequest::Vote { .. } => 0,
         ReplicaRequest::Watch(WatchAsk::Changes { .. } | WatchAsk::Cancel { .. }) | ReplicaRequest::Held { .. } => 0,
     }
 }

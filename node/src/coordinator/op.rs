@@ -3,11 +3,13 @@
 
 use shoal_protocol::client::DataRequest;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{Actor, NodeId, Partition};
+use shoal_protocol::id::{Actor, KeyspaceId, NodeId, Partition};
 use shoal_protocol::peer::PeerResponse;
 
 use super::ClusterView;
 use super::batch::Batch;
+use super::confirming::Confirming;
+use super::proposing::Proposing;
 use super::read::Read;
 use super::scan::ScanPages;
 use super::step::{Step, StepContext};
@@ -22,12 +24,19 @@ pub(super) enum Op {
     Scan(Box<ScanPages>),
     Watch(Box<Watch>),
     Batch(Batch),
+    Proposing(Box<Proposing>),
+    Confirming(Box<Confirming>),
 }
 
 impl Op {
     /// Checks a request and creates its operation. `start_batch` creates the operation of a batch.
     pub(super) fn new(around: ClusterView<'_>, session: Actor, request: DataRequest) -> Result<Self, RequestError> {
+        let is_consistent = |id| around.keyspaces.get(&id).is_some_and(|info| info.spec.is_consistent());
         match request {
+            DataRequest::Get(get) if is_consistent(get.place.keyspace) => {
+                Proposing::of_get(around, get).map(|read| Self::Proposing(Box::new(read)))
+            }
+            DataRequest::Propose(proposal) => Proposing::new(around, proposal).map(|op| Self::Proposing(Box::new(op))),
             DataRequest::Get(get) => Read::new(around, get).map(|read| Self::Read(Box::new(read))),
             DataRequest::Write(write) => Write::bound(around, session, write).map(|write| Self::Write(Box::new(write))),
             DataRequest::Operate(operate) => Write::minted(around, operate).map(|write| Self::Write(Box::new(write))),
@@ -50,7 +59,16 @@ impl Op {
         match self {
             Self::Read(read) => Some(read.partition),
             Self::Write(write) => Some(write.partition),
-            Self::Scan(_) | Self::Watch(_) | Self::Batch(_) => None,
+            Self::Scan(_) | Self::Watch(_) | Self::Batch(_) | Self::Proposing(_) | Self::Confirming(_) => None,
+        }
+    }
+
+    /// Returns the keyspace of a scan or a watch, if it is a consistent one.
+    pub(super) fn unconfirmed_keyspace(&self) -> Option<KeyspaceId> {
+        match self {
+            Self::Scan(scan) => scan.unconfirmed_keyspace(),
+            Self::Watch(watch) => watch.unconfirmed_keyspace(),
+            Self::Read(_) | Self::Write(_) | Self::Batch(_) | Self::Proposing(_) | Self::Confirming(_) => None,
         }
     }
 
@@ -60,7 +78,8 @@ impl Op {
             Self::Write(write) => write.start(cx),
             Self::Scan(scan) => scan.advance(cx),
             Self::Watch(watch) => watch.start(cx),
-            Self::Batch(_) => Step::Pending,
+            Self::Proposing(proposing) => proposing.ask_next(cx),
+            Self::Batch(_) | Self::Confirming(_) => Step::Pending,
         }
     }
 
@@ -70,7 +89,8 @@ impl Op {
             Self::Write(write) => write.answered(cx, from, response),
             Self::Scan(scan) => scan.answered(cx, from, response),
             Self::Watch(watch) => watch.answered(cx, from, response),
-            Self::Batch(_) => Step::Pending,
+            Self::Proposing(proposing) => proposing.answered(cx, from, response),
+            Self::Batch(_) | Self::Confirming(_) => Step::Pending,
         }
     }
 
@@ -81,7 +101,8 @@ impl Op {
             Self::Write(write) => write.lost(cx, node),
             Self::Scan(scan) => scan.lost(cx, node),
             Self::Watch(watch) => watch.lost(cx, node),
-            Self::Batch(_) => Step::Pending,
+            Self::Proposing(proposing) => proposing.lost(cx, node),
+            Self::Batch(_) | Self::Confirming(_) => Step::Pending,
         }
     }
 
@@ -98,6 +119,8 @@ impl Op {
             Self::Scan(scan) => scan.expired(cx),
             Self::Watch(watch) => watch.expired(cx),
             Self::Batch(batch) => batch.expired(),
+            Self::Proposing(proposing) => proposing.give_up(),
+            Self::Confirming(confirming) => confirming.fail(RequestError::Unavailable { replied: 0, needed: 1 }),
         }
     }
 
@@ -108,7 +131,8 @@ impl Op {
             Self::Write(write) => write.woken(cx),
             Self::Watch(watch) => watch.woken(cx),
             Self::Scan(scan) => scan.woken(cx),
-            Self::Batch(_) => Step::Pending,
+            Self::Proposing(proposing) => proposing.ask_next(cx),
+            Self::Batch(_) | Self::Confirming(_) => Step::Pending,
         }
     }
 
@@ -119,7 +143,7 @@ impl Op {
             Self::Write(write) => write.view_changed(cx),
             Self::Scan(scan) => scan.view_changed(cx),
             Self::Watch(watch) => watch.view_changed(cx),
-            Self::Batch(_) => {}
+            Self::Batch(_) | Self::Proposing(_) | Self::Confirming(_) => {}
         }
     }
 
@@ -131,6 +155,8 @@ impl Op {
             Self::Scan(scan) => scan.is_finished(),
             Self::Watch(watch) => watch.is_finished(),
             Self::Batch(batch) => batch.is_finished(),
+            Self::Proposing(proposing) => proposing.is_finished(),
+            Self::Confirming(confirming) => confirming.is_finished(),
         }
     }
 
@@ -142,7 +168,8 @@ impl Op {
             Self::Scan(scan) => scan.outstanding() > 0,
             // A watch asks a replica several questions at once, and does not count them.
             Self::Watch(_) => true,
-            Self::Batch(_) => false,
+            Self::Proposing(proposing) => proposing.outstanding() > 0,
+            Self::Batch(_) | Self::Confirming(_) => false,
         }
     }
 
@@ -153,7 +180,8 @@ impl Op {
             Self::Read(read) => read.held_bytes(),
             Self::Watch(watch) => watch.held_bytes(),
             Self::Batch(batch) => batch.held_bytes(),
-            Self::Write(_) | Self::Scan(_) => 0,
+            Self::Confirming(confirming) => confirming.held_bytes(),
+            Self::Write(_) | Self::Scan(_) | Self::Proposing(_) => 0,
         }
     }
 

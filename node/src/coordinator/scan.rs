@@ -15,12 +15,14 @@ use shoal_protocol::address::Place;
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{self, ClientResponse, KeyspaceLayout, Page, Row, SCAN_LIMIT_MAX, ScanScope};
 use shoal_protocol::codec;
+use shoal_protocol::conditional::Standing;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{NodeId, PARTITIONS_COUNT, Partition};
+use shoal_protocol::id::{KeyspaceId, NodeId, PARTITIONS_COUNT, Partition};
 use shoal_protocol::object::{Conflict, Object};
 use shoal_protocol::peer::{ApplyCause, PeerResponse, PeerScan, Refusal, ReplicaRequest};
 use shoal_protocol::time::Day;
 
+use super::confirming::CONFIRMED_ROWS_MAX;
 use super::quorum::Tally;
 use super::{ClusterView, Step, StepContext, VIEW_RETRY, validate};
 
@@ -63,7 +65,7 @@ struct Feed {
 }
 
 impl ScanPages {
-    pub(crate) fn new(around: ClusterView<'_>, scan: client::Scan) -> Result<Self, RequestError> {
+    pub(crate) fn new(around: ClusterView<'_>, mut scan: client::Scan) -> Result<Self, RequestError> {
         let bad = |reason: &str| Err(RequestError::BadRequest { reason: reason.into() });
         let info = validate::keyspace(around, scan.keyspace)?;
         if scan.limit == 0 {
@@ -75,6 +77,11 @@ impl ScanPages {
                 actual: u64::from(scan.limit),
                 max: u64::from(SCAN_LIMIT_MAX),
             });
+        }
+
+        if info.spec.is_consistent() {
+            validate::no_replies(scan.r)?;
+            scan.limit = scan.limit.min(CONFIRMED_ROWS_MAX as u32);
         }
 
         let partition = match &scan.scope {
@@ -333,7 +340,9 @@ impl ScanPages {
         }
 
         // A row that cannot be decoded counts as missing.
-        if Object::is_absent_in(&object, self.conflict, cx.around.now.wall).unwrap_or(true) {
+        if Object::is_absent_in(&object, self.conflict, cx.around.now.wall).unwrap_or(true)
+            && !self.may_revive(&object, is_same)
+        {
             cx.noted.deleted_rows += 1;
             return;
         }
@@ -349,6 +358,16 @@ impl ScanPages {
         };
         self.bytes += collection.len() + key.len() + object.len();
         self.rows.push(Row { collection, key, object, context });
+    }
+
+    /// Returns whether an absent row of a consistent keyspace must be confirmed, because its deletion may not be accepted.
+    fn may_revive(&self, object: &Bytes, is_same: bool) -> bool {
+        let is_vote = || Object::context_in(object).is_ok_and(|context| Standing::of(&context).is_vote());
+        self.conflict == Conflict::Refuse && !(is_same && is_vote())
+    }
+
+    pub(super) fn unconfirmed_keyspace(&self) -> Option<KeyspaceId> {
+        (self.conflict == Conflict::Refuse).then_some(self.scan.keyspace)
     }
 
     /// Merges the objects of a row that differ between replicas, and sends each replica what it lacks. An

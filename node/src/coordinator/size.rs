@@ -22,8 +22,11 @@ pub(super) fn hold(held: &mut Hold, op: &Op, step: Step) -> (Step, bool) {
         // Never refused: there was room for each item, and the client must learn the results of its writes.
         Op::Batch(_) => held.set(needed),
         Op::Write(_) => {}
-        Op::Read(_) | Op::Scan(_) | Op::Watch(_) if !held.grow_to(needed) => return (overloaded(), true),
-        Op::Read(_) | Op::Scan(_) | Op::Watch(_) => {
+        Op::Proposing(proposing) if proposing.is_write() => {}
+        Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Proposing(_) | Op::Confirming(_) if !held.grow_to(needed) => {
+            return (overloaded(), true);
+        }
+        Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Proposing(_) | Op::Confirming(_) => {
             // The answer can be smaller than all that replicas have shown.
             if matches!(step, Step::Answer(_)) {
                 held.set(needed);
@@ -42,7 +45,7 @@ pub(super) fn result_bytes(result: &Result<ClientResponse, RequestError>) -> usi
     }
 }
 
-fn bytes_of(response: &ClientResponse) -> usize {
+pub(super) fn bytes_of(response: &ClientResponse) -> usize {
     match response {
         ClientResponse::Got(got) => got.object.len(),
         ClientResponse::Page(page) => rows_bytes(&page.rows),
@@ -57,7 +60,8 @@ fn bytes_of(response: &ClientResponse) -> usize {
         | ClientResponse::Layouts(_)
         | ClientResponse::Repair(_)
         | ClientResponse::Explained(_)
-        | ClientResponse::Credentials(_) => 0,
+        | ClientResponse::Credentials(_)
+        | ClientResponse::Decided(_) => 0,
     }
 }
 

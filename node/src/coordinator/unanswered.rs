@@ -60,7 +60,7 @@ impl<T: Copy> Coordinator<T> {
                     horizon: asked.horizon,
                     caller: ended.caller,
                 });
-            } else if matches!(ended.op, Op::Read(_) | Op::Write(_)) {
+            } else if matches!(ended.op, Op::Read(_) | Op::Write(_) | Op::Proposing(_)) {
                 self.flow.withdraw(asked.to, ask);
             } else if matches!(ended.op, Op::Scan(_)) && is_abandoned && !self.flow.withdraw(asked.to, ask) {
                 let mut page = ended.held.account().hold();

@@ -100,6 +100,27 @@ pub(crate) fn quorum(
     Ok((Tally::new(layouts), weak))
 }
 
+/// Returns a tally that needs a majority in each active layout. The partition is of a consistent keyspace.
+pub(crate) fn majorities(rings: &Rings, partition: Partition) -> Tally {
+    quorum(rings, partition, None, |numbers| numbers.w).expect("only a size that was asked for can be wrong").0
+}
+
+/// Checks that a read of a consistent keyspace does not ask for a number of replies.
+pub(crate) fn no_replies(r: Option<u8>) -> Result<(), RequestError> {
+    let reason = "a consistent keyspace always reads a majority of its replicas, so `r` cannot be set";
+    r.map_or(Ok(()), |_| Err(RequestError::BadRequest { reason: reason.into() }))
+}
+
+/// Checks that a keyspace takes writes that are merged.
+pub(crate) fn merges(info: &KeyspaceInfo) -> Result<(), RequestError> {
+    if !info.spec.is_consistent() {
+        return Ok(());
+    }
+    let reason =
+        format!("keyspace `{}` is consistent: it has only versioned values, and no types that merge", info.name);
+    Err(RequestError::BadRequest { reason })
+}
+
 /// Verifies and decodes a context that a client presents for `place`.
 pub(crate) fn open(around: ClusterView<'_>, place: &Place, context: &EncodedContext) -> Result<Context, RequestError> {
     check_contexts(std::slice::from_ref(context))?;

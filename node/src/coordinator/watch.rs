@@ -18,12 +18,13 @@ use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientResponse, KeyspaceLayout, Row};
 use shoal_protocol::codec;
 use shoal_protocol::error::{RequestError, saturating_u8};
-use shoal_protocol::id::{Lsn, NodeId, Partition, RequestId};
+use shoal_protocol::id::{KeyspaceId, Lsn, NodeId, Partition, RequestId};
 use shoal_protocol::object::Conflict;
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::Day;
 use shoal_protocol::watch::{self, Changes, Mark, WatchAnswer, WatchAsk};
 
+use super::confirming::CONFIRMED_ROWS_MAX;
 use super::flow::{MEDIUM_BYTES, room_for};
 use super::quorum::{QuorumVerdict, Tally};
 use super::{ClusterView, Step, StepContext, validate};
@@ -277,6 +278,10 @@ impl Watch {
         self.stage == WatchStage::Answered
     }
 
+    pub(super) fn unconfirmed_keyspace(&self) -> Option<KeyspaceId> {
+        (self.conflict == Conflict::Refuse).then_some(self.place.keyspace)
+    }
+
     /// Returns the request that cancels the question `ask` for changes.
     pub(crate) fn cancellation(&self, ask: RequestId) -> ReplicaRequest {
         ReplicaRequest::Watch(WatchAsk::Cancel { place: self.place.clone(), ticket: ask.0 })
@@ -354,7 +359,8 @@ impl Watch {
             return self.answer(Err(RequestError::Unavailable { replied, needed }));
         }
 
-        while self.reading.len() < READING_MAX && self.bytes < cx.answer_bytes_max {
+        let rows_max = self.unconfirmed_keyspace().map_or(usize::MAX, |_| CONFIRMED_ROWS_MAX - READING_MAX);
+        while self.reading.len() < READING_MAX && self.bytes < cx.answer_bytes_max && self.rows.len() < rows_max {
             let Some((key, mut reporters)) = self.changed.pop_first() else { break };
             // If a replica cannot be reached any more, its mark must stay before the changes that it
             // reported.

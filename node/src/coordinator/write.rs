@@ -101,6 +101,7 @@ impl Write {
         wanted: validate::Wanted,
         payload: Payload,
     ) -> Result<Self, RequestError> {
+        validate::merges(info)?;
         let partition = validate::place(info, &place)?;
         let (tally, weak) = validate::quorum(around.rings, partition, wanted.w, |numbers| numbers.w)?;
 

@@ -85,6 +85,7 @@ enum Layout {
 enum Conflicts {
     Siblings,
     Lww,
+    Refuse,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,6 +116,7 @@ impl From<KeyspaceSpec> for KeyspaceSettings {
             conflict: match spec.conflict {
                 Conflict::Siblings => Conflicts::Siblings,
                 Conflict::Lww => Conflicts::Lww,
+                Conflict::Refuse => Conflicts::Refuse,
             },
             quorum: match spec.quorum {
                 QuorumMode::Strict => Mode::Strict,
@@ -142,6 +144,7 @@ impl From<KeyspaceSettings> for KeyspaceSpec {
             conflict: match settings.conflict {
                 Conflicts::Siblings => Conflict::Siblings,
                 Conflicts::Lww => Conflict::Lww,
+                Conflicts::Refuse => Conflict::Refuse,
             },
             quorum: match settings.quorum {
                 Mode::Strict => QuorumMode::Strict,

@@ -112,6 +112,8 @@ pub(super) const fn operation(request: &ClientRequest) -> &'static str {
         ClientRequest::Data(DataRequest::Get(_)) => "get",
         ClientRequest::Data(DataRequest::Write(_)) => "write",
         ClientRequest::Data(DataRequest::Operate(_) | DataRequest::OperateOnCopy(_)) => "operate",
+        ClientRequest::Data(DataRequest::Propose(proposal)) if proposal.write.is_some() => "conditional_write",
+        ClientRequest::Data(DataRequest::Propose(_)) => "get",
         ClientRequest::Data(DataRequest::Scan(_)) => "scan",
         ClientRequest::Data(DataRequest::Watch(_)) => "watch",
         ClientRequest::Batch(_) => "batch",

@@ -22,6 +22,8 @@ use shoal_protocol::object::{ContentType, DEPTH_MAX, Element, JSON_DEPTH_MAX, Va
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::WallTime;
 
+use crate::documents::Versioning;
+
 /// One key with its content.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct JsonRecord {
@@ -123,6 +125,8 @@ pub(crate) struct Whole<'a> {
     conflict: Vec<Typed<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     context: Option<String>,
+    #[serde(flatten)]
+    versioning: Versioning,
     /// Whether fewer replicas were asked than the keyspace requires.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     weak: bool,
@@ -134,7 +138,20 @@ impl<'a> Whole<'a> {
         let mut contents = typed(view);
         let content = if contents.len() == 1 { contents.pop() } else { None };
         let collection = (!collection.is_empty()).then(|| Name::of(collection));
-        Self { collection, key: Name::of(key), content, conflict: contents, context, weak: false }
+        Self {
+            collection,
+            key: Name::of(key),
+            content,
+            conflict: contents,
+            context,
+            versioning: Versioning::default(),
+            weak: false,
+        }
+    }
+
+    /// Adds the version of a key in a consistent keyspace.
+    pub(crate) fn versioned(self, versioning: Versioning) -> Self {
+        Self { versioning, ..self }
     }
 
     /// Sets whether fewer replicas were asked than the keyspace requires.
@@ -271,9 +288,11 @@ struct Line<'a> {
     values: Option<Vec<GivenValue<'a>>>,
     #[serde(default, borrow, deserialize_with = "present")]
     value: Option<&'a RawValue>,
-    /// Documents of the JSON API have a context. It is ignored, so that they can be imported.
+    /// Documents of the JSON API have a context, and some a version. Both are ignored, so that they can be imported.
     #[serde(default, rename = "context")]
     _context: Option<String>,
+    #[serde(default, rename = "version")]
+    _version: Option<u64>,
 }
 
 /// A field of a map. `Line` repeats these members, because serde's `flatten` cannot read raw values.

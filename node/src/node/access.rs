@@ -147,6 +147,7 @@ mod tests {
         AccessRequest, BatchItem, DataRequest, Get, KeyspaceChange, Operate, OperateOnCopy, Scan, ScanScope, Write,
     };
     use shoal_protocol::cluster::LayoutChange;
+    use shoal_protocol::conditional::{Change, ConditionalWrite, Proposal, Stamp, Ticket, Version};
     use shoal_protocol::id::{KeyspaceId, NodeId};
     use shoal_protocol::object::Operation;
     use shoal_protocol::watch::Watch;
@@ -200,7 +201,13 @@ mod tests {
                 let operation = Operation::CounterAdd { by: 1 };
                 DataRequest::OperateOnCopy(OperateOnCopy { place, operation, seen: None, contexts: Vec::new() })
             }
-            DataRequest::OperateOnCopy(_) => return None,
+            DataRequest::OperateOnCopy(_) => DataRequest::Propose(Proposal { place, write: None, is_failover: false }),
+            DataRequest::Propose(Proposal { write: None, .. }) => {
+                let (change, ticket) = (Change::Release { fence: Version(1) }, Ticket { lane: 1, stamp: Stamp(1) });
+                let write = Some(Box::new(ConditionalWrite { change, fence: None, ticket }));
+                DataRequest::Propose(Proposal { place, write, is_failover: false })
+            }
+            DataRequest::Propose(_) => return None,
         })
     }
 

@@ -16,6 +16,15 @@ use crate::storage::{CellId, CellPlace, data_partition};
 impl Node {
     /// Returns the ack of a delta that is synced here.
     pub(super) fn ack(&self, partition: Partition, lsn: Lsn, minted: Option<Bytes>) -> PeerResponse {
+        let applied = self.applied(partition, lsn);
+        match minted {
+            Some(delta) => PeerResponse::Minted { delta, applied },
+            None => PeerResponse::Applied(applied),
+        }
+    }
+
+    /// Describes the store that has a change of a partition at this lsn.
+    pub(super) fn applied(&self, partition: Partition, lsn: Lsn) -> Applied {
         // The ack of a hint names the holders of the partition that the hint belongs to.
         let partition = data_partition(partition);
         let incarnation = self.cells.incarnation();
@@ -26,11 +35,7 @@ impl Node {
             self.co_owners(partition).filter_map(|node| Some((node, self.later_store_generation(node, partition)?)));
         let CellId(cell) = CellPlace::of(partition, self.cells.count());
         let store = StoreGeneration { generation, incarnation, refill };
-        let applied = Applied { store, cell, lsn, known: known.collect() };
-        match minted {
-            Some(delta) => PeerResponse::Minted { delta, applied },
-            None => PeerResponse::Applied(applied),
-        }
+        Applied { store, cell, lsn, known: known.collect() }
     }
 
     /// Returns the newest store generation of another holder, or `None` if it still has its first one.

@@ -1,7 +1,7 @@
 //! Requests that change keyspaces, layouts or credentials. A change is passed to the system state, and the client is
 //! answered when the state has accepted or refused it. Requests to show or list keyspaces are answered at once.
 
-use shoal_protocol::client::{ClientResponse, KeyspaceRequest, KeyspaceSpec};
+use shoal_protocol::client::{ClientResponse, KeyspaceInfo, KeyspaceRequest, KeyspaceSpec};
 use shoal_protocol::cluster::LayoutChange;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::feature::Features;
@@ -24,6 +24,8 @@ impl Node {
         out: &mut Vec<Effect>,
     ) {
         let Call { rights, deadline, request, .. } = call;
+        let is_readable =
+            |info: &KeyspaceInfo| !info.spec.is_consistent() || !self.clients.old_clients.has(tag.connection);
         let command = match request {
             KeyspaceRequest::Create { name, spec } => match self.check_understood(&spec) {
                 Ok(()) => KeyspaceCommand::Create { name, spec },
@@ -32,14 +34,14 @@ impl Node {
             KeyspaceRequest::Set { name, change } => KeyspaceCommand::Set { name, change },
             KeyspaceRequest::Drop { name } => KeyspaceCommand::Drop { name },
             KeyspaceRequest::Show { name } => {
-                return clients::answer(
-                    tag,
-                    self.cluster.system.show_keyspace(name).map(ClientResponse::Keyspace),
-                    out,
-                );
+                let too_new = || RequestError::BadRequest { reason: "this keyspace needs a newer client".into() };
+                let shown = self.cluster.system.show_keyspace(name);
+                let shown = shown.and_then(|info| Some(info).filter(is_readable).ok_or_else(too_new));
+                return clients::answer(tag, shown.map(ClientResponse::Keyspace), out);
             }
             KeyspaceRequest::List => {
-                return clients::answer(tag, Ok(ClientResponse::Keyspaces(self.keyspaces_for(&rights))), out);
+                let listed = self.keyspaces_for(&rights).into_iter().filter(is_readable).collect();
+                return clients::answer(tag, Ok(ClientResponse::Keyspaces(listed)), out);
             }
         };
 
@@ -50,18 +52,20 @@ impl Node {
 
     /// Checks that all members understand these settings. An older one would refuse the whole system state.
     fn check_understood(&self, spec: &KeyspaceSpec) -> Result<(), RequestError> {
-        if spec.ttl_max_s.is_none() {
-            return Ok(());
-        }
+        let (feature, kind) = match spec.ttl_max_s {
+            _ if spec.is_consistent() => (Features::CONSISTENT_KEYSPACES, "a consistent keyspace"),
+            Some(_) => (Features::EXPIRING_KEYSPACES, "an expiring keyspace"),
+            None => return Ok(()),
+        };
         let (peers, system) = (&self.cluster.peers, &self.cluster.system);
         let present = || peers.gossip.members().filter(|(_, liveness)| *liveness != Liveness::Left);
-        let older = present().find(|(member, _)| !member.features.contains(Features::EXPIRING_KEYSPACES));
+        let older = present().find(|(member, _)| !member.features.contains(feature));
         let is_unheard =
             |node: &NodeId| *node != self.config.node && peers.gossip.members().all(|(member, _)| member.node != *node);
         let reason = if let Some((member, _)) = older {
-            format!("an expiring keyspace needs a newer version on node `{}`", member.name)
+            format!("{kind} needs a newer version on node `{}`", member.name)
         } else if system.target().is_some_and(|layout| layout.members().iter().any(is_unheard)) {
-            "an expiring keyspace needs a newer version on all nodes, and the version of one node is not known".into()
+            format!("{kind} needs a newer version on all nodes, and the version of one node is not known")
         } else {
             return Ok(());
         };

@@ -10,6 +10,7 @@ use shoal_protocol::time::Now;
 use super::{Effect, Node};
 use crate::leases::{self, LeaseAnswer, LeaseCheck};
 use crate::operator;
+use crate::proposer::ProposerInput;
 use crate::repair::RepairInput;
 
 /// The part of this node that sent a request.
@@ -30,6 +31,8 @@ pub(super) enum Owner {
     Handoff,
     /// An operator's command to drain, which is repeated until the status shows its effect. The answer is ignored.
     Drain,
+    /// The room `proposer`. It numbers its requests itself.
+    Proposer,
 }
 
 /// The id of a request to another node.
@@ -95,6 +98,16 @@ impl Node {
             Owner::Repair => {
                 self.repair(now, RepairInput::Answered { ask: RequestId(number), response: answer.response }, out)
             }
+            Owner::Proposer => {
+                if let PeerResponse::Voted(voted) = &answer.response {
+                    self.notify_leases(now, leases::Input::Acked { from, applied: &voted.applied }, out);
+                }
+                self.run_proposer(
+                    now,
+                    ProposerInput::Answered { ask: RequestId(number), response: answer.response },
+                    out,
+                );
+            }
             Owner::System => self.system_answered(now, answer, out),
             Owner::Leases => self.notify_leases(now, about_leases(LeaseCheck::Confirmation), out),
             Owner::Rivals => self.notify_leases(now, about_leases(LeaseCheck::Rival), out),
@@ -118,6 +131,7 @@ impl Node {
                     });
                 }
                 Owner::Repair => self.repair(now, RepairInput::PeerDown(node), out),
+                Owner::Proposer => self.run_proposer(now, ProposerInput::PeerDown(node), out),
                 Owner::System => self.system_lost(now, node, out),
                 Owner::Leases => self.notify_leases(now, leases::Input::PeerDown(node), out),
                 Owner::Lookups => self.lookups_lost(now, node, out),
@@ -131,7 +145,7 @@ impl Node {
 }
 
 /// All owners. Handoff comes last, because others note what it has to deliver when a node is lost.
-const OWNERS: [Owner; 10] = [
+const OWNERS: [Owner; 11] = [
     Owner::System,
     Owner::Leases,
     Owner::Rivals,
@@ -140,6 +154,7 @@ const OWNERS: [Owner; 10] = [
     Owner::Gatherings,
     Owner::Repair,
     Owner::Coordinator,
+    Owner::Proposer,
     Owner::Drain,
     Owner::Handoff,
 ];

@@ -25,17 +25,19 @@ use shoal_protocol::time::{Instant, Now};
 use super::lookups::Lookups;
 use super::old_clients::OldClients;
 use super::writers::{WriteSpace, Writers};
-use super::{Caller, ClientTag, Effect, Node, PeerTag, Principal};
+use super::{Asker, Caller, ClientTag, Effect, Node, NodeLimits, PeerTag, Principal};
 use crate::budget::{Account, Budget, Hold, Pauses, admits};
 use crate::coordinator::{Call, Coordinator, names, session_lives};
 use crate::departure::DRAINING;
 use crate::operator::{self, GatherRequest, Topic};
+use crate::proposer::{Proposer, ReceiptLimits};
 use crate::system::{IntentCommand, SessionKey};
 
 /// The requests of clients that are under way, and the limits on further ones.
 #[derive(Debug)]
 pub(super) struct ClientRequests {
     pub(super) coordinator: Coordinator<ClientTag>,
+    pub(super) proposer: Proposer<Asker>,
     pub(super) lookups: Lookups,
     /// The memory limit for clients.
     pub(super) budget: Budget,
@@ -55,10 +57,11 @@ pub(super) struct WaitingClient {
 }
 
 impl ClientRequests {
-    pub(super) fn new(first_request: u64, bytes_max: usize) -> Self {
-        let budget = Budget::new(bytes_max);
+    pub(super) fn new(first_request: u64, limits: &NodeLimits, seed: [u8; 32]) -> Self {
+        let budget = Budget::new(limits.client_bytes_max);
         Self {
             coordinator: Coordinator::new(first_request, budget.clone()),
+            proposer: Proposer::new(first_request, ReceiptLimits::default(), seed),
             lookups: Lookups::default(),
             budget,
             pauses: Pauses::new(),
@@ -242,11 +245,8 @@ impl Node {
         {
             return Some(RequestError::NotServing { reason: DRAINING.into() });
         }
-        let writes = matches!(
-            request,
-            ClientRequest::Data(DataRequest::Write(_) | DataRequest::Operate(_) | DataRequest::OperateOnCopy(_))
-                | ClientRequest::Batch(_)
-        );
+        let writes = matches!(request, ClientRequest::Batch(_))
+            || matches!(request, ClientRequest::Data(request) if request.subject().right == Right::Write);
         if let Err(error) = self.check_requests_count(account) {
             return Some(error);
         }

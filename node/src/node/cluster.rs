@@ -10,6 +10,7 @@ use shoal_protocol::peer::StoreGeneration;
 use shoal_protocol::time::{Instant, Now, WallTime};
 
 use super::clocks::Clocks;
+use crate::coordinator::ClusterView;
 use crate::ring::Rings;
 use crate::system::System;
 
@@ -55,6 +56,28 @@ impl ClusterState {
             has_left: false,
         };
         Self { system, rings: None, replaced: BTreeMap::new(), peers }
+    }
+
+    /// Returns what coordinator and proposer know; `None` until there is a layout.
+    pub(super) fn view(&self, me: NodeId, now: Now) -> Option<ClusterView<'_>> {
+        let (rings, keys) = (self.rings.as_ref()?, self.system.keys()?);
+        Some(ClusterView {
+            now,
+            clocks_differ: self.peers.clocks.differed_lately(now.instant),
+            clock_dispute_ms: self.peers.clocks.dispute_ms(),
+            calendar: self.system.calendar(),
+            me,
+            rings,
+            view: self.system.view(),
+            alive: &self.peers.alive,
+            suspects: &self.peers.suspects,
+            far: self.peers.gossip.far(),
+            in_other_zones: &self.peers.in_other_zones,
+            replaced: &self.replaced,
+            keyspaces: self.system.keyspaces(),
+            context_keys: &keys.contexts,
+            digest_key: &keys.digest,
+        })
     }
 
     /// Returns a time that the clocks of a majority of the members have reached; see `Clocks::passed`.

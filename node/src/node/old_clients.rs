@@ -42,6 +42,10 @@ impl OldClients {
         self.connections.insert(connection);
     }
 
+    pub(super) fn has(&self, connection: ConnectionId) -> bool {
+        self.connections.contains(&connection)
+    }
+
     pub(super) fn remove(&mut self, connection: ConnectionId) {
         if self.connections.remove(&connection) {
             self.lines.values_mut().for_each(|line| line.waiting.retain(|answer| answer.to.connection != connection));

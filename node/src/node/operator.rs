@@ -118,6 +118,7 @@ impl Node {
             },
             stores: self.cells.figures(),
             coordinator: &self.clients.coordinator,
+            proposer: self.clients.proposer.figures(),
             budget: &self.clients.budget,
             repair: &self.repairs.room,
             handoff: &self.repairs.handoff,

@@ -15,6 +15,7 @@ use shoal_protocol::peer::{NodeRequest, PeerCall, PeerHello, PeerRequest, PeerRe
 use shoal_protocol::time::{Instant, Now};
 
 use super::clocks::ClockReport;
+use super::proposer::proposed;
 use super::work::{Turn, refused};
 use super::{Asker, Effect, Node, PeerTag};
 use crate::departure;
@@ -164,7 +165,8 @@ impl Node {
         !is_overloaded
     }
 
-    /// Passes a request to the cell of its partition, if this node may serve it. Hints have partitions of their own.
+    /// Passes a request to the proposer, or to the cell of its partition if this node may serve it. Hints have partitions of
+    /// their own.
     pub(super) fn serve(&mut self, turn: &mut Turn<'_>, from: Asker, deadline: Instant, request: ReplicaRequest) {
         let partition = if let ReplicaRequest::Hold { target, place, delta } = &request {
             self.check_hold(turn, *target, place, delta)
@@ -177,6 +179,9 @@ impl Node {
             (Err(why), _) => turn.work.push_back(refused(from, why)),
             (Ok(partition), request @ (ReplicaRequest::Hold { .. } | ReplicaRequest::Held { .. })) => {
                 self.ask_cell(turn, question(hint_partition(partition), request));
+            }
+            (Ok(partition), ReplicaRequest::Propose(proposal)) => {
+                self.notify_proposer(turn, proposed(from, deadline, partition, proposal));
             }
             (Ok(partition), request) => self.serve_partition(turn, question(partition, request)),
         }

@@ -54,6 +54,8 @@ pub(super) const fn kind(request: &ReplicaRequest) -> &'static str {
         ReplicaRequest::Admit { .. } => "admit",
         ReplicaRequest::Mint { .. } => "mint",
         ReplicaRequest::Bind { .. } => "bind",
+        ReplicaRequest::Propose(_) => "propose",
+        ReplicaRequest::Vote { .. } => "vote",
         ReplicaRequest::Watch(_) => "watch",
         ReplicaRequest::Hold { .. } | ReplicaRequest::Held { .. } => "repair",
     }

@@ -2,7 +2,7 @@
 //!
 //! Shape: while the node handles one input, a queue contains the effects that were not delivered yet.
 //! Delivering one can add others, so this goes on until only effects for the host are left. Only the coordinator,
-//! the replicas and repair use the queue; the effects of other rooms are performed at once, in the file of that name.
+//! the proposer, the replicas and repair use the queue; the effects of other rooms are performed at once, in the file of that name.
 //!
 //! A function that takes a `Turn` adds to the caller's queue. A function that takes `now` and `out` begins a `Turn`
 //! of its own if it needs one, and has delivered everything when it returns. So one input can cause many `Turn`s;
@@ -10,6 +10,7 @@
 
 use std::collections::VecDeque;
 
+use shoal_protocol::conditional::Voted;
 use shoal_protocol::peer::{ApplyCause, PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::Now;
 
@@ -22,6 +23,7 @@ use crate::departure;
 use crate::forgetting;
 use crate::leases;
 use crate::operator;
+use crate::proposer::{ProposerEffect, ProposerInput};
 use crate::repair::{RepairEffect, RepairInput, ServeEffect};
 use crate::replica::{Question, Replica, ReplicaEffect};
 use crate::storage::{CellId, PersistTicket, RepairEvent, StoreEffect, is_hint_partition};
@@ -49,6 +51,7 @@ impl Turn<'_> {
 #[derive(Debug)]
 pub(super) enum Work {
     Coordinator(coordinator::Effect<ClientTag>),
+    Proposer(ProposerEffect<Asker>),
     Replica(CellId, ReplicaEffect<Asker>),
     Repair(RepairEffect),
     Serve(ServeEffect<Asker>),
@@ -91,6 +94,7 @@ impl Node {
             let Some(next) = turn.work.pop_front() else { break };
             match next {
                 Work::Coordinator(effect) => self.route_coordinator(&mut turn, effect),
+                Work::Proposer(effect) => self.route_proposer(&mut turn, effect),
                 Work::Replica(cell, effect) => self.route_replica(&mut turn, cell, effect),
                 Work::Repair(effect) => self.route_repair(&mut turn, effect),
                 Work::Serve(effect) => self.route_serve(&mut turn, effect),
@@ -106,24 +110,7 @@ impl Node {
         turn: &mut Turn<'_>,
         run: impl FnOnce(&mut Coordinator<ClientTag>, ClusterView<'_>, &mut Vec<coordinator::Effect<ClientTag>>),
     ) {
-        let (Some(rings), Some(keys)) = (&self.cluster.rings, self.cluster.system.keys()) else { return };
-        let view = ClusterView {
-            now: turn.now,
-            clocks_differ: self.cluster.peers.clocks.differed_lately(turn.now.instant),
-            clock_dispute_ms: self.cluster.peers.clocks.dispute_ms(),
-            calendar: self.cluster.system.calendar(),
-            me: self.config.node,
-            rings,
-            view: self.cluster.system.view(),
-            alive: &self.cluster.peers.alive,
-            suspects: &self.cluster.peers.suspects,
-            far: self.cluster.peers.gossip.far(),
-            in_other_zones: &self.cluster.peers.in_other_zones,
-            replaced: &self.cluster.replaced,
-            keyspaces: self.cluster.system.keyspaces(),
-            context_keys: &keys.contexts,
-            digest_key: &keys.digest,
-        };
+        let Some(view) = self.cluster.view(self.config.node, turn.now) else { return };
         let effects = &mut self.routing.queues.coordinator;
         run(&mut self.clients.coordinator, view, effects);
         turn.work.extend(effects.drain(..).map(Work::Coordinator));
@@ -194,6 +181,10 @@ impl Node {
                 let ack = self.ack(partition, lsn, minted);
                 self.answer_asker(turn, to, ack);
             }
+            ReplicaEffect::Voted { to, partition, lsn, vote } => {
+                let voted = Voted { vote, applied: self.applied(partition, lsn) };
+                self.answer_asker(turn, to, PeerResponse::Voted(Box::new(voted)));
+            }
             ReplicaEffect::Dropped { to } => {
                 // The rooms of this node have deadlines for their questions.
                 if let Asker::Peer { link, request, .. } = to {
@@ -263,6 +254,7 @@ impl Node {
     pub(super) fn answer_asker(&mut self, turn: &mut Turn<'_>, to: Asker, response: PeerResponse) {
         match to {
             Asker::Peer { link, request, .. } => turn.out.push(Effect::AnswerPeer { link, request, response }),
+            Asker::Proposer { ask, .. } => self.notify_proposer(turn, ProposerInput::Answered { ask, response }),
             Asker::Handoff(id) => self.handoff_delivered(turn, id, &response),
             Asker::Repair(ask) => self.notify_repair(turn, RepairInput::Answered { ask, response }),
             Asker::Gathering { number, .. } => {

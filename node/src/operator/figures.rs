@@ -102,6 +102,10 @@ impl<T: Copy> ReportView<'_, T> {
             ("gossip_over_limits".into(), self.view.gossip.dropped().members + self.view.gossip.dropped().relays),
             ("storage_pressure_percent".into(), (self.stores.pressure.min(1.0) * 100.0) as u64),
             ("writes_near_limits".into(), self.stores.writes_near_limits),
+            ("conditional_rounds".into(), self.proposer.rounds),
+            ("conditional_prepares".into(), self.proposer.prepares),
+            ("conditional_retries".into(), self.proposer.retries),
+            ("conditional_unknown".into(), self.proposer.unknown),
             ("disk_low".into(), u64::from(self.stores.disk_space >= DiskSpace::Low)),
         ];
 

@@ -10,6 +10,7 @@ use shoal_protocol::peer::StoreGeneration;
 
 use crate::budget::Budget;
 use crate::coordinator::Coordinator;
+use crate::proposer::ProposerFigures;
 use crate::repair::{Handoff, Repair};
 use crate::replica::Repaired;
 use crate::ring::Rings;
@@ -63,6 +64,7 @@ pub(crate) struct ReportView<'a, T> {
     pub(crate) health: NodeHealth<'a>,
     pub(crate) stores: StoreFigures,
     pub(crate) coordinator: &'a Coordinator<T>,
+    pub(crate) proposer: ProposerFigures,
     pub(crate) budget: &'a Budget,
     pub(crate) repair: &'a Repair,
     pub(crate) handoff: &'a Handoff,

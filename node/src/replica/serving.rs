@@ -217,6 +217,9 @@ impl<T: Clone> Replica<T> {
                 self.cancel_watch(cx, *ticket);
                 Ok(())
             }
+            ReplicaRequest::Vote { place, ask } => self.vote(cx, &key(place), ask),
+            // The node gives these to its proposer.
+            ReplicaRequest::Propose(_) => Err(Refusal::Malformed.into()),
             ReplicaRequest::Scan(scan) => {
                 self.scan(cx, scan);
                 Ok(())

@@ -84,6 +84,7 @@ impl Need {
             ReplicaRequest::Get { place, .. }
             | ReplicaRequest::Admit { place, .. }
             | ReplicaRequest::Mint { place, .. }
+            | ReplicaRequest::Vote { place, .. }
             | ReplicaRequest::Bind { place, .. } => Some(Self::Object(RowKey::new(question.partition, place))),
             ReplicaRequest::Watch(WatchAsk::Show { place, .. }) => {
                 Some(Self::Shown(RowKey::new(question.partition, place)))
@@ -92,6 +93,7 @@ impl Need {
             ReplicaRequest::Apply { .. }
             | ReplicaRequest::Hold { .. }
             | ReplicaRequest::Held { .. }
+            | ReplicaRequest::Propose(_)
             | ReplicaRequest::Watch(WatchAsk::Changes { .. } | WatchAsk::Cancel { .. }) => None,
         }
     }

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use rand_chacha::ChaCha8Rng;
 use rand_core::Rng;
 use shoal_protocol::address::KeyspaceName;
-use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceSpec};
+use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceSpec, QuorumMode};
 use shoal_protocol::error::{RequestError, saturating_u8};
 use shoal_protocol::id::{Actor, KeyspaceId, NodeId, RequestId};
 use shoal_protocol::object::Conflict;
@@ -318,7 +318,8 @@ fn set(
     state: &mut SystemState,
 ) -> Result<(KeyspaceInfo, Option<ChangeStage>), RequestError> {
     let info = state.keyspace_by_name(&name).ok_or(RequestError::UnknownKeyspace { name })?;
-    check(&info.name, &KeyspaceSpec { ttl_s: change.ttl_s.unwrap_or(info.spec.ttl_s), ..info.spec })?;
+    let (quorum, ttl_s) = (change.quorum.unwrap_or(info.spec.quorum), change.ttl_s.unwrap_or(info.spec.ttl_s));
+    check(&info.name, &KeyspaceSpec { quorum, ttl_s, ..info.spec })?;
     if change == KeyspaceChange::default() {
         return Ok((info, None));
     }
@@ -346,6 +347,10 @@ fn check(name: &KeyspaceName, spec: &KeyspaceSpec) -> Result<(), RequestError> {
         "`n` must be 1 to 15"
     } else if class.r > class.n || class.w > class.n {
         "`r` and `w` must not exceed `n` (0 means a majority)"
+    } else if spec.is_consistent() && (class.r, class.w, spec.quorum) != (0, 0, QuorumMode::Strict) {
+        "a consistent keyspace always needs a majority of its replicas, so `r`, `w` and `quorum` cannot be set"
+    } else if spec.is_consistent() && spec.ttl_s.or(spec.ttl_max_s).is_some() {
+        "values in a consistent keyspace cannot expire; use a lease"
     } else if spec.ttl_s == Some(0) {
         "`ttl` must be at least 1"
     } else if spec.ttl_max_s.is_some() && spec.conflict != Conflict::Lww {

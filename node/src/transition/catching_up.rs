@@ -49,9 +49,11 @@ impl Transition {
                     || (is_repair && view.is_short_of_holders(partition))
                     || self.is_synced(view)
             }
-            ReplicaRequest::Mint { .. } | ReplicaRequest::Bind { .. } | ReplicaRequest::Watch(_) => {
-                self.is_synced(view)
-            }
+            ReplicaRequest::Vote { .. } => Rule::VotesNeedMemory.is_broken() || self.is_synced(view),
+            ReplicaRequest::Mint { .. }
+            | ReplicaRequest::Bind { .. }
+            | ReplicaRequest::Watch(_)
+            | ReplicaRequest::Propose(_) => self.is_synced(view),
         };
         if may_be_served && self.is_open(view, partition) { Ok(()) } else { Err(Refusal::NotSynced) }
     }

@@ -9,6 +9,7 @@ use super::{Get, KeyspaceChange, KeyspaceSpec, Operate, OperateOnCopy, Scan, Wri
 use crate::access::Credential;
 use crate::address::{KeyspaceName, Place};
 use crate::cluster::LayoutChange;
+use crate::conditional::Proposal;
 use crate::id::{Class, CredentialId, NodeId};
 use crate::watch::Watch;
 
@@ -49,6 +50,10 @@ pub enum DataRequest {
     Watch(Watch),
     /// Like `Operate`. Answer: `Written`, with the delta, which the client merges into its copy.
     OperateOnCopy(OperateOnCopy),
+    /// Read or write a key of a consistent keyspace. A write can be repeated at any node and counts once. Answer: `Got` for a
+    /// read, `Decided` for a write.
+    #[serde(rename = "P")]
+    Propose(Proposal),
 }
 
 /// A request that may stand in a batch. It has the same answer as the `DataRequest` of this name.

@@ -40,6 +40,7 @@ impl ClientRequest {
             Self::Data(DataRequest::Write(write)) => brings_content(&write.delta),
             Self::Data(DataRequest::Operate(operate)) => operate.operation.brings_content(),
             Self::Data(DataRequest::OperateOnCopy(operate)) => operate.operation.brings_content(),
+            Self::Data(DataRequest::Propose(proposal)) => proposal.brings_content(),
             Self::Batch(items) => items.iter().any(BatchItem::brings_content),
             Self::Data(DataRequest::Get(_) | DataRequest::Scan(_) | DataRequest::Watch(_))
             | Self::Keyspace(_)
@@ -57,6 +58,7 @@ impl DataRequest {
             Self::Write(write) => write.delta.len(),
             Self::Operate(operate) => operate.operation.bytes_count(),
             Self::OperateOnCopy(operate) => operate.operation.bytes_count(),
+            Self::Propose(proposal) => proposal.written_bytes(),
             Self::Get(_) | Self::Scan(_) | Self::Watch(_) => 0,
         }
     }
@@ -69,7 +71,7 @@ impl DataRequest {
             Self::Write(write) => bytes_of(&write.contexts),
             Self::Operate(operate) => bytes_of(operate.context.as_slice()),
             Self::OperateOnCopy(operate) => bytes_of(&operate.contexts) + operate.seen.as_ref().map_or(0, Bytes::len),
-            Self::Scan(_) | Self::Watch(_) => 0,
+            Self::Scan(_) | Self::Watch(_) | Self::Propose(_) => 0,
         }
     }
 
@@ -82,6 +84,8 @@ impl DataRequest {
             Self::Write(write) => at(Right::Write, &write.place),
             Self::Operate(operate) => at(Right::Write, &operate.place),
             Self::OperateOnCopy(operate) => at(Right::Write, &operate.place),
+            Self::Propose(proposal) if proposal.write.is_some() => at(Right::Write, &proposal.place),
+            Self::Propose(proposal) => at(Right::Read, &proposal.place),
             Self::Scan(scan) => {
                 let collection = match &scan.scope {
                     ScanScope::Collection(collection) => Some(&collection[..]),

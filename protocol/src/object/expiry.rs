@@ -72,7 +72,7 @@ fn collect_expiring(body: &Body, found: &mut Vec<Expiring>) {
 fn expire(body: &mut Body, join: &mut Join<'_>, conflict: Conflict, wall: WallTime) {
     let is_due = |entry: &Entry| expiry(entry).is_some_and(|at| at <= wall);
     match conflict {
-        Conflict::Siblings => body.register.retain(join, |_, entry| !is_due(entry)),
+        Conflict::Siblings | Conflict::Refuse => body.register.retain(join, |_, entry| !is_due(entry)),
         Conflict::Lww => body.register.replace(join, |entry| is_due(entry).then(|| emptied(entry))),
     }
     body.map.shrink(join, |field, join| expire(field, join, conflict, wall));

@@ -90,7 +90,7 @@ impl Glance<'_> {
             }
         }
         Ok(match self.conflict {
-            Conflict::Siblings => any_shows,
+            Conflict::Siblings | Conflict::Refuse => any_shows,
             Conflict::Lww => greatest_shows,
         })
     }

@@ -5,6 +5,7 @@ use crate::causality::Dot;
 use crate::id::Actor;
 use crate::object::body::Body;
 use crate::object::join::DotStore;
+use crate::object::versioned::is_ledger;
 use crate::object::{Element, Object, Value};
 use crate::time::Hlc;
 
@@ -54,7 +55,7 @@ impl Object {
 fn collect<'a>(body: &'a Body, path: &mut Vec<&'a str>, found: &mut Vec<Live<'a>>) {
     let Body { register, flag, set, counter, map } = body;
     let piece = |by, content| Live { path: path.clone(), by, content };
-    let values = register.iter();
+    let values = register.iter().filter(|(dot, _)| !is_ledger(*dot));
     found.extend(values.map(|(dot, entry)| piece(Writer::Write(dot), Content::Value(&entry.value, entry.hlc))));
     found.extend(flag.dots().map(|dot| piece(Writer::Write(dot), Content::On)));
     for (element, dots) in set.iter() {

@@ -20,6 +20,9 @@ pub enum Conflict {
     Siblings,
     /// The value with the greatest (hlc, dot) is shown.
     Lww,
+    /// There are no concurrent values, because a majority decides on each write. This makes a *consistent keyspace*; see
+    /// `conditional`.
+    Refuse,
 }
 
 /// An object as a reader sees it.
@@ -91,7 +94,7 @@ fn views(body: &Body, conflict: Conflict, wall: WallTime) -> Vec<View> {
 fn is_absent(body: &Body, conflict: Conflict, wall: WallTime) -> bool {
     let Body { register, flag, set, counter, map } = body;
     let has_value = match conflict {
-        Conflict::Siblings => register.iter().any(|(_, entry)| !entry.value.is_expired(wall)),
+        Conflict::Siblings | Conflict::Refuse => register.iter().any(|(_, entry)| !entry.value.is_expired(wall)),
         Conflict::Lww => winner(register).is_some_and(|(_, entry)| !entry.value.is_expired(wall)),
     };
     !has_value
@@ -103,7 +106,7 @@ fn is_absent(body: &Body, conflict: Conflict, wall: WallTime) -> bool {
 
 fn values(body: &Body, conflict: Conflict, wall: WallTime) -> Vec<Value> {
     let shown: Vec<&Value> = match conflict {
-        Conflict::Siblings => body.register.iter().map(|(_, entry)| &entry.value).collect(),
+        Conflict::Siblings | Conflict::Refuse => body.register.iter().map(|(_, entry)| &entry.value).collect(),
         Conflict::Lww => winner(&body.register).map(|(_, entry)| &entry.value).into_iter().collect(),
     };
     let mut values: Vec<Value> = Vec::with_capacity(shown.len());

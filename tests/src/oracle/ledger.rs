@@ -264,7 +264,7 @@ fn views(facts: &[&Fact], depth: usize, conflict: Conflict) -> Vec<View> {
     }
 
     match conflict {
-        Conflict::Siblings => written.sort_by_key(|(_, dot, _)| *dot),
+        Conflict::Siblings | Conflict::Refuse => written.sort_by_key(|(_, dot, _)| *dot),
         Conflict::Lww => {
             written.sort_by_key(|(hlc, dot, _)| (*hlc, *dot));
             written.drain(..written.len().saturating_sub(1));

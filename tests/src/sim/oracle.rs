@@ -92,7 +92,7 @@ fn joined(standing: &[&Write], conflict: Conflict, object: &Object) -> Option<St
     let deltas = standing.iter().filter_map(|write| write.bound.as_ref()).map(|(_, delta)| delta);
     let expected = deltas.fold(Object::default(), |joined, delta| merge(&joined, delta));
     let same = match conflict {
-        Conflict::Siblings => expected.encode() == object.encode(),
+        Conflict::Siblings | Conflict::Refuse => expected.encode() == object.encode(),
         Conflict::Lww => expected.context() == object.context(),
     };
     (!same).then(|| format!("is {object:?}, the merge of its writes is {expected:?}"))

@@ -278,6 +278,7 @@ impl FakeCluster {
             ClientRequest::Data(DataRequest::Operate(operate)) => Ok(written(&operate.place, &Object::default())),
             ClientRequest::Data(DataRequest::Scan(scan)) => Ok(ClientResponse::Page(world.page(&scan))),
             ClientRequest::Data(DataRequest::Watch(watch)) => Ok(ClientResponse::Changes(world.changes(&watch))),
+            ClientRequest::Data(DataRequest::Propose(_)) => panic!("this node has no consistent keyspace"),
             ClientRequest::Batch(items) => {
                 drop(world);
                 Ok(ClientResponse::Batch(

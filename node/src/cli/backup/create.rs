@@ -134,7 +134,8 @@ impl Args {
                 return Err(Failure::new(INCOMPLETE, "too few replicas answered; records may be missing").hint(GOES_ON));
             }
             let before = file.part().bytes;
-            for row in page.rows {
+            // A lock that came back without its lease would stay taken for ever.
+            for row in page.rows.into_iter().filter(|row| row.lease.is_none()) {
                 file.add(&record::lines(&row.collection, &row.key, &row.view.unwrap_or(View::Absent))?)?;
             }
             bar.inc(file.part().bytes - before);

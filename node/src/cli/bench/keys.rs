@@ -2,9 +2,10 @@
 //! collections. They are not deleted afterwards.
 
 use std::borrow::Cow;
+use std::cell::Cell;
 
 use futures_util::future::try_join_all;
-use shoal_client::{Client, Collection, Element, Error, Key, Keyspace, value};
+use shoal_client::{Client, Collection, Condition, Element, Error, Key, Keyspace, Value, Version, value};
 use shoal_protocol::client::KeyspaceLayout;
 use shoal_protocol::object::{Conflict, Operation};
 
@@ -23,6 +24,8 @@ pub(super) struct Keys {
     replies: (Option<u8>, Option<u8>),
     /// The keys that exist from the start, by number.
     first: Vec<Key>,
+    /// The last version of each of these keys that this connection knows.
+    versions: Vec<Cell<Option<Version>>>,
 }
 
 impl Keys {
@@ -33,7 +36,11 @@ impl Keys {
             Failure::usage(format!("`{}` {wrong}", args.keyspace))
                 .hint("`shoal keyspace create NAME --conflict lww` creates a suitable one")
         };
-        if spec.conflict != Conflict::Lww {
+        if matches!(mix, Mix::Replace | Mix::Add) && !spec.is_consistent() {
+            return Err(Failure::usage(format!("`{}` is not a consistent keyspace", args.keyspace)));
+        } else if spec.is_consistent() && !matches!(mix, Mix::Replace | Mix::Add | Mix::Get | Mix::C) {
+            return Err(other("is consistent, and takes only the mixes replace, add, get and c"));
+        } else if spec.conflict == Conflict::Siblings {
             return Err(other("keeps siblings, where a put is a read and a write"));
         }
 
@@ -54,8 +61,16 @@ impl Keys {
             Content::Register => "bench",
             Content::Counter => "bench-counter",
             Content::Set => "bench-set",
+            Content::Number => "bench-number",
         };
-        let mut keys = Self { keyspace, collections, prefix, replies: (args.r, args.w), first: Vec::new() };
+        let mut keys = Self {
+            keyspace,
+            collections,
+            prefix,
+            replies: (args.r, args.w),
+            first: Vec::new(),
+            versions: vec![Cell::new(None); args.keys as usize],
+        };
         keys.first = (0..u64::from(args.keys)).map(|n| keys.make(n)).collect::<Result<_, _>>()?;
         Ok(keys)
     }
@@ -65,6 +80,17 @@ impl Keys {
             Some(key) => Ok(Cow::Borrowed(key)),
             None => self.make(number).map(Cow::Owned),
         }
+    }
+
+    /// Writes a value if the key still has the version of the last write. The version is read first if it is not known.
+    pub(super) async fn replace(&self, number: u64, value: Value) -> Result<(), Error> {
+        let (key, known) = (self.first[number as usize].versioned(), &self.versions[number as usize]);
+        let version = match known.take() {
+            Some(version) => Some(version),
+            None => key.read().await?.version(),
+        };
+        known.set(Some(key.put_value(value, version.map_or(Condition::Absent, Condition::Version)).await?));
+        Ok(())
     }
 
     /// Returns the collection of a key; `None` if the keyspace has no collections.
@@ -87,20 +113,28 @@ impl Keys {
     pub(super) async fn write_all(&self, mix: Mix, args: &Args) -> Result<(), Failure> {
         let content: Vec<Operation> = match mix.content() {
             Content::Register => vec![Operation::Put { value: value::bytes(vec![0; args.value_bytes as usize]) }],
+            Content::Number => Vec::new(),
             Content::Counter => vec![Operation::CounterAdd { by: 1 }],
             Content::Set => {
                 let elements = (0..i64::from(args.elements)).map(Element::Int);
                 elements.map(|element| Operation::SetAdd { element }).collect()
             }
         };
-        let lanes = self.first.chunks(self.first.len().div_ceil(LANES).max(1)).map(async |lane| {
-            for key in lane {
-                for operation in &content {
-                    key.operate(operation.clone()).await?;
+        let lane_count = self.first.len().div_ceil(LANES).max(1);
+        let lanes =
+            self.first.chunks(lane_count).zip(self.versions.chunks(lane_count)).map(async |(lane, versions)| {
+                for (key, version) in lane.iter().zip(versions) {
+                    for operation in &content {
+                        match operation.value().filter(|_| self.keyspace.info().spec.is_consistent()) {
+                            Some(value) => {
+                                version.set(Some(key.versioned().put_value(value.clone(), Condition::Always).await?))
+                            }
+                            None => drop(key.operate(operation.clone()).await?),
+                        }
+                    }
                 }
-            }
-            Ok::<(), Error>(())
-        });
+                Ok::<(), Error>(())
+            });
         try_join_all(lanes).await?;
         Ok(())
     }

@@ -31,6 +31,10 @@ pub(super) enum Mix {
     Counter,
     /// Only additions to sets of `--elements` elements.
     Set,
+    /// Only puts by version, each client to keys of its own. Needs a consistent keyspace.
+    Replace,
+    /// Only additions to numbers. Needs a consistent keyspace.
+    Add,
 }
 
 /// The type of the values of a mix.
@@ -39,6 +43,7 @@ pub(super) enum Content {
     Register,
     Counter,
     Set,
+    Number,
 }
 
 /// One operation on a key.
@@ -54,6 +59,8 @@ pub(super) enum BenchAction {
     Modify,
     CounterAdd,
     SetAdd,
+    Replace,
+    Add,
 }
 
 /// How often each key is used.
@@ -84,6 +91,8 @@ impl Mix {
             Self::F => &[(BenchAction::Get, 50), (BenchAction::Modify, 50)],
             Self::Counter => &[(BenchAction::CounterAdd, 100)],
             Self::Set => &[(BenchAction::SetAdd, 100)],
+            Self::Replace => &[(BenchAction::Replace, 100)],
+            Self::Add => &[(BenchAction::Add, 100)],
         }
     }
 
@@ -100,7 +109,10 @@ impl Mix {
 
     pub(super) const fn content(self) -> Content {
         match self {
-            Self::Put | Self::Get | Self::A | Self::B | Self::C | Self::D | Self::E | Self::F => Content::Register,
+            Self::Put | Self::Get | Self::A | Self::B | Self::C | Self::D | Self::E | Self::F | Self::Replace => {
+                Content::Register
+            }
+            Self::Add => Content::Number,
             Self::Counter => Content::Counter,
             Self::Set => Content::Set,
         }
@@ -109,7 +121,7 @@ impl Mix {
     /// Returns the distribution of the keys, unless an option overrides it.
     pub(super) const fn distribution(self) -> Distribution {
         match self {
-            Self::Put | Self::Get | Self::Counter | Self::Set => Distribution::Uniform,
+            Self::Put | Self::Get | Self::Counter | Self::Set | Self::Replace | Self::Add => Distribution::Uniform,
             Self::A | Self::B | Self::C | Self::E | Self::F => Distribution::Zipf,
             Self::D => Distribution::Latest,
         }
@@ -126,6 +138,8 @@ impl BenchAction {
             Self::Modify => "get and put",
             Self::CounterAdd => "counter add",
             Self::SetAdd => "set add",
+            Self::Replace => "replace",
+            Self::Add => "add",
         }
     }
 }

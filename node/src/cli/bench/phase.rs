@@ -71,10 +71,20 @@ impl<'a> Phase<'a> {
         rng.fill_bytes(&mut bytes);
         while let Some(begin) = self.turn().await {
             let action = self.mix.choose(&mut rng);
-            let done = self.perform(action, keys, &mut bytes, &mut rng).await;
+            let done = if action == BenchAction::Replace {
+                keys.replace(self.own_key(number, &mut rng), value::bytes(bytes.clone())).await
+            } else {
+                self.perform(action, keys, &mut bytes, &mut rng).await
+            };
             let done = done.map(|()| begin.elapsed()).map_err(|error| format!("error[{}]: {error}", error.code()));
             self.measured.borrow_mut().record(action, begin - self.start, done);
         }
+    }
+
+    /// Returns the number of a key that no other client uses, if there are as many keys as clients.
+    fn own_key(&self, client: u32, rng: &mut ChaCha8Rng) -> u64 {
+        let (clients, keys) = (u64::from(self.args.clients), u64::from(self.args.keys));
+        (rng.next_u64() % (keys / clients).max(1) * clients + u64::from(client)) % keys
     }
 
     /// Waits until the next operation is due and returns its start time; `None` at the end of the phase.
@@ -109,7 +119,9 @@ impl<'a> Phase<'a> {
             BenchAction::Get | BenchAction::Put | BenchAction::Scan | BenchAction::Modify => {
                 distribution.choose(self.registers_count.get(), rng)
             }
-            BenchAction::CounterAdd | BenchAction::SetAdd => distribution.choose(self.args.keys.into(), rng),
+            BenchAction::CounterAdd | BenchAction::SetAdd | BenchAction::Replace | BenchAction::Add => {
+                distribution.choose(self.args.keys.into(), rng)
+            }
         };
 
         if let (BenchAction::Scan, Some(collection)) = (action, keys.collection(number)) {
@@ -123,7 +135,8 @@ impl<'a> Phase<'a> {
         }
 
         let operation = match action {
-            BenchAction::Get | BenchAction::Scan => return Ok(()),
+            BenchAction::Get | BenchAction::Scan | BenchAction::Replace => return Ok(()),
+            BenchAction::Add => return key.versioned().add(1, ..).await.map(drop),
             BenchAction::Put | BenchAction::Insert | BenchAction::Modify => {
                 if let Some(front) = bytes.first_chunk_mut() {
                     *front = rng.next_u64().to_be_bytes();

@@ -13,7 +13,8 @@ use shoal_client::session::{BindError, Intent, Observed, Session, Verdict};
 use shoal_client::{Batch, BatchAnswer, BoundOperation, Client, Error, Key, Keyspace, Snapshot, StoredSession};
 use shoal_protocol::address::Place;
 use shoal_protocol::client::SessionGrant;
-use shoal_protocol::object::{Operation, View};
+use shoal_protocol::conditional::Condition;
+use shoal_protocol::object::{Conflict, Operation, View};
 use shoal_protocol::time::{Instant, Now};
 use tokio::sync::Mutex;
 use tokio::time::sleep;
@@ -162,6 +163,10 @@ impl<'a> Applier<'a> {
     /// Tries to apply every line, in order.
     async fn attempt(&self, lines: &[PendingLine]) -> Result<Vec<Tried>, Failure> {
         let conflict = self.keyspace.info().spec.conflict;
+        if conflict == Conflict::Refuse {
+            return join_all(lines.iter().map(put_versioned)).await.into_iter().collect();
+        }
+
         let mut tried: Vec<Option<Tried>> = lines.iter().map(|_| None).collect();
         let snapshots = self.read(lines, &mut tried).await?;
 
@@ -303,6 +308,18 @@ impl PendingLine {
     fn count_id(&self, index: u32) -> CountId {
         CountId { line: self.line.number, hash: self.line.hash, index }
     }
+}
+
+/// Writes the value of a line into a consistent keyspace.
+async fn put_versioned(open: &PendingLine) -> Result<Tried, Failure> {
+    let value = if let View::Register { values } = &open.line.record.view { &values[..] } else { &[] };
+    let [value] = value else {
+        return Ok(Tried::Bad("a consistent keyspace takes only records with one plain value".into()));
+    };
+
+    let mut tried = None;
+    note_error(&mut tried, open.key.versioned().put_value(value.clone(), Condition::Always).await.err())?;
+    Ok(tried.unwrap_or(Tried::Done))
 }
 
 fn add(batch: &mut Batch, key: &Key, snapshot: Option<&Snapshot>, operation: Operation) {

@@ -90,9 +90,9 @@ impl Planner {
             return Ok(());
         }
         match (self.conflict, values) {
-            (Conflict::Lww, [value]) => self.operate(path, Operation::Put { value: value.clone() }),
-            (Conflict::Lww, several) => {
-                return Err(format!("the record has {} values, but the keyspace keeps one (lww)", several.len()));
+            (Conflict::Lww | Conflict::Refuse, [value]) => self.operate(path, Operation::Put { value: value.clone() }),
+            (Conflict::Lww | Conflict::Refuse, several) => {
+                return Err(format!("the record has {} values, but the keyspace keeps one", several.len()));
             }
             (Conflict::Siblings, values) => {
                 for (at, value) in values.iter().cloned().enumerate() {

@@ -18,6 +18,8 @@ pub(super) fn word(request: &ReplicaRequest) -> String {
         ReplicaRequest::Mint { .. } => "mint".into(),
         ReplicaRequest::Bind { .. } => "bind".into(),
         ReplicaRequest::Hold { target, .. } => format!("hold for {}", target.0),
+        ReplicaRequest::Propose(_) => "propose".into(),
+        ReplicaRequest::Vote { .. } => "vote".into(),
         ReplicaRequest::Held { .. } => "held".into(),
         ReplicaRequest::Watch(WatchAsk::Changes { after, .. }) => {
             if after.is_some() { "what changes" } else { "where it is" }.into()
@@ -42,6 +44,9 @@ pub(super) fn said(response: &PeerResponse) -> String {
         PeerResponse::Watch(WatchAnswer::Changed { keys, .. }) => format!("{} keys changed", keys.len()),
         PeerResponse::Watch(WatchAnswer::Shown { at, .. }) => format!("an object of {}", at.lsn.0),
         PeerResponse::System { .. }
+        | PeerResponse::Voted(_)
+        | PeerResponse::Current { .. }
+        | PeerResponse::Decided(_)
         | PeerResponse::Leases { .. }
         | PeerResponse::Members(_)
         | PeerResponse::Owed

@@ -11,6 +11,7 @@
 mod accept;
 mod batch;
 mod cluster;
+mod conditional;
 mod context;
 mod keyspaces;
 mod listing;
@@ -39,11 +40,12 @@ use super::problem::Problem;
 use super::routes::Site;
 use super::upload;
 use crate::host::load::{is_long, take_long};
+use conditional::{RequestedChange, Terms};
 pub(super) use context::CONTEXT;
 use context::SeenContext;
 use parameters::{DeleteParameters, ReadParameters, WriteParameters};
 use sessions::WriteNumber;
-use target::AddressedObject;
+use target::{AddressedObject, FoundRecord, MadeWrite, SentWrite};
 
 /// Returns all routes of the API.
 pub(super) fn routes(site: &Arc<Site>) -> Router<Arc<Site>> {
@@ -138,9 +140,18 @@ async fn read(caller: HttpCaller, uri: Uri, headers: HeaderMap) -> Result<Respon
     accept::check_no_events(&headers)?;
     let reading: ReadParameters = parameters::read(&uri)?;
     let target = AddressedObject::find(&caller, path(&uri)).await?;
-    let (record, context) = target.read(&caller, &reading, SeenContext::read(&headers)?.into()).await?;
+    let is_consistent = target.info.spec.is_consistent();
+    if !is_consistent {
+        unsupported::check_unconditional(&headers, true)?;
+    }
+
+    let FoundRecord { record, context, version } =
+        target.read(&caller, &reading, SeenContext::read(&headers)?.into()).await?;
+    if let Some(answer) = conditional::unmet_read(&headers, version).filter(|_| is_consistent) {
+        return Ok(answer);
+    }
     // The context is returned for an absent key, too, because the next write needs it.
-    let headers = context::headers(&context);
+    let headers = if is_consistent { conditional::etag(version) } else { context::headers(&context) };
     Ok(match record {
         Ok(record) => (headers, [(CONTENT_TYPE, JSON)], record.get().to_owned()).into_response(),
         Err(problem) => (headers, problem).into_response(),
@@ -148,42 +159,57 @@ async fn read(caller: HttpCaller, uri: Uri, headers: HeaderMap) -> Result<Respon
 }
 
 /// Replaces the value of a register by the body.
-async fn write(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: Bytes) -> Result<Response, Problem> {
+async fn write(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: Bytes) -> Result<MadeWrite, Problem> {
     let writing: WriteParameters = parameters::read(&uri)?;
     let target = AddressedObject::find(&caller, path(&uri)).await?;
     let operation = Operation::Replace { value: value::read(&caller, &headers, body).await? };
-    let seen = SeenContext::read(&headers)?;
-    seen.is_said(target.info.spec.conflict)?;
-    let change = target.change(operation, seen, WriteNumber::read(&headers)?)?;
-    Ok(target::answer(&target.write(&caller, &writing, change).await?))
+    let sent = sent_write(&target, &headers, RequestedChange::Operation(operation))?;
+    sent.seen.is_said(target.info.spec.conflict)?;
+    target.write(&caller, &writing, sent).await
 }
 
-async fn remove(caller: HttpCaller, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+async fn remove(caller: HttpCaller, uri: Uri, headers: HeaderMap) -> Result<MadeWrite, Problem> {
     let deleting: DeleteParameters = parameters::read(&uri)?;
     let target = AddressedObject::find(&caller, path(&uri)).await?;
-    let change = target.change(Operation::Delete, SeenContext::read(&headers)?, WriteNumber::read(&headers)?)?;
-    Ok(target::answer(&target.write(&caller, &deleting.into(), change).await?))
+    target
+        .write(&caller, &deleting.into(), sent_write(&target, &headers, RequestedChange::Operation(Operation::Delete))?)
+        .await
 }
 
 /// Performs the operation that the body describes in JSON (`operation`), for any data type.
-async fn operate(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: Bytes) -> Result<Response, Problem> {
+async fn operate(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: Bytes) -> Result<MadeWrite, Problem> {
     let writing: WriteParameters = parameters::read(&uri)?;
     let target = AddressedObject::find(&caller, path(&uri)).await?;
     let bytes_count = body.len();
     let parse = move || {
         let mut members = operation::members(&body).map_err(|error| format!("invalid operation: {error}"))?;
-        Ok::<_, String>((operation::take::<String>(&mut members, "context")?, operation::read(members)?))
+        let (context, terms) = (operation::take::<String>(&mut members, "context")?, Terms::take(&mut members)?);
+        Ok::<_, String>((context, terms, RequestedChange::read(members)?))
     };
-    let (context, operation) = caller.beside(bytes_count, parse).await?.map_err(Problem::request)?;
-    let seen = match context {
-        Some(_) if headers.contains_key(&CONTEXT) => {
+    let (context, terms, change) = caller.beside(bytes_count, parse).await?.map_err(Problem::request)?;
+
+    let mut sent = sent_write(&target, &headers, change)?;
+    sent.terms = sent.terms.and(terms)?;
+    if let Some(context) = context {
+        if headers.contains_key(&CONTEXT) {
             return Err(Problem::request(format!("there is a context in the body and another one in {CONTEXT}")));
         }
-        Some(context) => SeenContext::parse(&context)?,
-        None => SeenContext::read(&headers)?,
-    };
-    let change = target.change(operation, seen, WriteNumber::read(&headers)?)?;
-    Ok(target::answer(&target.write(&caller, &writing, change).await?))
+        sent.seen = SeenContext::parse(&context)?;
+    }
+    target.write(&caller, &writing, sent).await
+}
+
+/// Returns a write with what its headers say.
+fn sent_write(target: &AddressedObject, headers: &HeaderMap, change: RequestedChange) -> Result<SentWrite, Problem> {
+    if !target.info.spec.is_consistent() {
+        unsupported::check_unconditional(headers, false)?;
+    }
+    Ok(SentWrite {
+        change,
+        terms: Terms::read(headers)?,
+        seen: SeenContext::read(headers)?,
+        numbered: WriteNumber::read(headers)?,
+    })
 }
 
 /// Returns the address in a path. Its parts are still percent-encoded.

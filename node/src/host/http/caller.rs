@@ -69,6 +69,15 @@ impl HttpCaller {
         deadline_ms: Option<u32>,
         request: ClientRequest,
     ) -> Result<ClientResponse, Problem> {
+        Ok(self.ask_node(deadline_ms, request).await??)
+    }
+
+    /// Does the same, and returns an error of the node as it is.
+    pub(super) async fn ask_node(
+        &self,
+        deadline_ms: Option<u32>,
+        request: ClientRequest,
+    ) -> Result<Result<ClientResponse, RequestError>, Problem> {
         let (answer, answered) = oneshot::channel();
         let unanswered = if may_write(&request) {
             || RequestError::Unknown { acked: 0, needed: 1 }.into()
@@ -81,7 +90,7 @@ impl HttpCaller {
         self.site.commands.send(self.client(), command).await;
         let (result, held) = answered.await.map_err(|_| unanswered())?;
         self.held.add(held);
-        Ok(result?)
+        Ok(result)
     }
 
     /// Checks that the caller has `right` on every keyspace, and returns its account. `None` only checks that

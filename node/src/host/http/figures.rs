@@ -196,6 +196,17 @@ const FAMILIES: &[Family] = &[
         &[(&[], "writes_near_limits")],
     ),
     family(
+        "conditional_events",
+        MetricKind::Counter,
+        "Work of this node as the proposer for keys of consistent keyspaces",
+        &[
+            (&[("event", "round")], "conditional_rounds"),
+            (&[("event", "prepare")], "conditional_prepares"),
+            (&[("event", "retry")], "conditional_retries"),
+            (&[("event", "unknown")], "conditional_unknown"),
+        ],
+    ),
+    family(
         "gossip_dropped",
         MetricKind::Counter,
         "Gossip messages that were malformed or beyond a limit",

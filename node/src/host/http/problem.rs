@@ -15,6 +15,8 @@ pub(in crate::host::http) struct Problem {
     retry_after_ms: Option<u32>,
     /// Whether fewer replicas were asked than the keyspace requires.
     weak: bool,
+    /// Further members of the document: an object, or null.
+    more: Box<serde_json::Value>,
 }
 
 /// The JSON form of an error.
@@ -28,11 +30,18 @@ pub(in crate::host::http) struct ProblemDocument<'a> {
     retry_after_ms: Option<u32>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     weak: bool,
+    #[serde(flatten)]
+    more: &'a serde_json::Value,
 }
 
 impl Problem {
-    pub(in crate::host::http) const fn new(status: StatusCode, code: &'static str, detail: String) -> Self {
-        Self { status, code, detail, retry_after_ms: None, weak: false }
+    pub(in crate::host::http) fn new(status: StatusCode, code: &'static str, detail: String) -> Self {
+        Self { status, code, detail, retry_after_ms: None, weak: false, more: Box::default() }
+    }
+
+    /// Adds the members of a JSON object to the document.
+    pub(in crate::host::http) fn with(self, more: serde_json::Value) -> Self {
+        Self { more: Box::new(more), ..self }
     }
 
     /// Creates the error for a malformed request.
@@ -103,9 +112,17 @@ impl Problem {
 
     /// Returns the JSON form.
     pub(in crate::host::http) fn document(&self) -> ProblemDocument<'_> {
-        let Self { status, code, detail, retry_after_ms, weak } = self;
+        let Self { status, code, detail, retry_after_ms, weak, more } = self;
         let title = status.canonical_reason().unwrap_or_default();
-        ProblemDocument { title, status: status.as_u16(), code, detail, retry_after_ms: *retry_after_ms, weak: *weak }
+        ProblemDocument {
+            title,
+            status: status.as_u16(),
+            code,
+            detail,
+            retry_after_ms: *retry_after_ms,
+            weak: *weak,
+            more,
+        }
     }
 }
 
@@ -117,7 +134,9 @@ impl From<RequestError> for Problem {
             "forbidden" => StatusCode::FORBIDDEN,
             "unknown_keyspace" | "unknown_credential" => StatusCode::NOT_FOUND,
             "keyspace_gone" => StatusCode::GONE,
-            "keyspace_exists" | "wrong_type" | "type_conflict" | "layout_refused" => StatusCode::CONFLICT,
+            "keyspace_exists" | "wrong_type" | "type_conflict" | "layout_refused" | "ticket_refused" => {
+                StatusCode::CONFLICT
+            }
             "context_mismatch" | "context_invalid" | "context_lost" => StatusCode::PRECONDITION_FAILED,
             "limit" => StatusCode::PAYLOAD_TOO_LARGE,
             "rate_limited" => StatusCode::TOO_MANY_REQUESTS,

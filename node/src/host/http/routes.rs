@@ -114,7 +114,7 @@ async fn check_origin(State(site): State<Arc<Site>>, request: Request, next: Nex
         headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
         headers.insert(
             ACCESS_CONTROL_EXPOSE_HEADERS,
-            HeaderValue::from_static("retry-after, shoal-context, x-request-id"),
+            HeaderValue::from_static("etag, retry-after, shoal-context, x-request-id"),
         );
     }
     if is_question {
@@ -122,7 +122,8 @@ async fn check_origin(State(site): State<Arc<Site>>, request: Request, next: Nex
         headers.insert(
             ACCESS_CONTROL_ALLOW_HEADERS,
             HeaderValue::from_static(
-                "authorization, content-type, last-event-id, shoal-context, shoal-session, traceparent, x-request-id",
+                "authorization, content-type, if-match, if-none-match, last-event-id, shoal-context, shoal-fence, shoal-session, \
+                 shoal-ticket, traceparent, x-request-id",
             ),
         );
     }

@@ -151,6 +151,9 @@ impl Tale {
             PeerResponse::Owed => "noted".into(),
             PeerResponse::TooLong { .. } => "too long".into(),
             PeerResponse::System { .. }
+            | PeerResponse::Voted(_)
+            | PeerResponse::Current { .. }
+            | PeerResponse::Decided(_)
             | PeerResponse::Leases { .. }
             | PeerResponse::Members(_)
             | PeerResponse::Watch(_)

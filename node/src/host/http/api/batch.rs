@@ -17,13 +17,13 @@ use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 use shoal_protocol::client::BATCH_COUNT_MAX;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::object::Operation;
 
+use super::conditional::{DoneDocument, RequestedChange, Terms};
 use super::context::SeenContext;
 use super::operation;
 use super::parameters::{self, ReadParameters, WriteParameters};
 use super::sessions::WriteNumber;
-use super::target::{AddressedObject, WriteDocument};
+use super::target::{AddressedObject, MadeWrite, SentWrite, WriteDocument};
 use super::{HttpCaller, Problem};
 
 /// One decoded item of a batch.
@@ -32,7 +32,7 @@ struct JsonItem {
     seen: SeenContext,
     numbered: Option<WriteNumber>,
     /// `None` for a read.
-    operation: Option<Operation>,
+    write: Option<(Terms, RequestedChange)>,
 }
 
 #[derive(Serialize)]
@@ -47,6 +47,13 @@ struct WriteResult {
     #[serde(flatten)]
     written: WriteDocument,
     context: String,
+}
+
+#[derive(Serialize)]
+struct DoneResult {
+    status: u16,
+    #[serde(flatten)]
+    done: DoneDocument,
 }
 
 /// Performs the operations of a batch, up to `AT_ONCE` at the same time. Without a valid token the whole
@@ -91,8 +98,8 @@ fn read_item(item: &RawValue) -> Result<JsonItem, Problem> {
         return Err(Problem::request("with `get`, only `at` and `context` are allowed"));
     }
     let numbered = session.map(|session| WriteNumber::parse(&session)).transpose()?;
-    let operation = (!is_get).then(|| operation::read(item)).transpose().map_err(Problem::request)?;
-    Ok(JsonItem { at, seen, numbered, operation })
+    let write = (!is_get).then(|| Ok::<_, String>((Terms::take(&mut item)?, RequestedChange::read(item)?)));
+    Ok(JsonItem { at, seen, numbered, write: write.transpose().map_err(Problem::request)? })
 }
 
 async fn one(
@@ -101,13 +108,13 @@ async fn one(
     item: Result<JsonItem, Problem>,
     bytes_count: &AtomicUsize,
 ) -> Result<Box<RawValue>, Problem> {
-    let JsonItem { at, seen, numbered, operation } = item?;
+    let JsonItem { at, seen, numbered, write } = item?;
     let target = AddressedObject::find(caller, &at).await?;
 
-    let Some(operation) = operation else {
+    let Some((terms, change)) = write else {
         check_room(bytes_count.load(Relaxed))?;
         let reading = ReadParameters { r: None, timeout_ms: writing.timeout_ms };
-        let record = target.read(caller, &reading, seen.into()).await?.0?;
+        let record = target.read(caller, &reading, seen.into()).await?.record?;
         let answer = raw(&ReadResult { status: OK, record });
         // Other items may have been read at the same time, so the size is checked again.
         let before = bytes_count.fetch_add(answer.get().len(), Relaxed);
@@ -117,9 +124,12 @@ async fn one(
         return Ok(answer);
     };
 
-    let change = target.change(operation, seen, numbered)?;
-    let written = target.write(caller, writing, change).await?;
-    Ok(raw(&WriteResult { status: OK, written: (&written).into(), context: written.context.to_string() }))
+    Ok(match target.write(caller, writing, SentWrite { change, terms, seen, numbered }).await? {
+        MadeWrite::Merged(written) => {
+            raw(&WriteResult { status: OK, written: (&written).into(), context: written.context.to_string() })
+        }
+        MadeWrite::Decided(done) => raw(&DoneResult { status: OK, done }),
+    })
 }
 
 fn check_room(bytes: usize) -> Result<(), Problem> {

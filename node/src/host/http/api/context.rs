@@ -36,7 +36,9 @@ impl SeenContext {
     pub(super) fn is_said(&self, conflict: Conflict) -> Result<(), Problem> {
         match (self, conflict) {
             (Self::Unsaid, Conflict::Siblings) => Err(Problem::context_required()),
-            (Self::Unsaid | Self::Nothing | Self::This(_), Conflict::Lww | Conflict::Siblings) => Ok(()),
+            (Self::Unsaid | Self::Nothing | Self::This(_), Conflict::Lww | Conflict::Siblings | Conflict::Refuse) => {
+                Ok(())
+            }
         }
     }
 

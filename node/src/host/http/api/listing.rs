@@ -29,7 +29,7 @@ use super::accept::{check_no_events, prefers_events};
 use super::parameters::{self, ListParameters, NoParameters};
 use super::{CONTEXT, HttpCaller, keyspaces, path};
 use super::{JSON, Problem};
-use crate::documents::is_weak;
+use crate::documents::{Versioning, is_weak};
 use crate::host::record::{self, Whole};
 
 /// Answers a request whose path ends with `/`: the path names a collection or a keyspace.
@@ -141,8 +141,9 @@ async fn answer(caller: &HttpCaller, conflict: Conflict, page: Page) -> Result<R
     for rows in pieces(page.rows, |row| row.object.len()) {
         let bytes = rows.iter().map(|row| row.object.len()).sum();
         let now = caller.now();
-        let write =
-            move || rows.iter().map(|row| record_of(row, &view(conflict, now, row)?)).collect::<Result<Vec<_>, _>>();
+        let write = move || {
+            rows.iter().map(|row| record_of(conflict, row, &view(conflict, now, row)?)).collect::<Result<Vec<_>, _>>()
+        };
         records.extend(caller.beside(bytes, write).await??);
     }
     let cursor = page.cursor.map(|cursor| format!(r#""cursor":"{}","#, URL_SAFE_NO_PAD.encode(cursor)));
@@ -170,9 +171,11 @@ fn pieces<T>(items: Vec<T>, bytes_of: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
     pieces
 }
 
-fn record_of(row: &Row, view: &View) -> Result<String, Problem> {
+fn record_of(conflict: Conflict, row: &Row, view: &View) -> Result<String, Problem> {
+    let object = (conflict == Conflict::Refuse).then(|| Object::decode_shared(&row.object).ok()).flatten();
     let whole = Whole::new(&row.collection, &row.key, view, row.context.as_ref().map(ToString::to_string));
-    serde_json::to_string(&whole).map_err(Problem::damaged)
+    serde_json::to_string(&whole.versioned(object.as_ref().map(Versioning::of).unwrap_or_default()))
+        .map_err(Problem::damaged)
 }
 
 /// Returns the visible content of a row; `Absent` for a row that came without its object.
@@ -270,7 +273,7 @@ fn format_events(conflict: Conflict, now: WallTime, id: Option<&str>, events: Ve
             WatchEvent::Restarted => ("restarted", "{}".to_owned()),
             WatchEvent::Changed(row) => match view(conflict, now, &row) {
                 Ok(View::Absent) => ("deleted", record::deleted(&row.collection, &row.key).unwrap_or_default()),
-                Ok(view) => ("changed", record_of(&row, &view).unwrap_or_default()),
+                Ok(view) => ("changed", record_of(conflict, &row, &view).unwrap_or_default()),
                 // A row that cannot be decoded is skipped, so that it does not end the stream.
                 Err(_) => continue,
             },

@@ -15,12 +15,15 @@ use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{
     self, ClientRequest, ClientResponse, DataRequest, Get, Got, KeyspaceInfo, Operate, QuorumMode,
 };
+use shoal_protocol::conditional::Version;
 use shoal_protocol::object::{Object, Operation, View};
 
+use super::conditional::{DoneDocument, RequestedChange, Terms};
 use super::context::SeenContext;
 use super::parameters::{QuorumParameter, ReadParameters, WriteParameters};
 use super::sessions::WriteNumber;
 use super::{HttpCaller, Problem, context, keyspaces};
+use crate::documents::Versioning;
 use crate::host::record::Whole;
 
 /// The object that an address names, and its keyspace.
@@ -30,8 +33,31 @@ pub(super) struct AddressedObject {
     pub(super) info: KeyspaceInfo,
 }
 
-/// A write that a client requests.
-pub(super) struct RequestedWrite {
+/// The result of a read.
+pub(super) struct FoundRecord {
+    /// The key's record, or the error that there is none.
+    pub(super) record: Result<Box<RawValue>, Problem>,
+    pub(super) context: EncodedContext,
+    /// The version of the value, in a consistent keyspace.
+    pub(super) version: Option<Version>,
+}
+
+/// A write as a client has sent it, before its keyspace is known.
+pub(super) struct SentWrite {
+    pub(super) change: RequestedChange,
+    pub(super) terms: Terms,
+    pub(super) seen: SeenContext,
+    pub(super) numbered: Option<WriteNumber>,
+}
+
+/// A write that was made.
+pub(super) enum MadeWrite {
+    Merged(client::Written),
+    Decided(DoneDocument),
+}
+
+/// A write to a keyspace that merges.
+struct RequestedWrite {
     operation: Operation,
     /// The context of what the client has seen.
     seen: Option<EncodedContext>,
@@ -60,43 +86,58 @@ impl AddressedObject {
         Ok(Self { address, place, info })
     }
 
-    /// Reads the key, in a state that includes `min_ctx`. Returns its record, or the error that there is none,
-    /// and the context.
+    /// Reads the key, in a state that includes `min_ctx`.
     pub(super) async fn read(
         &self,
         caller: &HttpCaller,
         reading: &ReadParameters,
         min_ctx: Option<EncodedContext>,
-    ) -> Result<(Result<Box<RawValue>, Problem>, EncodedContext), Problem> {
+    ) -> Result<FoundRecord, Problem> {
         let Got { object, context, weak, .. } = self.get(caller, reading, min_ctx).await?;
         let object_bytes = object.len();
         let address = self.address.clone();
         let conflict = self.info.spec.conflict;
         let (shown, now) = (context.to_string(), caller.now());
         let record = move || {
-            let view = Object::decode_shared(&object).map_err(Problem::damaged)?.view(conflict, now);
-            if view == View::Absent {
-                return Err(Problem::not_found(weak));
-            }
-            let whole = Whole::new(&address.collection, &address.key, &view, Some(shown)).weak(weak);
-            to_raw_value(&whole).map_err(Problem::damaged)
+            let object = Object::decode_shared(&object).map_err(Problem::damaged)?;
+            let (view, versioning) = (object.view(conflict, now), Versioning::of(&object));
+            let whole =
+                Whole::new(&address.collection, &address.key, &view, Some(shown)).versioned(versioning).weak(weak);
+            let record = if view == View::Absent {
+                Err(Problem::not_found(weak))
+            } else {
+                to_raw_value(&whole).map_err(Problem::damaged)
+            };
+            Ok(FoundRecord { record, context, version: versioning.version })
         };
-        Ok((caller.beside(object_bytes, record).await?, context))
+        caller.beside(object_bytes, record).await?
     }
 
-    /// Prepares a write: adapts the operation to what the client has `seen`.
-    pub(super) fn change(
-        &self,
-        operation: Operation,
-        seen: SeenContext,
-        numbered: Option<WriteNumber>,
-    ) -> Result<RequestedWrite, Problem> {
-        let operation = seen.settle(operation, self.info.spec.conflict)?;
-        Ok(RequestedWrite { operation, seen: seen.into(), numbered })
-    }
-
-    /// Performs a write and returns its result.
+    /// Performs a write in the way of its keyspace.
     pub(super) async fn write(
+        &self,
+        caller: &HttpCaller,
+        writing: &WriteParameters,
+        sent: SentWrite,
+    ) -> Result<MadeWrite, Problem> {
+        let SentWrite { change, terms, seen, numbered } = sent;
+        if !self.info.spec.is_consistent() {
+            let operation = seen.settle(change.merging(terms)?, self.info.spec.conflict)?;
+            return self
+                .merge(caller, writing, RequestedWrite { operation, seen: seen.into(), numbered })
+                .await
+                .map(MadeWrite::Merged);
+        }
+
+        if numbered.is_some() || matches!(seen, SeenContext::This(_)) {
+            return Err(Problem::request(
+                "a consistent keyspace takes a version and a ticket, not a context or a session",
+            ));
+        }
+        self.decide(caller, writing, change, terms).await.map(MadeWrite::Decided)
+    }
+
+    async fn merge(
         &self,
         caller: &HttpCaller,
         writing: &WriteParameters,
@@ -200,7 +241,13 @@ async fn send(caller: &HttpCaller, writing: &WriteParameters, write: DataRequest
     if let ClientResponse::Written(written) = answer { Ok(written) } else { Err(Problem::senseless()) }
 }
 
-/// Returns the answer to a single write.
-pub(super) fn answer(written: &client::Written) -> Response {
-    (context::headers(&written.context), Json(WriteDocument::from(written))).into_response()
+impl IntoResponse for MadeWrite {
+    fn into_response(self) -> Response {
+        match self {
+            Self::Merged(written) => {
+                (context::headers(&written.context), Json(WriteDocument::from(&written))).into_response()
+            }
+            Self::Decided(done) => done.into_response(),
+        }
+    }
 }

@@ -10,6 +10,7 @@ use axum::http::header::{
 };
 use axum::http::{HeaderMap, HeaderName, Method, StatusCode, Uri};
 
+use super::conditional::{FENCE, NOT_CONSISTENT, TICKET};
 use super::parameters::{self, NoParameters};
 use super::sessions::SESSION;
 use super::{BATCH, CONTEXT, DATA, Problem};
@@ -17,9 +18,12 @@ use super::{BATCH, CONTEXT, DATA, Problem};
 /// Refuses a request with a header or parameter that is not supported.
 pub(super) fn check(method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(), Problem> {
     let is_read = matches!(*method, Method::GET | Method::HEAD);
+    // The conditions of versions are checked when the keyspace is known.
+    let is_key = uri.path().starts_with(DATA) && !uri.path().ends_with('/');
+    let is_refused = |name: &&HeaderName| headers.contains_key(*name) && !(is_key && OF_VERSIONS.contains(name));
     let conditions = if is_read { &OF_ALL[..] } else { &OF_WRITES[..] };
-    if let Some(name) = conditions.iter().find(|name| headers.contains_key(*name)) {
-        let detail = format!("{name}: conditional and partial requests are not supported; nothing was done");
+    if let Some(name) = conditions.iter().find(is_refused) {
+        let detail = format!("{name}: this request supports no such condition or range; nothing was done");
         return Err(Problem::new(StatusCode::NOT_IMPLEMENTED, "bad_request", detail));
     }
 
@@ -34,7 +38,8 @@ pub(super) fn check(method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(
     }
 
     let is_data = uri.path().starts_with(DATA);
-    let is_taken = |name: &HeaderName| is_data && (*name == CONTEXT || *name == SESSION && !is_read);
+    let is_taken =
+        |name: &HeaderName| is_data && (*name == CONTEXT || [SESSION, FENCE, TICKET].contains(name) && !is_read);
     if let Some(name) = headers.keys().find(|name| name.as_str().starts_with(OWN) && !is_taken(name)) {
         return Err(Problem::request(format!("{name}: this request does not support the header")));
     }
@@ -44,6 +49,20 @@ pub(super) fn check(method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(
     Ok(())
 }
 
+/// Refuses a request for a key of a keyspace that merges, if the request depends on a version.
+pub(super) fn check_unconditional(headers: &HeaderMap, is_read: bool) -> Result<(), Problem> {
+    let conditions = if is_read { &OF_VERSIONS[..1] } else { &OF_VERSIONS[..] };
+    conditions.iter().find(|name| headers.contains_key(*name)).map_or(Ok(()), |name| {
+        Err(Problem::new(
+            StatusCode::NOT_IMPLEMENTED,
+            "bad_request",
+            format!("{name}: {NOT_CONSISTENT}; nothing was done"),
+        ))
+    })
+}
+
+/// Supported only for the keys of consistent keyspaces.
+const OF_VERSIONS: [HeaderName; 2] = [IF_MATCH, IF_NONE_MATCH];
 /// Not supported in any request.
 const OF_ALL: [HeaderName; 2] = [IF_MATCH, IF_UNMODIFIED_SINCE];
 /// Not supported in writes. Reads may ignore the others, which only spare a client what it has already.

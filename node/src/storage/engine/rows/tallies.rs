@@ -41,7 +41,7 @@ impl RowFacts {
         let is_hint = is_hint_partition(key.partition());
         match object {
             _ if is_hint => tally.hints = 1,
-            Some(object) if object.is_vacant() => tally.tombstones = 1,
+            Some(object) if object.is_vacant() || object.has_only_ledger() => tally.tombstones = 1,
             Some(object) if object.is_emptied() => tally.expired = 1,
             Some(_) | None => tally.live = 1,
         }

@@ -1,0 +1,147 @@
+//! Sends reads and writes of consistent keyspaces to the proposer of their key.
+//!
+//! Shape: the request goes to the first replica in the order that all nodes use. If that one is silent, the next one is asked as
+//! well. All attempts of a write have one ticket, so the write counts once.
+//! Source: docs/design/conditional-writes.md#tickets.
+//! Invariant: a write gets a new stamp only if no attempt with the old one can have been applied.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use shoal_protocol::address::Place;
+use shoal_protocol::client::{ClientCall, ClientRequest, ClientResponse, DataRequest, SessionGrant};
+use shoal_protocol::conditional::{
+    Change, ConditionalWrite, Done, Proposal, Stamp, Ticket, Version, order_proposers, proposer_patience,
+};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::time::{Instant, WallTime};
+
+use super::Key;
+use super::engine::{Engine, Failure, Left};
+use super::operate::not_a;
+use crate::error::Error;
+use crate::retry::Repeat;
+use crate::transport::{Target, locked};
+
+/// The lanes of one client. Writes to a key that follow each other use the same lane, so the key needs only one receipt for them.
+#[derive(Debug)]
+pub(super) struct Lanes {
+    first: u64,
+    /// The latest stamp, and for each key with open writes which of its lanes are taken.
+    state: Mutex<(Stamp, BTreeMap<Place, Vec<bool>>)>,
+}
+
+/// A lane of one key, until the write ends.
+struct TakenLane<'a> {
+    lanes: &'a Lanes,
+    place: &'a Place,
+    index: usize,
+}
+
+impl Lanes {
+    pub(super) fn new(random: u64) -> Self {
+        Self { first: random, state: Mutex::default() }
+    }
+
+    fn take<'a>(&'a self, place: &'a Place) -> TakenLane<'a> {
+        let mut state = locked(&self.state);
+        let taken = state.1.entry(place.clone()).or_default();
+        let index = taken.iter().position(|is_taken| !is_taken).unwrap_or(taken.len());
+        taken.resize(taken.len().max(index + 1), false);
+        taken[index] = true;
+        TakenLane { lanes: self, place, index }
+    }
+}
+
+impl TakenLane<'_> {
+    fn ticket(&self, wall: WallTime) -> Ticket {
+        let mut state = locked(&self.lanes.state);
+        state.0 = state.0.next(wall);
+        Ticket { lane: self.lanes.first.wrapping_add(self.index as u64), stamp: state.0 }
+    }
+}
+
+impl Drop for TakenLane<'_> {
+    fn drop(&mut self) {
+        let open = &mut locked(&self.lanes.state).1;
+        let Some(taken) = open.get_mut(self.place) else { return };
+        taken[self.index] = false;
+        if !taken.contains(&true) {
+            open.remove(self.place);
+        }
+    }
+}
+
+impl Engine {
+    /// Applies a change to a key of a consistent keyspace.
+    pub(super) async fn decide(
+        self: &Arc<Self>,
+        key: &Key,
+        change: Change,
+        fence: Option<Version>,
+    ) -> Result<Done, Error> {
+        change.check()?;
+        let deadline = self.deadline(key.options.deadline);
+        let lane = self.lanes.take(&key.place);
+        let mut write = ConditionalWrite { change, fence, ticket: lane.ticket(self.clock.now().wall) };
+
+        loop {
+            match self.propose(key, Some(&write), deadline).await {
+                Ok(ClientResponse::Decided(outcome)) => return outcome.map_err(Error::Unmet),
+                Ok(_) => return Err(not_a("decision")),
+                Err(Error::Request(RequestError::TicketRefused { stamp })) => write.ticket.stamp = stamp,
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Sends a read or a write until there is an answer.
+    pub(super) async fn propose(
+        self: &Arc<Self>,
+        key: &Key,
+        write: Option<&ConditionalWrite>,
+        deadline: Instant,
+    ) -> Result<ClientResponse, Error> {
+        self.refresh_routes(key.info.spec.class);
+        self.revive_lost();
+        if self.clock.instant() >= deadline {
+            return Err(Error::Timeout);
+        }
+
+        let session = self.session(deadline).await?;
+        let answer = self.ask_proposers(session.grant(), key, write, deadline).await;
+        answer.map_err(|failure| self.noticed(&key.info, &session, failure.into_error(None)))
+    }
+
+    async fn ask_proposers(
+        &self,
+        grant: SessionGrant,
+        key: &Key,
+        write: Option<&ConditionalWrite>,
+        deadline: Instant,
+    ) -> Result<ClientResponse, Failure> {
+        let mut candidates = self.routes.candidates(key.partition());
+        let replicas = &mut candidates.targets[..candidates.replicas_count];
+        order_proposers(&key.place, replicas);
+        let farthest = replicas.iter().map(|target| self.pool.cost(target, grant.actor).0).max().unwrap_or_default();
+        let first = replicas.first().cloned();
+
+        let repeat = if write.is_some() { Repeat::CountsOnce } else { Repeat::Reads };
+        let attempts = self.attempts(repeat, deadline, &candidates).hedged_after(proposer_patience(farthest));
+        let has_tried = AtomicBool::new(false);
+        let send = |target: Arc<Target>, left: Left| {
+            let is_failover =
+                has_tried.swap(true, Ordering::Relaxed) || first.as_ref().is_some_and(|first| *first != target);
+            let call = move || {
+                let proposal = Proposal { place: key.place.clone(), write: write.cloned().map(Box::new), is_failover };
+                ClientCall {
+                    deadline_ms: self.deadline_ms(deadline),
+                    request: ClientRequest::Data(DataRequest::Propose(proposal)),
+                }
+            };
+            async move { self.pool.call(&target, grant, call, &left).await }
+        };
+        self.drive(attempts, &candidates.targets, send).await.map(|reply| reply.answer)
+    }
+}

@@ -1,0 +1,261 @@
+//! The keys of consistent keyspaces: one value with a version, and writes that depend on it.
+//!
+//! Reads and writes of one key are linearizable. They need a majority of its replicas.
+//! Source: docs/consistent.md.
+
+use std::ops::{Bound, Range, RangeBounds};
+use std::time::Duration;
+
+use futures_core::Stream;
+use futures_util::StreamExt;
+use futures_util::future::ready;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use shoal_protocol::conditional::{Change, Condition, Done, Unmet, Version};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::object::{LeaseTerms, Value, View};
+use tokio::time::sleep;
+
+use super::{Key, WatchFrom};
+use crate::error::Error;
+use crate::retry::backoff;
+use crate::transport::locked;
+use crate::value;
+use crate::watching::WatchEvent;
+
+/// A key of a consistent keyspace.
+///
+/// Each write returns `Error::Unmet` if its condition does not hold, and then nothing has changed. The client repeats a write
+/// until its deadline, and it counts once. After `unknown`, read the key to see whether the write was made.
+#[derive(Clone, Debug)]
+pub struct Versioned {
+    key: Key,
+    fence: Option<Version>,
+}
+
+/// The state of a versioned key when it was read.
+#[derive(Clone, Debug)]
+pub struct Current {
+    key: Versioned,
+    value: Option<Value>,
+    version: Option<Version>,
+    lease: Option<LeaseTerms>,
+}
+
+impl Versioned {
+    pub(super) const fn new(key: Key) -> Self {
+        Self { key, fence: None }
+    }
+
+    /// Returns the key.
+    #[must_use]
+    pub const fn key(&self) -> &Key {
+        &self.key
+    }
+
+    /// Sets the deadline of each request, including retries.
+    #[must_use]
+    pub fn deadline(&self, deadline: Duration) -> Self {
+        Self { key: self.key.deadline(deadline), fence: self.fence }
+    }
+
+    /// Makes writes carry the fencing token of a lock. The key refuses them once it was written with a greater one.
+    #[must_use]
+    pub fn fenced(&self, fence: Version) -> Self {
+        Self { key: self.key.clone(), fence: Some(fence) }
+    }
+
+    /// Reads the newest value.
+    ///
+    /// # Errors
+    /// `unavailable` and others: see docs/errors.md.
+    pub async fn read(&self) -> Result<Current, Error> {
+        if !self.key.info.spec.is_consistent() {
+            let reason = format!("keyspace `{}` is not consistent, so it has no versions", self.key.info.name);
+            return Err(RequestError::BadRequest { reason }.into());
+        }
+
+        let snapshot = self.key.read().await?;
+        Ok(self.current(snapshot.view(), snapshot.version(), snapshot.lease()))
+    }
+
+    /// Writes `value` as JSON if the key is absent, and returns its version.
+    ///
+    /// # Errors
+    /// `exists`; see `Versioned` for others.
+    pub async fn create<T: Serialize + ?Sized>(&self, value: &T) -> Result<Version, Error> {
+        self.put_value(value::json(value)?, Condition::Absent).await
+    }
+
+    /// Writes `value` as JSON if the key still has `version`, and returns the new version.
+    ///
+    /// # Errors
+    /// `changed` or `absent`; see `Versioned` for others.
+    pub async fn replace<T: Serialize + ?Sized>(&self, version: Version, value: &T) -> Result<Version, Error> {
+        self.put_value(value::json(value)?, Condition::Version(version)).await
+    }
+
+    /// Writes `value` as JSON without a condition, and returns its version.
+    ///
+    /// # Errors
+    /// See `Versioned`.
+    pub async fn put<T: Serialize + ?Sized>(&self, value: &T) -> Result<Version, Error> {
+        self.put_value(value::json(value)?, Condition::Always).await
+    }
+
+    /// Writes a value of any content type if `condition` holds, and returns its version.
+    ///
+    /// # Errors
+    /// See `Versioned`.
+    pub async fn put_value(&self, value: Value, condition: Condition) -> Result<Version, Error> {
+        Ok(self.apply(Change::Put { value, condition }).await?.version)
+    }
+
+    /// Deletes the value if `condition` holds.
+    ///
+    /// # Errors
+    /// See `Versioned`.
+    pub async fn delete(&self, condition: Condition) -> Result<(), Error> {
+        self.apply(Change::Delete { condition }).await.map(drop)
+    }
+
+    /// Reads the value, and replaces it by the result of `change`. If another write comes in between, it begins again, so
+    /// `change` can be called several times. Returns the value that was written.
+    ///
+    /// # Errors
+    /// `changed`, `exists` or `absent` if other writes came in between until the deadline; see `Versioned` for others.
+    pub async fn update<T: Serialize + DeserializeOwned>(
+        &self,
+        mut change: impl FnMut(Option<T>) -> T,
+    ) -> Result<T, Error> {
+        let engine = &self.key.client.engine;
+        let deadline = engine.deadline(self.key.options.deadline);
+        let mut failures = 0;
+        loop {
+            let current = self.read().await?;
+            let changed = change(current.value()?);
+            match current.replace(&changed).await {
+                Err(Error::Unmet(Unmet::Changed { .. } | Unmet::Exists { .. } | Unmet::Absent))
+                    if engine.clock.instant() < deadline => {}
+                written => return written.map(|_| changed),
+            }
+
+            failures += 1;
+            let pause = backoff(failures, &mut *locked(&engine.rng)) / PAUSE_PART;
+            sleep(pause).await;
+        }
+    }
+
+    /// Adds to a whole number, and returns the result. An absent key counts as 0. A subtraction must not lead below `bounds`,
+    /// nor an addition above them: `stock.add(-3, 0..)`. Concurrent additions never need a second attempt.
+    ///
+    /// # Errors
+    /// `too_little`, `too_much` or `not_a_number`; see `Versioned` for others.
+    pub async fn add(&self, by: i64, bounds: impl RangeBounds<i64>) -> Result<i64, Error> {
+        let inclusive = |bound: Bound<&i64>, inward: i64| match bound {
+            Bound::Included(end) => Some(*end),
+            Bound::Excluded(end) => Some(end.saturating_add(inward)),
+            Bound::Unbounded => None,
+        };
+        let (least, most) = (inclusive(bounds.start_bound(), 1), inclusive(bounds.end_bound(), -1));
+        let done = self.apply(Change::Add { by, least, most }).await?;
+        done.number.ok_or_else(|| super::operate::not_a("number"))
+    }
+
+    /// Takes the next `count` numbers of a sequence that begins with 1. No other caller gets any of them.
+    ///
+    /// # Errors
+    /// See `add`.
+    pub async fn next(&self, count: u32) -> Result<Range<i64>, Error> {
+        let end = self.add(count.into(), ..i64::MAX).await? + 1;
+        Ok(end - i64::from(count)..end)
+    }
+
+    /// Applies any change.
+    ///
+    /// # Errors
+    /// See `Versioned`.
+    pub async fn apply(&self, change: Change) -> Result<Done, Error> {
+        self.key.client.engine.decide(&self.key, change, self.fence).await
+    }
+
+    /// Returns a stream of the current state and of later ones, in order. It may skip states, but never the last one.
+    ///
+    /// A lease that is not renewed ends only when the key is read or written, so read a lock now and then while you watch it.
+    ///
+    /// # Errors
+    /// `timeout`: no node returned a start position.
+    pub async fn watch(&self) -> Result<impl Stream<Item = Result<Current, Error>> + Unpin + use<>, Error> {
+        let changes = self.key.watch(WatchFrom::Now).await?;
+        let first = self.read().await?;
+
+        // A refused write changes the stored row, too.
+        let (this, mut shown) = (self.clone(), first.version);
+        let later = changes.filter_map(move |event| {
+            ready(match event {
+                Ok(WatchEvent::Changed(row)) if std::mem::replace(&mut shown, row.version) != row.version => {
+                    Some(Ok(this.current(&row.view.unwrap_or(View::Absent), row.version, row.lease)))
+                }
+                Ok(WatchEvent::Changed(_) | WatchEvent::CaughtUp | WatchEvent::Restarted) => None,
+                Err(error) => Some(Err(error)),
+            })
+        });
+        Ok(futures_util::stream::once(ready(Ok(first))).chain(later))
+    }
+
+    fn current(&self, view: &View, version: Option<Version>, lease: Option<LeaseTerms>) -> Current {
+        let value = if let View::Register { values } = view { values.first().cloned() } else { None };
+        Current { key: self.clone(), value, version, lease }
+    }
+}
+
+impl Current {
+    /// Returns the value; `None` if the key is absent.
+    ///
+    /// # Errors
+    /// `value` if the value cannot be read as `T`.
+    pub fn value<T: DeserializeOwned>(&self) -> Result<Option<T>, Error> {
+        self.value.as_ref().map(value::decode).transpose()
+    }
+
+    /// Returns the value as stored.
+    #[must_use]
+    pub const fn stored(&self) -> Option<&Value> {
+        self.value.as_ref()
+    }
+
+    /// Returns the version of the value; `None` if the key is absent.
+    #[must_use]
+    pub const fn version(&self) -> Option<Version> {
+        self.version
+    }
+
+    /// Returns the lease, if the key is a lock that is held.
+    #[must_use]
+    pub const fn lease(&self) -> Option<LeaseTerms> {
+        self.lease
+    }
+
+    /// Writes `value` as JSON if the key is still as it was read, and returns the new version.
+    ///
+    /// # Errors
+    /// `changed`, `absent` or `exists`; see `Versioned` for others.
+    pub async fn replace<T: Serialize + ?Sized>(&self, value: &T) -> Result<Version, Error> {
+        self.key.put_value(value::json(value)?, self.condition()).await
+    }
+
+    /// Deletes the value if the key is still as it was read.
+    ///
+    /// # Errors
+    /// See `replace`.
+    pub async fn delete(&self) -> Result<(), Error> {
+        self.key.delete(self.condition()).await
+    }
+
+    fn condition(&self) -> Condition {
+        self.version.map_or(Condition::Absent, Condition::Version)
+    }
+}
+
+/// `update` pauses for this part of the usual time, because a conflict is no sign of overload: from 1 ms to 80 ms.
+const PAUSE_PART: u32 = 25;

@@ -1,0 +1,149 @@
+//! `shoal lock`: runs a command while it holds a lock.
+//!
+//! Invariant: the lock is released only after the command has ended. If the lease is lost, the command is ended. But this process
+//! can stand still or be killed, so only the fencing token protects what the command writes.
+
+use std::ffi::OsString;
+use std::io::IsTerminal;
+use std::path::Path;
+use std::pin::pin;
+use std::process::ExitStatus;
+use std::time::Duration;
+
+use shoal_client::{Error, Lease, Lock, Unmet};
+use shoal_protocol::address::Address;
+use tokio::process::{Child, Command};
+use tokio::time::timeout;
+
+use super::conditional::versioned;
+use super::connect::{Connect, address, seconds};
+use super::failure::Failure;
+use super::output::note;
+use super::signals::server_stops;
+
+/// Run a command while holding a lock in a consistent keyspace.
+///
+/// The command gets the lock's fencing token in SHOAL_FENCE, and should pass it with each write (`--fence`). Its exit code becomes
+/// that of `shoal lock`. If the lock is lost, the command is ended, and the exit code is 5.
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    /// KEYSPACE/COLLECTION/KEY or KEYSPACE/KEY
+    #[arg(value_parser = address)]
+    address: Address,
+    /// Length of the lease, which is renewed while the command runs. If this process dies, the lock is free after this time.
+    #[arg(long = "for", value_name = "SECONDS", default_value = "10", value_parser = length)]
+    length: Duration,
+    /// Wait at most this long for the lock; 0 tries once [default: for ever].
+    #[arg(long, value_name = "SECONDS", value_parser = wait)]
+    wait: Option<Duration>,
+    /// The text that `shoal get` prints while the lock is held [default: the command and the id of this process].
+    #[arg(long, value_name = "TEXT")]
+    holder: Option<String>,
+    /// The command with its arguments.
+    #[arg(last = true, required = true)]
+    command: Vec<OsString>,
+}
+
+pub(super) async fn run(args: Args, connect: &Connect) -> Result<(), Failure> {
+    let program = Path::new(&args.command[0]);
+    let holder =
+        args.holder.clone().unwrap_or_else(|| format!("{}, process {}", program.display(), std::process::id()));
+    let key = versioned(&connect.open().await?, &args.address).await?;
+    let lease = acquire(&key.key().lock().hold_for(args.length).holder(&holder)?, args.wait).await?;
+
+    let ended = run_command(&args.command, &lease).await;
+    if !lease.is_held() {
+        let lost = Failure::from(Error::Unmet(Unmet::NotHeld));
+        return Err(lost.hint("the lock was lost while the command ran; another holder may have begun"));
+    }
+    match lease.release().await {
+        Ok(()) => {}
+        Err(error @ Error::Unmet(_)) => return Err(error.into()),
+        Err(error) => note(format_args!("note: the lock stays taken until its lease ends: {error}")),
+    }
+
+    let status = ended?;
+    if status.success() { Ok(()) } else { Err(Failure::exit(exit_code(status))) }
+}
+
+async fn acquire(lock: &Lock, wait: Option<Duration>) -> Result<Lease, Error> {
+    match wait {
+        None => lock.acquire().await,
+        Some(Duration::ZERO) => lock.try_acquire().await,
+        // The last attempt says why the lock cannot be had.
+        Some(wait) => match timeout(wait, lock.acquire()).await {
+            Ok(acquired) => acquired,
+            Err(_) => lock.try_acquire().await,
+        },
+    }
+}
+
+/// Runs the command to its end. It is asked to stop when this process is, and killed soon after the lease is lost.
+async fn run_command(words: &[OsString], lease: &Lease) -> Result<ExitStatus, Failure> {
+    let mut stop_ordered = server_stops()?;
+    let mut command = Command::new(&words[0]);
+    command.args(&words[1..]).env(FENCE_VARIABLE, lease.fence().to_string());
+    // In a group of its own, the command can be ended with its children, but could not read from a terminal.
+    let has_group = !std::io::stdin().is_terminal();
+    #[cfg(unix)]
+    if has_group {
+        command.process_group(0);
+    }
+    let mut child = command.spawn().map_err(|error| Failure::file(Path::new(&words[0]), &error))?;
+    let id = child.id();
+
+    let mut lost = pin!(lease.lost());
+    loop {
+        tokio::select! {
+            status = child.wait() => return Ok(status?),
+            () = stop_ordered() => stop(&mut child, id, has_group, false),
+            () = &mut lost => break,
+        }
+    }
+
+    stop(&mut child, id, has_group, false);
+    let _ = timeout(KILL_AFTER, child.wait()).await;
+    stop(&mut child, id, has_group, true);
+    Ok(child.wait().await?)
+}
+
+/// Sends SIGTERM or SIGKILL to the command, or to its group. An error means that it has ended.
+#[cfg(unix)]
+fn stop(child: &mut Child, group: Option<u32>, has_group: bool, kills: bool) {
+    use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+
+    let Some(pid) = if has_group { group } else { child.id() }.and_then(|id| Pid::from_raw(id.cast_signed())) else {
+        return;
+    };
+    let signal = if kills { Signal::KILL } else { Signal::TERM };
+    let _ = if has_group { kill_process_group(pid, signal) } else { kill_process(pid, signal) };
+}
+
+#[cfg(not(unix))]
+fn stop(child: &mut Child, _group: Option<u32>, _has_group: bool, _kills: bool) {
+    let _ = child.start_kill();
+}
+
+/// Returns the exit code as a shell reports it.
+fn exit_code(status: ExitStatus) -> u8 {
+    #[cfg(unix)]
+    let code = status.code().or_else(|| Some(128 + std::os::unix::process::ExitStatusExt::signal(&status)?));
+    #[cfg(not(unix))]
+    let code = status.code();
+    code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
+}
+
+/// Parses seconds, with or without the unit `s`.
+fn length(text: &str) -> Result<Duration, String> {
+    seconds(text.strip_suffix('s').unwrap_or(text))
+        .map_err(|_| "must be a number of seconds up to 86400, such as 10 or 0.5".into())
+}
+
+fn wait(text: &str) -> Result<Duration, String> {
+    if matches!(text, "0" | "0s") { Ok(Duration::ZERO) } else { length(text) }
+}
+
+/// The variable in which the command finds its fencing token.
+pub(super) const FENCE_VARIABLE: &str = "SHOAL_FENCE";
+/// Time in which the command can end by itself after the lock was lost.
+const KILL_AFTER: Duration = Duration::from_secs(1);

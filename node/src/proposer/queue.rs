@@ -1,0 +1,215 @@
+//! The requests that wait for one key, and the shares of principals in the proposer's memory and rounds.
+//!
+//! Invariants: the requests for one key are decided in the order of their arrival. A key has one round at a time. The next free
+//! round goes to the principal that has the fewest.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use shoal_protocol::address::Place;
+use shoal_protocol::conditional::{ConditionalWrite, Epoch, Outcome};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::{Partition, PrincipalId, RequestId};
+use shoal_protocol::time::Instant;
+
+use super::poll::Poll;
+use crate::budget::admits;
+
+#[derive(Debug)]
+pub(super) struct KeyQueue<T> {
+    pub(super) place: Place,
+    pub(super) partition: Partition,
+    /// Requests that came after the round had begun.
+    waiting: VecDeque<Waiter<T>>,
+    /// The requests of the round.
+    pub(super) batch: Vec<Waiter<T>>,
+    /// No request expires before this.
+    first_deadline: Option<Instant>,
+    pub(super) turn: QueueTurn,
+    pub(super) poll: Option<Poll>,
+    /// The end of the pause after a failed round.
+    pub(super) paused_until: Option<Instant>,
+    /// Failed rounds in a row.
+    pub(super) failures_count: u32,
+    /// The latest epoch that a replica has named.
+    pub(super) promised: Epoch,
+    /// The votes that the last failed poll got, and those that it needed.
+    pub(super) reach: (u8, u8),
+    /// The time under which the queue stands in the proposer's timers.
+    pub(super) timer: Option<Instant>,
+}
+
+/// Whether a queue may run a round, and the principal whose share that counts for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum QueueTurn {
+    None,
+    Awaited(PrincipalId),
+    Running(PrincipalId),
+}
+
+#[derive(Debug)]
+pub(super) struct Waiter<T> {
+    pub(super) from: T,
+    pub(super) deadline: Instant,
+    pub(super) principal: PrincipalId,
+    /// The request's part of the principal's share.
+    pub(super) bytes: usize,
+    /// `None` for a read.
+    pub(super) write: Option<Box<ConditionalWrite>>,
+    /// Whether a replica may have accepted a state with the outcome of this write.
+    pub(super) was_proposed: bool,
+    /// The outcome in the state that was proposed last.
+    pub(super) outcome: Option<Outcome>,
+}
+
+/// The memory and the rounds of all principals.
+#[derive(Debug, Default)]
+pub(super) struct Shares {
+    principals: BTreeMap<PrincipalId, ProposerShare>,
+    bytes: usize,
+    rounds_count: usize,
+    ready_count: usize,
+}
+
+#[derive(Debug, Default)]
+struct ProposerShare {
+    bytes: usize,
+    rounds_count: usize,
+    /// Keys that wait for a turn.
+    ready: VecDeque<Place>,
+}
+
+impl<T> KeyQueue<T> {
+    pub(super) const fn new(place: Place, partition: Partition) -> Self {
+        Self {
+            place,
+            partition,
+            waiting: VecDeque::new(),
+            batch: Vec::new(),
+            first_deadline: None,
+            turn: QueueTurn::None,
+            poll: None,
+            paused_until: None,
+            failures_count: 0,
+            promised: Epoch(0),
+            reach: (0, 1),
+            timer: None,
+        }
+    }
+
+    pub(super) fn push(&mut self, waiter: Waiter<T>) {
+        self.first_deadline = Some(self.first_deadline.map_or(waiter.deadline, |first| first.min(waiter.deadline)));
+        self.waiting.push_back(waiter);
+    }
+
+    /// Moves waiting requests into the batch, as far as it has room.
+    pub(super) fn fill_batch(&mut self) {
+        let count = BATCH_COUNT_MAX.saturating_sub(self.batch.len()).min(self.waiting.len());
+        self.batch.extend(self.waiting.drain(..count));
+    }
+
+    pub(super) fn has_writes(&self) -> bool {
+        self.batch.iter().any(|waiter| waiter.write.is_some())
+    }
+
+    /// Removes the requests that are at their deadline.
+    pub(super) fn take_expired(&mut self, now: Instant) -> Vec<Waiter<T>> {
+        if self.first_deadline.is_none_or(|first| now < first) {
+            return Vec::new();
+        }
+
+        let mut expired: Vec<_> = self.batch.extract_if(.., |waiter| waiter.deadline <= now).collect();
+        for waiter in std::mem::take(&mut self.waiting) {
+            if waiter.deadline <= now { expired.push(waiter) } else { self.waiting.push_back(waiter) }
+        }
+        self.first_deadline = self.batch.iter().chain(&self.waiting).map(|waiter| waiter.deadline).min();
+        expired
+    }
+
+    /// Asks for a turn if requests wait for one.
+    pub(super) fn wait_for_turn(&mut self, shares: &mut Shares) {
+        if let (QueueTurn::None, None, Some(first)) =
+            (self.turn, self.paused_until, self.batch.first().or(self.waiting.front()))
+        {
+            self.turn = QueueTurn::Awaited(first.principal);
+            shares.ready_count += 1;
+            shares.principals.entry(first.principal).or_default().ready.push_back(self.place.clone());
+        }
+    }
+
+    /// Ends the round, and gives its turn back.
+    pub(super) fn end_turn(&mut self, shares: &mut Shares) {
+        self.poll = None;
+        if let QueueTurn::Running(principal) = std::mem::replace(&mut self.turn, QueueTurn::None) {
+            shares.rounds_count -= 1;
+            shares.change(principal, |share| share.rounds_count -= 1);
+        }
+    }
+
+    pub(super) fn awaits(&self, ask: RequestId) -> bool {
+        self.poll.as_ref().is_some_and(|poll| poll.has_asked(ask))
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let deadlines = [self.first_deadline, self.paused_until, self.poll.as_ref().map(Poll::next_deadline)];
+        deadlines.into_iter().flatten().min().filter(|_| !self.is_idle())
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.turn == QueueTurn::None && self.batch.is_empty() && self.waiting.is_empty()
+    }
+
+    pub(super) const fn unavailable(&self) -> RequestError {
+        RequestError::Unavailable { replied: self.reach.0, needed: self.reach.1 }
+    }
+}
+
+impl Shares {
+    /// Counts a request, unless its principal has no room for it.
+    pub(super) fn admit(&mut self, principal: PrincipalId, bytes: usize) -> bool {
+        let own = self.principals.get(&principal).map_or(0, |share| share.bytes);
+        let has_room = admits(BYTES_MAX, self.bytes, own, bytes);
+        if has_room {
+            self.bytes += bytes;
+            self.principals.entry(principal).or_default().bytes += bytes;
+        }
+        has_room
+    }
+
+    pub(super) fn release(&mut self, principal: PrincipalId, bytes: usize) {
+        self.bytes -= bytes;
+        self.change(principal, |share| share.bytes -= bytes);
+    }
+
+    /// Returns a key that may begin a round now, and counts that round.
+    pub(super) fn next_turn(&mut self) -> Option<Place> {
+        if self.ready_count == 0 {
+            return None;
+        }
+
+        let ready = self.principals.values_mut().filter(|share| !share.ready.is_empty());
+        let share = ready.min_by_key(|share| share.rounds_count)?;
+        if !admits(ROUNDS_COUNT_MAX, self.rounds_count, share.rounds_count, 1) {
+            return None;
+        }
+
+        self.ready_count -= 1;
+        self.rounds_count += 1;
+        share.rounds_count += 1;
+        share.ready.pop_front()
+    }
+
+    fn change(&mut self, principal: PrincipalId, change: impl FnOnce(&mut ProposerShare)) {
+        let Some(share) = self.principals.get_mut(&principal) else { return };
+        change(share);
+        if share.bytes == 0 && share.rounds_count == 0 && share.ready.is_empty() {
+            self.principals.remove(&principal);
+        }
+    }
+}
+
+/// Most requests in one round. A key keeps twice as many receipts, so the writes of a failed round still find theirs.
+pub(super) const BATCH_COUNT_MAX: usize = 128;
+/// Most rounds at a time. With the longest values, their votes fill a quarter of what a link buffers.
+const ROUNDS_COUNT_MAX: usize = 256;
+/// Most memory of all requests that wait, in bytes.
+const BYTES_MAX: usize = 16 << 20;

@@ -1,0 +1,390 @@
+//! Conditional writes: the requests for the keys of a *consistent* keyspace, and the votes that decide them.
+//!
+//! Shape: a client sends a `Proposal` to any node, which passes it to the key's *proposer*. The proposer asks the replicas to
+//! vote (`VoteAsk`), and answers with an `Outcome`. What a replica stores is `object::Versioned`.
+//! Source: docs/design/conditional-writes.md; Rystsov (2018), "CASPaxos: Replicated State Machines without logs".
+//! Invariant: a `Ticket` gets one outcome, however often and through whichever nodes its write is sent.
+
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::address::Place;
+use crate::distance::Distance;
+use crate::error::RequestError;
+use crate::object::{JSON_DEPTH_MAX, Value};
+use crate::peer::Applied;
+use crate::time::WallTime;
+
+/// A linearizable read or write of one key of a consistent keyspace.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Proposal {
+    /// The key.
+    pub place: Place,
+    /// The write; `None` for a read.
+    pub write: Option<Box<ConditionalWrite>>,
+    /// Whether the sender has passed over the key's first replica. A receiver that is a replica then proposes itself.
+    pub is_failover: bool,
+}
+
+/// A change, with its identity.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConditionalWrite {
+    /// What to do.
+    pub change: Change,
+    /// A fencing token. A key that was written with a greater one refuses the change.
+    pub fence: Option<Version>,
+    /// The same in all attempts of this write.
+    pub ticket: Ticket,
+}
+
+/// A change of one key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Change {
+    /// Write a value. This ends a lease on the key.
+    Put {
+        /// The value. It cannot expire.
+        value: Value,
+        /// What must be true of the key.
+        condition: Condition,
+    },
+    /// Delete the value. This ends a lease on the key.
+    Delete {
+        /// What must be true of the key.
+        condition: Condition,
+    },
+    /// Add to a whole number in JSON. An absent key counts as 0.
+    Add {
+        /// The amount; negative to subtract.
+        by: i64,
+        /// A subtraction is refused if its result would be below this.
+        least: Option<i64>,
+        /// An addition is refused if its result would be above this.
+        most: Option<i64>,
+    },
+    /// Write a value into an absent key, under a lease. The new version is the lease's fencing token.
+    Acquire {
+        /// The value, such as the name of the holder.
+        value: Value,
+        /// The value is deleted if the lease was not renewed for this long.
+        lease_ms: u32,
+    },
+    /// Begin the time of a lease anew.
+    Renew {
+        /// The lease's fencing token.
+        fence: Version,
+    },
+    /// End a lease, and delete its value.
+    Release {
+        /// The lease's fencing token.
+        fence: Version,
+    },
+}
+
+/// What must be true of a key for a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Condition {
+    /// Nothing.
+    Always,
+    /// The key has no value.
+    Absent,
+    /// The key has a value.
+    Present,
+    /// The key has a value with this version.
+    Version(Version),
+}
+
+/// The result of a write. Both kinds are final: no other attempt of the write can change the key any more.
+pub type Outcome = Result<Done, Unmet>;
+
+/// A write that was made.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Done {
+    /// The key's new version.
+    pub version: Version,
+    /// The result of an addition.
+    pub number: Option<i64>,
+}
+
+/// Why a write was refused. The key's value and version have not changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Unmet {
+    /// The key was to be absent.
+    #[error("the key exists, with version {version}")]
+    Exists {
+        /// The version of its value.
+        version: Version,
+    },
+    /// The key was to have another version. Read it, and decide again.
+    #[error("the key has changed, and has version {version}")]
+    Changed {
+        /// The version of its value.
+        version: Version,
+    },
+    /// The key was to have a value.
+    #[error("the key is absent")]
+    Absent,
+    /// The result would be below the lower bound, or below the range of `i64`.
+    #[error("the number is {number}, which is too little for this subtraction")]
+    TooLittle {
+        /// The key's number.
+        number: i64,
+    },
+    /// The result would be above the upper bound, or above the range of `i64`.
+    #[error("the number is {number}, which is too much for this addition")]
+    TooMuch {
+        /// The key's number.
+        number: i64,
+    },
+    /// An addition has found another value than a whole number.
+    #[error("the value is not a whole number")]
+    NotANumber,
+    /// Another lease on the key has not ended.
+    #[error("the lock is held, with fencing token {fence} and a lease of {lease_ms} ms")]
+    Held {
+        /// The fencing token of that lease.
+        fence: Version,
+        /// Its length.
+        lease_ms: u32,
+    },
+    /// The lease has ended. Its holder must stop working.
+    #[error("the lease has ended")]
+    NotHeld,
+    /// The key was written with a greater fencing token. The writer has lost its lock.
+    #[error("the key was written with the greater fencing token {fence}")]
+    Fenced {
+        /// The greatest token that the key has seen.
+        fence: Version,
+    },
+}
+
+/// The number of a value of one key. Each write gives a greater one, also after a delete. Numbers are skipped.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Version(pub u64);
+
+/// The identity of a write. A key remembers the outcome of the latest write of each lane for a while.
+///
+/// A wrong clock costs a round trip, never correctness. Source: Liskov, Shrira and Wroclawski (1991), "Efficient
+/// at-most-once messages based on synchronized clocks".
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ticket {
+    /// A random number. A lane has one open write for each key at most.
+    pub lane: u64,
+    /// Greater than that of the lane's earlier writes to the key.
+    pub stamp: Stamp,
+}
+
+/// The approximate time at which a write was first sent, in µs since 1970.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Stamp(pub u64);
+
+/// A question to one replica of a key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VoteAsk {
+    /// Change nothing, and show the object if it is newer than `have`.
+    Read {
+        /// The ballot of the state that the asker has.
+        have: Ballot,
+    },
+    /// Promise to accept no ballot of an earlier epoch, and show the object as for `Read`.
+    Prepare {
+        /// The epoch. A replica promises each epoch once.
+        epoch: Epoch,
+        /// As for `Read`.
+        have: Ballot,
+    },
+    /// Store this state, unless a later epoch was promised.
+    Accept {
+        /// Canonical bytes of the object, which names its ballot.
+        object: Bytes,
+    },
+}
+
+/// A replica's answer to a `VoteAsk`. Everything in it is synced.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Vote {
+    /// Whether the replica has done what was asked.
+    pub is_granted: bool,
+    /// The state of the replica after the request.
+    pub standing: Standing,
+    /// Canonical bytes of its object, if the asker lacks it.
+    pub object: Option<Bytes>,
+}
+
+/// A vote, with the store that has given it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Voted {
+    /// The vote.
+    pub vote: Vote,
+    /// As in the ack of a write.
+    pub applied: Applied,
+}
+
+/// What a replica has accepted and promised for one key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Standing {
+    /// The ballot of its state; 0 if it has none.
+    pub accepted: Ballot,
+    /// At least the epoch of `accepted`.
+    pub promised: Epoch,
+}
+
+/// The number of a proposed state. An epoch has `Ballot::PER_EPOCH` of them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Ballot(pub u64);
+
+/// A range of ballots. They belong to the one proposer to which a majority has promised the epoch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Epoch(pub u64);
+
+impl Proposal {
+    /// Returns the bytes of the value that is written.
+    #[must_use]
+    pub fn written_bytes(&self) -> usize {
+        self.write.as_ref().and_then(|write| write.change.value()).map_or(0, |value| value.bytes.len())
+    }
+
+    /// Returns whether the key can take more space afterwards.
+    #[must_use]
+    pub fn brings_content(&self) -> bool {
+        self.write
+            .as_ref()
+            .is_some_and(|write| write.change.value().is_some() || matches!(write.change, Change::Add { .. }))
+    }
+}
+
+impl Change {
+    /// Returns the value that is written.
+    #[must_use]
+    pub const fn value(&self) -> Option<&Value> {
+        match self {
+            Self::Put { value, .. } | Self::Acquire { value, .. } => Some(value),
+            Self::Delete { .. } | Self::Add { .. } | Self::Renew { .. } | Self::Release { .. } => None,
+        }
+    }
+
+    /// Checks what needs no stored data.
+    ///
+    /// # Errors
+    /// `Limit`: the value is too long or too deep. `BadRequest`: it expires, the lease is too short or too long, or the
+    /// bounds contradict each other.
+    pub fn check(&self) -> Result<(), RequestError> {
+        let limit = |limit: &str, actual: usize, max: usize| {
+            Err(RequestError::Limit { limit: limit.into(), actual: actual as u64, max: max as u64 })
+        };
+        let bad = |reason: &str| Err(RequestError::BadRequest { reason: reason.into() });
+
+        if let Some(value) = self.value() {
+            if value.bytes.len() > VERSIONED_BYTES_MAX {
+                return limit("consistent_value", value.bytes.len(), VERSIONED_BYTES_MAX);
+            } else if let Some(depth) = value.excess_depth() {
+                return limit("depth", depth, JSON_DEPTH_MAX);
+            } else if value.expires_at.is_some() {
+                return bad("a value in a consistent keyspace cannot expire; use a lease");
+            }
+        }
+
+        if matches!(self, Self::Acquire { lease_ms, .. } if !(LEASE_MS_MIN..=LEASE_MS_MAX).contains(lease_ms)) {
+            bad("a lease must be from 0.1 seconds to 24 hours long")
+        } else if matches!(self, Self::Add { least: Some(least), most: Some(most), .. } if least > most) {
+            bad("`least` is greater than `most`")
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl Unmet {
+    /// Returns the stable code for programs. docs/errors.md lists all codes.
+    #[must_use]
+    pub const fn code(&self) -> &'static str {
+        match self {
+            Self::Exists { .. } => "exists",
+            Self::Changed { .. } => "changed",
+            Self::Absent => "absent",
+            Self::TooLittle { .. } => "too_little",
+            Self::TooMuch { .. } => "too_much",
+            Self::NotANumber => "not_a_number",
+            Self::Held { .. } => "held",
+            Self::NotHeld => "not_held",
+            Self::Fenced { .. } => "fenced",
+        }
+    }
+}
+
+impl fmt::Display for Version {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl Stamp {
+    /// Returns the stamp of a time.
+    #[must_use]
+    pub const fn of(wall: WallTime) -> Self {
+        Self(wall.0.saturating_mul(1_000))
+    }
+
+    /// Returns a stamp that is greater than this one, and not before `wall`.
+    #[must_use]
+    pub fn next(self, wall: WallTime) -> Self {
+        Self(self.0.saturating_add(1)).max(Self::of(wall))
+    }
+}
+
+impl Ballot {
+    /// Ballots in an epoch. Each write takes one as its version, so the last four digits of a version count the writes of
+    /// one proposer.
+    pub const PER_EPOCH: u64 = 10_000;
+
+    /// Returns the epoch of this ballot.
+    #[must_use]
+    pub const fn epoch(self) -> Epoch {
+        Epoch(self.0 / Self::PER_EPOCH)
+    }
+}
+
+impl Epoch {
+    /// Returns the ballot before the first one that is proposed in this epoch.
+    #[must_use]
+    pub const fn start(self) -> Ballot {
+        Ballot(self.0 * Ballot::PER_EPOCH)
+    }
+}
+
+impl Standing {
+    /// Returns whether the replica stands for its state: it has promised no later epoch, in which that state may be
+    /// unknown. Then it does not matter whether the state came from a proposer or from repair.
+    #[must_use]
+    pub fn is_vote(self) -> bool {
+        self.accepted == Ballot(0) || self.promised <= self.accepted.epoch()
+    }
+}
+
+/// Turns the preference list of a key into the order in which its replicas are asked to propose. So the keys of one
+/// collection have different proposers.
+pub fn order_proposers<T>(place: &Place, primaries: &mut [T]) {
+    if !primaries.is_empty() {
+        primaries.rotate_left((place.row_hash() % primaries.len() as u64) as usize);
+    }
+}
+
+/// Returns how long to wait for a proposer before the next one is asked, if the farthest replica has this distance. It covers a
+/// busy disk and three round trips, and lets a request end within half a second if its proposer has just died.
+#[must_use]
+pub fn proposer_patience(farthest: Distance) -> Duration {
+    Duration::from_millis(200) + 4 * farthest.round_trip()
+}
+
+/// Longest value in a consistent keyspace, in bytes. Every write, also a refused one, sends the value to all replicas.
+pub const VERSIONED_BYTES_MAX: usize = 64 << 10;
+/// Shortest lease, in ms: a few round trips.
+pub const LEASE_MS_MIN: u32 = 100;
+/// Longest lease, in ms.
+pub const LEASE_MS_MAX: u32 = 86_400_000;

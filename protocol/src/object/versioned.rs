@@ -1,0 +1,215 @@
+//! The state of a key in a consistent keyspace, as an ordinary object.
+//!
+//! Shape: the state of ballot b has two register values, both of one fixed actor: the client's value under dot 2b - 1, and the
+//! `Ledger` under dot 2b. The ledger has always expired, so no view shows it. The context covers all dots up to 2b, and of a
+//! second actor those up to the promised epoch. So a merge keeps the state of the greater ballot and the greater promise, and
+//! storage, repair and transfers treat these rows like all others.
+//! Source: docs/design/conditional-writes.md#rows.
+//! Invariant: the two actors never end, so these rows are never forgotten.
+
+use serde::{Deserialize, Serialize};
+
+use super::body::Body;
+use super::dot_map::DotMap;
+use super::register::Entry;
+use super::{ContentType, Object, Value};
+use crate::causality::{Context, Dot};
+use crate::codec;
+use crate::conditional::{Ballot, Epoch, Outcome, Stamp, Standing, Ticket, Version};
+use crate::id::Actor;
+use crate::time::{Day, Hlc, WallTime};
+
+/// The state of a key in a consistent keyspace.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Versioned {
+    /// The ballot under which this state was proposed; 0 if the key was never written.
+    pub ballot: Ballot,
+    /// The value; `None` if the key is absent.
+    pub value: Option<Value>,
+    /// When the value was written. It is only shown to people.
+    pub written_at: Hlc,
+    /// All else that the key remembers.
+    pub ledger: Ledger,
+}
+
+/// What a key remembers beside its value. It stays when the value is deleted.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ledger {
+    /// The version of the latest write.
+    pub version: Version,
+    /// The lease under which the value was written.
+    pub lease: Option<LeaseTerms>,
+    /// The greatest fencing token with which the key was written.
+    pub fence: Version,
+    /// The outcome of the latest write of each lane, in the order of the stamps.
+    pub receipts: Vec<Receipt>,
+    /// The greatest stamp of all receipts that were dropped.
+    pub dropped: Stamp,
+}
+
+/// A lease on a key. No time is stored: each proposer measures for itself how long it has known a version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaseTerms {
+    /// The version with which the lease began.
+    pub fence: Version,
+    /// Its length.
+    pub lease_ms: u32,
+}
+
+/// The outcome of one write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Receipt {
+    /// The write.
+    pub ticket: Ticket,
+    /// Its outcome.
+    pub outcome: Outcome,
+}
+
+impl Versioned {
+    /// Returns the state in an object of a consistent keyspace; `None` if its ledger cannot be read.
+    #[must_use]
+    pub fn of(object: &Object) -> Option<Self> {
+        let ballot = Standing::of(object.context()).accepted;
+        if ballot == Ballot(0) {
+            return Some(Self::default());
+        }
+
+        let [value, ledger] = dots(ballot).map(|dot| object.body.register.get(dot));
+        Some(Self {
+            ballot,
+            value: value.map(|entry| entry.value.clone()),
+            written_at: ledger?.hlc,
+            ledger: codec::decode(&ledger?.value.bytes).ok()?,
+        })
+    }
+
+    /// Returns the version of the value; `None` if the key is absent.
+    #[must_use]
+    pub fn version(&self) -> Option<Version> {
+        self.value.as_ref().map(|_| self.ledger.version)
+    }
+
+    /// Returns the object that replicas store.
+    #[must_use]
+    pub fn object(&self) -> Object {
+        self.with_ledger(&self.ledger)
+    }
+
+    /// Returns the object for a client, which has no receipts.
+    #[must_use]
+    pub fn shown(&self) -> Object {
+        self.with_ledger(&Ledger { receipts: Vec::new(), ..self.ledger })
+    }
+
+    fn with_ledger(&self, ledger: &Ledger) -> Object {
+        if self.ballot == Ballot(0) {
+            return Object::default();
+        }
+
+        let ledger = Value {
+            content_type: ContentType::new(LEDGER).expect("the name is short"),
+            bytes: codec::encode(ledger).freeze(),
+            expires_at: Some(WallTime(0)),
+        };
+        let mut register = DotMap::for_count(2);
+        for (dot, value) in dots(self.ballot).into_iter().zip([self.value.clone(), Some(ledger)]) {
+            if let Some(value) = value {
+                register.push(dot, Entry { hlc: self.written_at, value });
+            }
+        }
+
+        let mut context = self.ballot.epoch().promise().context;
+        context.insert_range(BALLOTS, 0, 2 * self.ballot.0);
+        Object::new(context, Body { register, ..Body::default() })
+    }
+}
+
+impl Standing {
+    /// Returns what the object with this context has accepted and promised.
+    #[must_use]
+    pub fn of(context: &Context) -> Self {
+        let accepted = Ballot(context.max(BALLOTS) / 2);
+        Self { accepted, promised: Epoch(context.max(PROMISES)).max(accepted.epoch()) }
+    }
+}
+
+impl Epoch {
+    /// Returns the delta with which a replica promises this epoch.
+    #[must_use]
+    pub fn promise(self) -> Object {
+        let mut context = Context::default();
+        context.insert_range(PROMISES, 0, self.0);
+        Object::of_context(context)
+    }
+}
+
+impl Object {
+    /// Returns whether this is a key of a consistent keyspace that has a ledger and no value.
+    #[must_use]
+    pub fn has_only_ledger(&self) -> bool {
+        self.body.register.len() == 1 && self.body.register.iter().all(|(dot, _)| is_ledger(dot))
+    }
+}
+
+/// Returns whether a register value is the ledger of a versioned key.
+pub(super) fn is_ledger(dot: Dot) -> bool {
+    dot.actor == BALLOTS && dot.n.is_multiple_of(2)
+}
+
+/// Returns the dots of the value and of the ledger.
+fn dots(ballot: Ballot) -> [Dot; 2] {
+    [2 * ballot.0 - 1, 2 * ballot.0].map(|n| Dot { actor: BALLOTS, n })
+}
+
+/// A day after `Day::LAST`.
+const NEVER: Day = Day(0x7fff);
+const BALLOTS: Actor = Actor::incarnation(0x100).until(NEVER);
+const PROMISES: Actor = Actor::incarnation(0x200).until(NEVER);
+/// The content type of a ledger. Sweeps leave expired values alone if their type sorts after `~`.
+const LEDGER: &str = "~v";
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::object::{Conflict, Forgotten, View, merge};
+
+    fn state(ballot: u64) -> Versioned {
+        let value = (!ballot.is_multiple_of(3)).then(|| Value::json(ballot.to_string()));
+        let ledger = Ledger { version: Version(ballot), ..Ledger::default() };
+        Versioned { ballot: Ballot(ballot), value, written_at: Hlc(7), ledger }
+    }
+
+    proptest! {
+        #[test]
+        fn a_merge_keeps_the_greater_ballot_and_the_greater_promise(a in 1..40_000_u64, b in 1..40_000_u64, promised in 0..6_u64) {
+            let one = merge(&state(a).object(), &Epoch(promised).promise());
+            let merged = merge(&one, &state(b).object());
+
+            prop_assert_eq!(Versioned::of(&merged), Some(state(a.max(b))));
+            prop_assert_eq!(&merged, &merge(&state(a.max(b)).object(), &Epoch(promised).promise()));
+            prop_assert_eq!(&merge(&one, &merged.delta_for(&one)), &merged);
+            prop_assert_eq!(Standing::of(merged.context()).promised, Epoch(promised).max(Ballot(a.max(b)).epoch()));
+            prop_assert_eq!(Object::decode(&merged.encode()), Ok(merged));
+        }
+    }
+
+    #[test]
+    fn a_view_shows_the_value_and_never_the_ledger() {
+        let view = |ballot| state(ballot).object().view(Conflict::Refuse, WallTime(0));
+
+        assert_eq!(view(10_001), View::Register { values: vec![Value::json("10001")] });
+        assert_eq!(view(10_002), View::Absent);
+        assert_eq!(state(10_001).object().live().len(), 1);
+        assert!(state(10_002).object().has_only_ledger() && !state(10_001).object().has_only_ledger());
+    }
+
+    #[test]
+    fn neither_sweeps_nor_forgetting_take_a_ledger_or_a_promise() {
+        for object in [state(10_001).object(), state(10_002).object(), Epoch(3).promise()] {
+            assert_eq!(object.expiring(), []);
+            assert_eq!(object.forgotten(Day::LAST), Forgotten::Unchanged);
+        }
+    }
+}
