@@ -2,6 +2,7 @@
 //! got.
 //!
 //! Shape: `servers` are the nodes, and `links` is the network between them. `workers` write and read all the time.
+//! `callers` write conditionally and take locks.
 //! `storm` kills, stops, pauses, isolates and wipes nodes. `history` checks the answers. After each round all nodes
 //! must have recovered. At the end each node must be able to read everything.
 //! Invariants: the test needs no privileges. It waits for conditions, never for a time. If a condition never holds,
@@ -9,6 +10,7 @@
 //! choices. But processes run at their own pace, so no two histories are equal.
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "nodes are real processes with files")]
 
+mod callers;
 pub mod history;
 mod links;
 mod servers;
@@ -19,14 +21,16 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 use shoal_client::{Class, Client, Conflict, KeyspaceLayout, KeyspaceSpec, Liveness, QuorumMode};
 
+use self::callers::SharedCalls;
 use self::servers::Servers;
 use self::storm::Round;
 use self::workers::{KEYSPACE, Work, Worker, read};
 use crate::programs::beside;
 use crate::sim::dice::Dice;
+use crate::sim::stage::CONSISTENT;
 
 /// The result of a chaos test.
 #[derive(Clone, Debug)]
@@ -43,7 +47,7 @@ pub const ROUNDS_LEAST: usize = storm::Fault::ALL.len();
 /// Starts a cluster, runs this number of rounds with faults, and checks the answers of all clients.
 pub async fn play(seed: u64, rounds: usize) -> Report {
     let servers = Servers::start(NODES_COUNT, &beside("shoal")).await;
-    live_through(seed, servers, async |dice, servers, probes, work| {
+    live_through(seed, servers, CALLERS_COUNT, async |dice, servers, probes, work| {
         for round in Round::draw(dice, rounds, NODES_COUNT) {
             println!("{round}");
             round.begin(servers).await;
@@ -60,7 +64,8 @@ pub async fn play(seed: u64, rounds: usize) -> Report {
 pub async fn upgrade(seed: u64, from: &Path) -> Report {
     let own = beside("shoal");
     let servers = Servers::start(UPGRADED_NODES_COUNT, from).await;
-    live_through(seed, servers, async |_, servers, probes, work| {
+    // A consistent keyspace would end the way back.
+    live_through(seed, servers, 0, async |_, servers, probes, work| {
         for program in [&own, from, &own] {
             for node in 0..UPGRADED_NODES_COUNT {
                 println!("node{node} is replaced by {}", program.display());
@@ -79,13 +84,16 @@ pub async fn upgrade(seed: u64, from: &Path) -> Report {
 async fn live_through(
     seed: u64,
     mut servers: Servers,
+    callers_count: usize,
     events: impl AsyncFnOnce(&mut Dice, &mut Servers, &[Client], &Work),
 ) -> Report {
     let mut dice = Dice::new(seed);
     let first = servers.client(Client::builder()).await;
-    while let Err(error) = first.keyspace(KEYSPACE).await {
-        println!("no keyspace yet: {error}");
-        let _ = first.create_keyspace(KEYSPACE, SPEC).await;
+    create(&first, KEYSPACE, SPEC).await;
+    let mut callers = Vec::new();
+    for _ in 0..callers_count {
+        create(&first, callers::KEYSPACE, CONSISTENT).await;
+        callers.push((servers.client(Client::builder()).await, dice.number()));
     }
 
     let work = Work::default();
@@ -101,7 +109,12 @@ async fn live_through(
         events(&mut dice, &mut servers, &probes, &work).await;
         work.end();
     };
-    join(happen, join_all(workers.into_iter().map(Worker::run))).await;
+    let shared = SharedCalls::new();
+    let call = callers.into_iter().map(|(client, seed)| shared.call_randomly(client, seed, &work));
+    join3(happen, join_all(workers.into_iter().map(Worker::run)), join_all(call)).await;
+    if callers_count > 0 {
+        shared.read_all(&first).await;
+    }
 
     let places: Vec<_> = work.history().places().collect();
     join_all(probes.iter().enumerate().map(async |(node, probe)| {
@@ -113,12 +126,20 @@ async fn live_through(
         }
     }))
     .await;
-    let figures = work.history().figures();
-    let report = Report { figures, findings: work.findings() };
+    let (mut figures, calls) = (work.history().figures(), shared.calls.into_inner().unwrap());
+    calls.endings().for_each(|ending| *figures.entry(ending.into()).or_default() += 1);
+    let report = Report { figures, findings: [work.findings(), calls.findings()].concat() };
     if !report.findings.is_empty() {
         println!("data and logs of the nodes are in {}", servers.keep_files().display());
     }
     report
+}
+
+async fn create(client: &Client, name: &str, spec: KeyspaceSpec) {
+    while let Err(error) = client.keyspace(name).await {
+        println!("no keyspace yet: {error}");
+        let _ = client.create_keyspace(name, spec).await;
+    }
 }
 
 /// Waits until every node serves, is connected to every other one, and has complete data.
@@ -172,6 +193,8 @@ const NODES_COUNT: usize = 5;
 const UPGRADED_NODES_COUNT: usize = 3;
 /// Number of clients. Every third one works without a session.
 const WORKERS_COUNT: usize = 6;
+/// Number of clients that write conditionally.
+const CALLERS_COUNT: usize = 4;
 const OPERATIONS_BETWEEN_LOOKS: u64 = 10;
 const OPERATIONS_WITHOUT_A_NODE: u64 = 100;
 const SPEC: KeyspaceSpec = KeyspaceSpec {

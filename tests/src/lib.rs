@@ -1,6 +1,7 @@
 //! The simulated world, checkers and tools.
 
 pub mod chaos;
+pub mod conditional;
 pub mod days;
 pub mod oracle;
 pub mod programs;

@@ -11,6 +11,7 @@
 
 mod admin;
 mod client;
+mod conditional;
 pub mod costs;
 pub mod crowd;
 mod days;
@@ -67,6 +68,8 @@ pub struct Options {
     pub mix: bool,
     /// Whether to play a history of `days`, which has the faults of `mix`, too.
     pub days: bool,
+    /// Whether to play a history of conditional writes.
+    pub consistent: bool,
     /// A story to play instead of the random events.
     pub story: Option<&'static Story>,
     /// Whether collections and keys are watched.
@@ -134,6 +137,9 @@ impl Sim {
         if options.days {
             scenario.shorten_days(&mut dice);
         }
+        if options.consistent {
+            scenario.make_consistent();
+        }
         if let Some(story) = options.story {
             story.set(&mut scenario);
         }
@@ -169,6 +175,8 @@ impl Sim {
         }
         if options.days {
             return self.live_days();
+        } else if options.consistent {
+            return self.call_conditionally();
         }
         for client in 0..self.clients.len() {
             self.world.wake(Duration::ZERO, Wake::Client(client));

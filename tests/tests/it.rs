@@ -18,6 +18,8 @@ mod it {
     mod accidents;
     mod chaos;
     mod client;
+    mod conditional;
+    mod consistent;
     mod costs;
     mod crowds;
     mod e2e_cli;

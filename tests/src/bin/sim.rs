@@ -45,6 +45,9 @@ struct Arguments {
     /// Let a day last seconds and nodes stay away for days, so that nodes forget. Includes `--mix`.
     #[arg(long)]
     days: bool,
+    /// Let clients write conditionally and take locks, and check that their calls are linearizable.
+    #[arg(long, conflicts_with_all = ["days", "watches", "story"])]
+    consistent: bool,
     /// Let clients watch collections and keys.
     #[arg(long)]
     watches: bool,
@@ -71,8 +74,8 @@ fn main() -> ExitCode {
 
 /// Runs the histories. Returns how many of them broke a rule.
 fn play(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
-    let Arguments { seed, count, jobs, steps, trace, mutant, mix, days, watches, story } = *arguments;
-    let options = Options { steps, trace, mutant, mix, days, watches, story };
+    let Arguments { seed, count, jobs, steps, trace, mutant, mix, days, consistent, watches, story } = *arguments;
+    let options = Options { steps, trace, mutant, mix, days, consistent, watches, story };
     let jobs = jobs.or_else(|| thread::available_parallelism().ok().map(Into::into)).unwrap_or(1);
 
     let next = AtomicU64::new(0);

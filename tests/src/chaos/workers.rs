@@ -54,6 +54,13 @@ impl Work {
     /// Tells all workers to end.
     pub(super) fn end(&self) {
         self.is_over.store(true, Ordering::Relaxed);
+        self.ended.send_modify(|_| {});
+    }
+
+    /// Waits until another operation has ended, and returns whether the work goes on.
+    pub(super) async fn goes_on(&self) -> bool {
+        let mut ended = self.ended.subscribe();
+        !self.is_over.load(Ordering::Relaxed) && ended.changed().await.is_ok()
     }
 
     /// Returns the answers that cannot be correct.
@@ -63,7 +70,7 @@ impl Work {
     }
 
     /// Records an error unless the cluster may fail in this way: it may be unavailable, or the outcome may be unknown.
-    fn note(&self, error: &Error) {
+    pub(super) fn note(&self, error: &Error) {
         if !matches!(error.exit_code(), UNAVAILABLE | TIMEOUT_OR_UNKNOWN) {
             self.wrong_refusals.lock().unwrap().insert(format!("a valid request was refused: {error}"));
         }

@@ -29,7 +29,7 @@ pub(super) struct Admin {
     index: usize,
     grant: Option<SessionGrant>,
     next: u64,
-    inbox: BTreeMap<u64, Outcome>,
+    pub(super) inbox: BTreeMap<u64, Outcome>,
     /// Nodes that were asked to leave.
     leaving: BTreeSet<usize>,
     /// Keyspaces known to be dropped.
@@ -165,7 +165,7 @@ impl Sim {
         self.admin.inbox.remove(&attempt)
     }
 
-    fn send(&mut self, node: usize, ask: ClientAsk) -> u64 {
+    pub(super) fn send(&mut self, node: usize, ask: ClientAsk) -> u64 {
         self.admin.next += 1;
         let attempt = (self.admin.index as u64) << 32 | self.admin.next;
         self.world.ask(self.admin.index, node, attempt, ask);

@@ -50,7 +50,8 @@ impl Mutant {
 
     /// Returns all mutants.
     pub fn all() -> impl Iterator<Item = Self> {
-        Self::OUTSIDE.into_iter().chain(Rule::LAYOUTS.into_iter().chain(Rule::FORGETTING).map(Self::Breaks))
+        let rules = Rule::LAYOUTS.into_iter().chain(Rule::FORGETTING).chain(Rule::CONDITIONAL);
+        Self::OUTSIDE.into_iter().chain(rules.map(Self::Breaks))
     }
 
     const OUTSIDE: [Self; 15] = [

@@ -12,10 +12,12 @@ use shoal_protocol::client::{
     Operate, QuorumMode,
 };
 use shoal_protocol::cluster::LayoutChange;
+use shoal_protocol::conditional::{self, Change, ConditionalWrite, Proposal, Stamp, Ticket};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::healing::ForgettingReport;
 use shoal_protocol::id::{Class, KeyspaceId, NodeId};
 use shoal_protocol::object::{Conflict, Object, Operation};
+use shoal_protocol::time::Instant;
 
 use super::Sim;
 use super::faults::Act;
@@ -139,6 +141,25 @@ impl Stage {
         Ok(Object::decode(&got.object).expect("nodes send canonical objects"))
     }
 
+    /// Changes a key of a consistent keyspace through a node.
+    ///
+    /// # Errors
+    /// The node's answer to the last of several attempts.
+    pub fn decide(
+        &mut self,
+        node: usize,
+        keyspace: KeyspaceId,
+        key: u32,
+        change: Change,
+    ) -> Result<conditional::Outcome, RequestError> {
+        let ticket = Ticket { lane: self.0.world.dice.number(), stamp: Stamp::of(self.0.now().wall) };
+        let write = Some(Box::new(ConditionalWrite { change, fence: None, ticket }));
+        let proposal = Proposal { place: place(keyspace, key), write, is_failover: false };
+        let answer = self.answer(node, &ClientRequest::Data(DataRequest::Propose(proposal)))?;
+        let ClientResponse::Decided(outcome) = answer else { panic!("{answer:?} to a conditional write") };
+        Ok(outcome)
+    }
+
     /// Asks node 0 once to remove a node that is down.
     ///
     /// # Errors
@@ -165,6 +186,11 @@ impl Stage {
     #[must_use]
     pub fn sum(&self, figure: &str) -> u64 {
         self.0.sum(figure)
+    }
+
+    #[must_use]
+    pub const fn now(&self) -> Instant {
+        self.0.world.now
     }
 
     pub fn act(&mut self, act: Act) {
@@ -208,5 +234,7 @@ pub const USUAL: KeyspaceSpec = KeyspaceSpec {
     ttl_s: None,
     ttl_max_s: None,
 };
+/// The same for a consistent keyspace.
+pub const CONSISTENT: KeyspaceSpec = KeyspaceSpec { conflict: Conflict::Refuse, ..USUAL };
 /// Limit on the attempts of each step of a visit.
 const VISITS_MAX: usize = 20;

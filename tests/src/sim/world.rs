@@ -34,7 +34,7 @@ use shoal_protocol::object::Object;
 use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::time::{Instant, Now};
 
-use self::agenda::Agenda;
+pub(crate) use self::agenda::Agenda;
 use self::compared::Compared;
 use self::host::{Host, config};
 use self::network::Network;

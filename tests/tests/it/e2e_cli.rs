@@ -10,6 +10,7 @@ mod backup;
 mod certificates;
 mod clocks;
 mod cluster;
+mod consistent;
 mod data;
 mod disk;
 mod examples;

@@ -10,6 +10,7 @@ use std::ops::Range;
 use shoal_node::forgetting::ForgettingConfig;
 use shoal_node::rules::Rule;
 use shoal_protocol::client::{KeyspaceSpec, QuorumMode};
+use shoal_protocol::conditional::{Change, Condition};
 use shoal_protocol::healing::AwaitedMember;
 use shoal_protocol::id::{Actor, Class, KeyspaceId};
 use shoal_protocol::object::{Conflict, Operation, View};
@@ -17,7 +18,7 @@ use shoal_protocol::time::WallTime;
 use shoal_tests::days::model;
 use shoal_tests::sim::faults::{Act, Talk};
 use shoal_tests::sim::mutant::Mutant;
-use shoal_tests::sim::stage::{Stage, USUAL};
+use shoal_tests::sim::stage::{CONSISTENT, Stage, USUAL};
 use shoal_tests::sim::{Options, run};
 
 const DAY_S: u64 = 5;
@@ -85,6 +86,22 @@ fn a_cluster_that_forgets_keeps_its_promises_in_the_first_25_histories() {
 #[test]
 fn a_cluster_that_forgets_keeps_its_promises_in_the_second_25_histories() {
     play(25..50);
+}
+
+#[test]
+fn a_deleted_key_of_a_consistent_keyspace_keeps_its_tombstone_and_its_version() {
+    let (mut stage, core) = cluster(3, CONSISTENT);
+    let add = Change::Add { by: 1, least: None, most: None };
+    for key in 0..2 {
+        stage.decide(0, core, key, add.clone()).unwrap().unwrap();
+    }
+    let deleted = stage.decide(0, core, 0, Change::Delete { condition: Condition::Present }).unwrap().unwrap();
+
+    stage.forget(SESSION_DAYS);
+    assert_eq!((stage.sum("tombstones"), stage.sum("live_rows")), (3, 3));
+    let [again, kept] = [0, 1].map(|key| stage.decide(1, core, key, add.clone()).unwrap().unwrap());
+    assert!(again.version > deleted.version);
+    assert_eq!((again.number, kept.number), (Some(1), Some(2)));
 }
 
 #[test]

@@ -11,8 +11,16 @@ use shoal_tests::sim::silence::add_past_silent_replicas;
 use shoal_tests::sim::{Options, Report, run};
 
 /// All kinds of faults at once: nodes join and leave, disks are lost or restored, bits flip.
-const MIX: Options =
-    Options { steps: None, trace: false, mutant: None, mix: true, days: false, watches: false, story: None };
+const MIX: Options = Options {
+    steps: None,
+    trace: false,
+    mutant: None,
+    mix: true,
+    days: false,
+    consistent: false,
+    watches: false,
+    story: None,
+};
 
 /// Runs the histories of these seeds, none of which may break a rule. Returns how often each event happened.
 fn play(seeds: impl IntoIterator<Item = u64>, options: Options) -> BTreeMap<&'static str, u64> {

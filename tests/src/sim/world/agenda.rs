@@ -9,29 +9,29 @@ use shoal_protocol::time::Instant;
 
 /// The event heap.
 #[derive(Debug)]
-pub(super) struct Agenda<E> {
+pub(crate) struct Agenda<E> {
     order: BinaryHeap<Reverse<(Instant, u64)>>,
     events: BTreeMap<u64, E>,
     next: u64,
 }
 
 impl<E> Agenda<E> {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { order: BinaryHeap::new(), events: BTreeMap::new(), next: 0 }
     }
 
-    pub(super) fn plan(&mut self, at: Instant, event: E) {
+    pub(crate) fn plan(&mut self, at: Instant, event: E) {
         self.order.push(Reverse((at, self.next)));
         self.events.insert(self.next, event);
         self.next += 1;
     }
 
     /// Returns the time of the next event.
-    pub(super) fn next_at(&self) -> Option<Instant> {
+    pub(crate) fn next_at(&self) -> Option<Instant> {
         self.order.peek().map(|Reverse((at, _))| *at)
     }
 
-    pub(super) fn pop(&mut self) -> Option<(Instant, E)> {
+    pub(crate) fn pop(&mut self) -> Option<(Instant, E)> {
         let Reverse((at, id)) = self.order.pop()?;
         Some((at, self.events.remove(&id).expect("`order` and `events` have the same ids")))
     }

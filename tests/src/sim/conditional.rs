@@ -1,0 +1,103 @@
+//! Histories of real nodes in which clients write conditionally and take locks while all faults happen.
+//!
+//! Shape: the callers of `crate::conditional` work in a consistent keyspace, through any node.
+//! Rules: the calls of each key are linearizable. When the faults have ended, every key can be read.
+
+use std::time::Duration;
+
+use shoal_protocol::client::{ClientCall, ClientRequest, ClientResponse, DataRequest};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::object::{Limits, Object, Versioned};
+use shoal_protocol::time::Instant;
+
+use super::Sim;
+use super::scenario::Scenario;
+use super::stage::CONSISTENT;
+use super::world::{ClientAsk, Outcome, client_clock};
+use crate::conditional::callers::Callers;
+use crate::conditional::history::Answer;
+
+impl Scenario {
+    /// Replaces the keyspaces by one that is consistent.
+    pub(super) fn make_consistent(&mut self) {
+        self.limits = Limits::default();
+        self.keyspaces.truncate(1);
+        self.keyspaces[0].1 = CONSISTENT;
+    }
+}
+
+impl Sim {
+    /// Lets the callers work, and checks their answers.
+    pub(super) fn call_conditionally(&mut self) {
+        let mut callers = Callers::new(&mut self.world.dice, self.history.spaces[0].id, (30, 600));
+        let mut leavers = self.scenario.leavers.clone();
+        for _ in 0..STEPS_COUNT {
+            self.let_call(&mut callers, self.world.now + STEP);
+            if self.world.dice.percent(15) {
+                leavers.retain(|node| !self.let_any_leave(*node));
+            }
+        }
+
+        self.calm();
+        if self.see_leavers_off() && self.wait_until_serving() {
+            callers.finish();
+            self.let_call(&mut callers, self.world.now + READS_MAX);
+            if callers.next_wake().is_some() {
+                self.world.find("progress", "a key cannot be read, long after the faults stopped");
+            }
+        }
+
+        callers.calls.findings().into_iter().for_each(|finding| self.world.find("linearizability", finding));
+        callers.calls.endings().for_each(|ending| self.world.count(ending));
+        self.world.inspect();
+    }
+
+    fn let_call(&mut self, callers: &mut Callers, until: Instant) {
+        let mut sent = Vec::new();
+        while let Some(wake) = callers.next_wake().filter(|_| self.world.now < until) {
+            let node = self.world.dice.index(self.world.nodes());
+            let Some(Ok(grant)) = self.grant(node, STEP) else {
+                self.run_for(STEP / 10);
+                continue;
+            };
+
+            for (attempt, proposal) in callers.due(&mut self.world.dice, client_clock(self.world.now, 0)) {
+                let call = ClientCall {
+                    deadline_ms: DEADLINE_MS,
+                    request: ClientRequest::Data(DataRequest::Propose(proposal)),
+                };
+                let node = self.world.dice.index(self.world.nodes());
+                sent.push((attempt, self.send(node, ClientAsk::Call(grant, Box::new(call)))));
+            }
+
+            let has_answer = |sim: &Self| sent.iter().any(|(_, id)| sim.admin.inbox.contains_key(id));
+            self.run_until(wake.max(self.world.now + Duration::from_micros(1)), has_answer);
+            sent.retain(|(attempt, id)| {
+                let Some(outcome) = self.admin.inbox.remove(id) else { return true };
+                callers.answered(&mut self.world.dice, self.world.now, *attempt, answer(outcome));
+                false
+            });
+        }
+    }
+}
+
+fn answer(outcome: Outcome) -> Result<Answer, RequestError> {
+    match outcome {
+        Outcome::Answer(Ok(ClientResponse::Decided(outcome))) => Ok(Answer::Decided(outcome)),
+        Outcome::Answer(Ok(ClientResponse::Got(got))) => {
+            let state = Object::decode(&got.object).ok().as_ref().and_then(Versioned::of);
+            Ok(Answer::of(&state.expect("nodes send canonical objects")))
+        }
+        Outcome::Answer(Err(error)) => Err(error),
+        Outcome::NotSent => Err(RequestError::Unavailable { replied: 0, needed: 1 }),
+        Outcome::Lost => Err(RequestError::Unknown { acked: 0, needed: 1 }),
+        Outcome::Answer(Ok(_)) | Outcome::Welcome(_) => panic!("{outcome:?} to a proposal"),
+    }
+}
+
+/// The callers work for so many steps. Between two steps, a node may be asked to leave.
+const STEPS_COUNT: usize = 12;
+const STEP: Duration = Duration::from_secs(1);
+const DEADLINE_MS: u32 = 1_500;
+/// Time in which a cluster without faults lets all keys be read.
+const READS_MAX: Duration = Duration::from_secs(60);
