@@ -44,6 +44,7 @@ def setUpModule() -> None:
         assert time.monotonic() < deadline, "the nodes do not serve"
     token, urls = created[0]["token"], [f"http://127.0.0.1:{port}" for port in servers.ports]
     assert servers.run("--timeout", TIMEOUT, "keyspace", "create", "app", "--conflict", "siblings") is not None
+    assert servers.run("--timeout", TIMEOUT, "keyspace", "create", "core", "--consistent") is not None
 
 
 class Lossy(httpx.HTTPTransport):
@@ -78,9 +79,51 @@ class Blocking(unittest.TestCase):
             yield
         self.assertEqual(raised.exception.code, code, raised.exception)
 
-    def test_the_example_of_the_readme_runs(self) -> None:
-        example = re.findall("```python\n(.*?)```", (ROOT / "client-py/README.md").read_text(), re.DOTALL)[0]
-        exec(re.sub(r'Client\(".*"\)', "connect()", example), {"connect": self.connect})
+    def test_the_examples_of_the_readme_run(self) -> None:
+        for example in re.findall("```python\n(.*?)```", (ROOT / "client-py/README.md").read_text(), re.DOTALL):
+            exec(re.sub(r'Client\(".*"\)', "connect()", example), {"connect": self.connect})
+
+    def test_a_consistent_key_refuses_writes_that_have_not_seen_its_value(self) -> None:
+        key = "core/seen/key"
+        absent = self.shoal.get(key)
+        version = self.shoal.put(key, b"\xff", after=absent).version
+        with self.failing("exists"):
+            self.shoal.put(key, 2, after=absent)
+
+        first = self.shoal.get(key)
+        self.assertEqual((first.value, first.version), (b"\xff", version))
+        self.shoal.put(key, 2, fence=5)
+        with self.failing("changed"):
+            self.shoal.delete(key, after=first)
+        with self.failing("fenced"):
+            self.shoal.delete(key, fence=4)
+        self.shoal.delete(key, after=self.shoal.get(key))
+        self.assertTrue(self.shoal.get(key).is_absent)
+
+    def test_conditional_writes_count_once_if_their_answers_are_lost(self) -> None:
+        losses = itertools.cycle([True, False])
+        shoal = self.connect(transport=Lossy(lambda: next(losses)))
+        shoal.create("core/lost/name", 1)
+        self.assertEqual([shoal.next("core/lost/ids", 2) for _ in range(2)], [range(1, 3), range(3, 5)])
+
+    def test_updates_and_locks_of_several_clients_exclude_each_other(self) -> None:
+        def count(client: Client) -> None:
+            client.update("core/counts/updated", lambda values: sum(values) + 1)
+            with client.lock("core/counts/lock", seconds=TIMEOUT):
+                client.put("core/counts/locked", (client.get("core/counts/locked").value or 0) + 1)
+
+        with ThreadPoolExecutor(4) as pool:
+            list(pool.map(count, [self.connect() for _ in range(4)]))
+        self.assertEqual([entry.value for entry in self.shoal.scan("core/counts")], [4, 4])
+
+    def test_a_lease_is_renewed_and_its_loss_is_reported(self) -> None:
+        key = "core/leases/key"
+        with self.failing("not_held"), self.shoal.lock(key, seconds=3) as lease:
+            while self.shoal.get(key).version == lease.fence:
+                pass
+            self.shoal.delete(key)
+            while lease.is_held:
+                self.shoal.get(key)
 
     def test_values_come_back_as_they_were_written(self) -> None:
         for value in [None, 0, "ü\u2028", [1.5, {"a": False}], b"\xff\x00", b""]:
@@ -208,9 +251,9 @@ class Blocking(unittest.TestCase):
         for value in (1, b"2", 3):
             self.shoal.put("cache/key", value, expires_in=3000)
             self.assertEqual([(entry.key, entry.value) for entry in self.shoal.scan("cache")], [("key", value)])
-        self.assertEqual({one.name: one.settings["layout"] for one in self.shoal.keyspaces()}, {"app": "collection", "cache": "key"})
+        self.assertEqual({one.name: one.settings["layout"] for one in self.shoal.keyspaces()}, {"app": "collection", "cache": "key", "core": "collection"})
         self.shoal.drop_keyspace("cache")
-        self.assertEqual([one.name for one in self.shoal.keyspaces()], ["app"])
+        self.assertEqual([one.name for one in self.shoal.keyspaces()], ["app", "core"])
 
     def test_writes_and_a_watch_go_on_when_their_node_is_killed(self) -> None:
         changes = self.shoal.watch(self.collection)
@@ -226,6 +269,15 @@ class Blocking(unittest.TestCase):
 
 
 class Awaiting(unittest.IsolatedAsyncioTestCase):
+    async def test_a_lock_has_one_holder(self) -> None:
+        async with AsyncClient(urls, token=token, timeout=TIMEOUT) as shoal:
+            async with shoal.lock("core/tasks/lock", seconds=TIMEOUT) as first:
+                with self.assertRaisesRegex(ShoalError, "held"):
+                    async with shoal.lock("core/tasks/lock", wait=0):
+                        pass
+            async with shoal.lock("core/tasks/lock", wait=0) as second:
+                self.assertGreater(second.fence, first.fence)
+
     async def test_tasks_count_in_one_session_and_a_watch_sees_the_sum(self) -> None:
         async with AsyncClient(urls, token=token, timeout=TIMEOUT) as shoal:
             await asyncio.gather(*[shoal.apply(f"app/tasks/{n % 2}", Operation.counter_add(1)) for n in range(40)])

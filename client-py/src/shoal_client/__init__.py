@@ -3,6 +3,7 @@
 from ._client import AsyncClient, Client
 from ._data import Address, Change, Content, Entry, Keyspace, Operation, Written
 from ._errors import PendingWrite, ShoalError, UnknownOutcome
+from ._lease import Lease
 
 __all__ = [
     "Address",
@@ -12,6 +13,7 @@ __all__ = [
     "Content",
     "Entry",
     "Keyspace",
+    "Lease",
     "Operation",
     "PendingWrite",
     "ShoalError",

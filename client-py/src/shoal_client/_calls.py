@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import random
 import re
+import secrets
 import time
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass, field, replace
@@ -24,6 +25,10 @@ T = TypeVar("T")
 
 #: The codes after which another node, or a later attempt, may succeed.
 RETRYABLE = {"unavailable", "overloaded", "rate_limited", "not_serving", "hints_full", "timeout", "unknown", "connect", "protocol"}
+#: The refusals that say that a key is not as it was read.
+CHANGED = {"changed", "exists", "absent"}
+#: The refusals of a consistent keyspace. They hold for all attempts of a write.
+UNMET = {*CHANGED, "too_little", "too_much", "not_a_number", "held", "not_held", "fenced"}
 #: One attempt may take this part of a call's time, so that a silent node leaves time for others.
 ATTEMPT_PART = 0.3
 #: The node gets this part of an attempt's time, so that its answer still arrives.
@@ -118,8 +123,13 @@ class Cluster:
         self.headers = {"Authorization": f"Bearer {token.strip()}"} if token else {}
         self.timeout = timeout
         self.node = random.randrange(len(self.urls))
-        self.session: Session | None = None
         self.settings: dict[str, tuple[float, Document]] = {}
+        self.begin_anew()
+
+    def begin_anew(self) -> None:
+        """Drops the session and the lane, which no other process may use."""
+        self.session: Session | None = None
+        self.lane, self.stamp = secrets.token_hex(8), 0
 
     def deadline(self) -> float:
         """Returns the end of a call that begins now, on the monotonic clock."""
@@ -163,6 +173,8 @@ class Cluster:
 
             error, failures_count = failure.error, failures_count + 1
             may_be_stored |= failure.may_have_happened and request.repeat != "reads"
+            if error.code in UNMET:
+                raise error
             if error.code not in RETRYABLE:
                 break
             pause = max(self.pause_after(node, failures_count), failure.pause_seconds)
@@ -184,7 +196,10 @@ class Cluster:
 
     def write(self, request: Request, deadline: float) -> Call[Written]:
         """Numbers a write, and sends it until there is a verdict. The caller holds the lock of its path."""
-        if (yield from self.settings_of(request.path.removeprefix("data/"), deadline)).get("ttl_max"):
+        settings = yield from self.settings_of(request.path.removeprefix("data/"), deadline)
+        if settings["conflict"] == "refuse":
+            return Written(settings["n"] // 2 + 1, 0, False, False, (yield from self.decide(request, deadline))["version"])
+        if settings.get("ttl_max"):
             # An expiring keyspace takes no numbered writes.
             return Written.of((yield from self.ask(replace(request, repeat="counts_again"), deadline)).json())
         try:
@@ -195,6 +210,23 @@ class Cluster:
                 raise
             self.session = None
             return (yield from self.write_in_session(request, deadline))
+
+    def decide(self, request: Request, deadline: float) -> Call[Document]:
+        """Sends a write to a consistent keyspace until there is a verdict. Its ticket makes it count once."""
+        release = yield from hold(f"lane/{request.path}", deadline)
+        self.stamp = max(self.stamp + 1, time.time_ns() // 1000)
+        ticket = f"{self.lane}:{self.stamp}"
+        try:
+            while True:
+                attempt = replace(request, headers={**request.headers, "Shoal-Ticket": ticket}, repeat="counts_once")
+                try:
+                    return dict((yield from self.ask(attempt, deadline)).json())
+                except ShoalError as error:
+                    if error.code != "ticket_refused":
+                        raise
+                    ticket = error.problem["ticket"]
+        finally:
+            release()
 
     def write_in_session(self, request: Request, deadline: float) -> Call[Written]:
         """Sends a write with the next number of its key."""
@@ -266,4 +298,6 @@ class Failure:
 
 def error_of(problem: Document) -> ShoalError:
     """Returns the error for a problem of the API."""
-    return UnknownOutcome(problem["detail"]) if problem["code"] == "unknown" else ShoalError(problem["code"], problem["detail"])
+    error = UnknownOutcome(problem["detail"]) if problem["code"] == "unknown" else ShoalError(problem["code"], problem["detail"])
+    error.problem = problem
+    return error

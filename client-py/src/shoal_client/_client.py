@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import ssl
 import threading
 import time
 from collections.abc import AsyncGenerator, Callable, Generator, Sequence
-from contextlib import ExitStack, aclosing, closing
+from contextlib import ExitStack, aclosing, asynccontextmanager, closing, contextmanager
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
@@ -16,6 +17,7 @@ import httpx
 
 from ._calls import Call, Cluster, Lock, Send, Sleep
 from ._data import Address, Change, Entry
+from ._lease import Lease
 from ._methods import Methods
 from ._watch import Watch, is_stream
 
@@ -81,11 +83,38 @@ class Client(Methods):
             except httpx.RequestError as error:
                 time.sleep(watch.pause_after(error))
 
+    @contextmanager
+    def lock(
+        self, address: Address | str, *, seconds: float = 10, holder: Any = None, wait: float = math.inf
+    ) -> Generator[Lease, None, None]:
+        """Holds a lock in a consistent keyspace during a `with` block. A thread renews its lease of `seconds`.
+
+        Readers of the key see the JSON value `holder`. Raises `held` if the lock is still taken after `wait` seconds, and `not_held`
+        at the end of the block if the lease was lost.
+        """
+        lease, give_up_at, has_ended = Lease(self._cluster, address, seconds), time.monotonic() + wait, threading.Event()
+        while not self._run(lease._acquire(holder, give_up_at)):
+            pass
+
+        def renew() -> None:
+            while not has_ended.wait(lease._renewal_in()) and lease.is_held:
+                self._run(lease._renew())
+
+        renewal = threading.Thread(target=renew, daemon=True)
+        renewal.start()
+        try:
+            yield lease
+        finally:
+            has_ended.set()
+            renewal.join()
+            self._run(lease._release())
+
     def _open(self) -> None:
         self._http = httpx.Client(**self._options)
         self._locks: WeakValueDictionary[str, threading.Semaphore] = WeakValueDictionary()
         self._locks_lock = threading.Lock()
-        self._cluster.session, self._pid = None, os.getpid()
+        self._pid = os.getpid()
+        self._cluster.begin_anew()
 
     def _follow_fork(self) -> None:
         """Gives a child process its own connections and session. With those of its parent, its writes would count as repetitions."""
@@ -174,10 +203,31 @@ class AsyncClient(Methods):
             except httpx.RequestError as error:
                 await asyncio.sleep(watch.pause_after(error))
 
+    @asynccontextmanager
+    async def lock(
+        self, address: Address | str, *, seconds: float = 10, holder: Any = None, wait: float = math.inf
+    ) -> AsyncGenerator[Lease, None]:
+        """The same as `Client.lock`, for `async with`. A task renews the lease, so the block must not block the event loop."""
+        lease, give_up_at = Lease(self._cluster, address, seconds), time.monotonic() + wait
+        while not await self._run(lease._acquire(holder, give_up_at)):
+            pass
+
+        async def renew() -> None:
+            while await asyncio.sleep(lease._renewal_in(), True) and lease.is_held:
+                await self._run(lease._renew())
+
+        renewal = asyncio.create_task(renew())
+        try:
+            yield lease
+        finally:
+            renewal.cancel()
+            await self._run(lease._release())
+
     def _follow_loop(self) -> None:
         """Gives each event loop its own connections, and a child process also its own session."""
         if self._pid != os.getpid():
-            self._cluster.session, self._pid, self._loop = None, os.getpid(), None
+            self._pid, self._loop = os.getpid(), None
+            self._cluster.begin_anew()
         if self._loop is not asyncio.get_running_loop():
             self._loop = asyncio.get_running_loop()
             self._http = httpx.AsyncClient(**self._options)

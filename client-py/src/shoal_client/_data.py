@@ -165,13 +165,15 @@ class Entry(Content):
     context: str = "none"
     #: Whether fewer replicas were asked than the keyspace requires.
     weak: bool = False
+    #: The version of the value in a consistent keyspace; `None` if the key is absent.
+    version: int | None = None
 
     @staticmethod
     def of(record: Document) -> Entry:
         """Reads a record, or the problem `not_found`."""
         documents = record.get("conflict", [record] if "type" in record else [])
         names = [_decode_name(record.get(name)) for name in ("collection", "key")]
-        return Entry(documents, names[0], names[1], record.get("context", "none"), record.get("weak", False))
+        return Entry(documents, names[0], names[1], record.get("context", "none"), record.get("weak", False), record.get("version"))
 
     def with_context(self, context: str | None) -> Entry:
         """Returns the entry with the context of a header, if there is one."""
@@ -189,6 +191,8 @@ class Written:
     weak: bool
     #: Whether the key was crowded. If the client had to send the write several times, it may then have counted each time.
     at_least_once: bool
+    #: The new version, in a consistent keyspace. There, `acks` is the size of a majority.
+    version: int | None = None
 
     @staticmethod
     def of(document: Document) -> Written:

@@ -1,6 +1,7 @@
 """Errors. Each has a code of docs/errors.md."""
 
 from dataclasses import dataclass, field
+from typing import Any
 
 
 class ShoalError(Exception):
@@ -9,6 +10,8 @@ class ShoalError(Exception):
     def __init__(self, code: str, detail: str) -> None:
         super().__init__(code, detail)
         self.code, self.detail = code, detail
+        #: The node's answer, if there is one. After an unmet condition it has the key's `version`, `value` or `fence`.
+        self.problem: dict[str, Any] = {}
 
     def __str__(self) -> str:
         return f"{self.code}: {self.detail}"
@@ -28,7 +31,7 @@ class PendingWrite:
 class UnknownOutcome(ShoalError):
     """Some replica may have stored the write. Pass `write` to `repeat`; calling the first method again is another write.
 
-    `write` is `None` if the request had no session. Read the key then, and decide.
+    `write` is `None` if the request had no session, and in a consistent keyspace. Read the key then, and decide.
     """
 
     def __init__(self, detail: str, write: PendingWrite | None = None) -> None:

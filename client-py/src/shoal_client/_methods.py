@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import random
+import time
 from collections.abc import Callable, Coroutine, Sequence
+from dataclasses import replace
 from functools import wraps
 from types import MethodType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, Literal, ParamSpec, TypeVar, overload
 
-from ._calls import Call, Cluster, Request, error_of, hold
+from ._calls import CHANGED, Call, Cluster, Request, Sleep, error_of, hold
 from ._data import Address, Document, Entry, Keyspace, Operation, Written, encode_json
 from ._errors import PendingWrite, ShoalError
 
@@ -17,6 +20,9 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 T = TypeVar("T")
 Quorum = Literal["strict", "sloppy"]
+
+#: Longest pause before `update` reads a consistent key again.
+UPDATE_PAUSE_SECONDS = 0.05
 
 
 class method(Generic[P, T]):
@@ -63,30 +69,75 @@ class Methods:
         content_type: str = "application/octet-stream",
         expires_in: int | None = None,
         w: int | None = None,
+        fence: int | None = None,
     ) -> Call[Written]:
-        """Writes a JSON value, or bytes of `content_type`. It replaces what the read `after` has seen, or else the present value."""
+        """Writes a JSON value, or bytes of `content_type`. It replaces what the read `after` has seen, or else the present value.
+
+        In a consistent keyspace, it raises `changed`, `exists` or `absent` if the key is no longer as `after` has seen it. With a
+        lock's `fence`, it raises `fenced` if the key was written with a greater one.
+        """
         deadline = yield from self._turn_at(address)
-        has_siblings = (yield from self._cluster.settings_of(Address.path_of(address), deadline))["conflict"] == "siblings"
-        seen = after or ((yield from self._read(address, deadline)) if has_siblings else Entry([]))
-        return (yield from self._cluster.write(_put(address, value, seen, content_type, {"expires_in": expires_in, "w": w}), deadline))
+        conflict = yield from self._conflict_at(address, deadline)
+        seen = Entry([])
+        if conflict != "refuse":
+            seen = after or ((yield from self._read(address, deadline)) if conflict == "siblings" else seen)
+        request = _put(address, value, seen, content_type, {"expires_in": expires_in, "w": w})
+        return (yield from self._cluster.write(_with_terms(request, after if conflict == "refuse" else None, fence), deadline))
 
     @method
     def update(self, address: Address | str, merge: Callable[[list[Any]], Any], *, expires_in: int | None = None) -> Call[Written]:
         """Reads the siblings of a register, and replaces them by the result of `merge`.
 
-        A concurrent write of another client becomes a new sibling. In an `lww` keyspace, one of the two writes is lost.
+        A concurrent write of another client becomes a new sibling. In an `lww` keyspace, one of the two writes is lost. In a
+        consistent keyspace, `merge` gets no value or one, and is called again.
         """
         deadline = yield from self._turn_at(address)
-        seen = yield from self._read(address, deadline)
-        request = _put(address, merge(seen.siblings), seen, "application/octet-stream", {"expires_in": expires_in})
+        is_consistent = (yield from self._conflict_at(address, deadline)) == "refuse"
+        while True:
+            seen = yield from self._read(address, deadline)
+            replaced = Entry([]) if is_consistent else seen
+            request = _put(address, merge(seen.siblings), replaced, "application/octet-stream", {"expires_in": expires_in})
+            try:
+                return (yield from self._cluster.write(_with_terms(request, seen if is_consistent else None), deadline))
+            except ShoalError as error:
+                if error.code not in CHANGED or time.monotonic() + UPDATE_PAUSE_SECONDS >= deadline:
+                    raise
+            yield Sleep(random.uniform(0, UPDATE_PAUSE_SECONDS))
+
+    @method
+    def delete(self, address: Address | str, *, after: Entry | None = None, fence: int | None = None) -> Call[Written]:
+        """Removes what the read `after` has seen (but see `Operation.after`), or else all that a replica holds.
+
+        In a consistent keyspace, `after` and `fence` are conditions, as for `put`.
+        """
+        deadline = yield from self._turn_at(address)
+        is_consistent = (yield from self._conflict_at(address, deadline)) == "refuse"
+        operation = Operation.delete().after(after) if after and not is_consistent else Operation.delete()
+        request = _with_terms(_post(address, operation, {}), after if is_consistent else None, fence)
         return (yield from self._cluster.write(request, deadline))
 
     @method
-    def delete(self, address: Address | str, *, after: Entry | None = None) -> Call[Written]:
-        """Removes what the read `after` has seen (but see `Operation.after`), or else all that a replica holds."""
-        operation = Operation.delete().after(after) if after else Operation.delete()
-        deadline = yield from self._turn_at(address)
-        return (yield from self._cluster.write(_post(address, operation, {}), deadline))
+    def create(self, address: Address | str, value: Any) -> Call[int]:
+        """Writes a JSON value into an absent key of a consistent keyspace, or raises `exists`. Returns its version."""
+        return self._decide(address, {"put": value}, "version", if_absent=True)
+
+    @method
+    def replace(self, address: Address | str, version: int, value: Any, *, fence: int | None = None) -> Call[int]:
+        """Writes a JSON value if the key still has `version`, or raises `changed` or `absent`. Returns the new version."""
+        return self._decide(address, {"put": value, "if_version": version}, "version", fence=fence)
+
+    @method
+    def add(
+        self, address: Address | str, by: int, *, least: int | None = None, most: int | None = None, fence: int | None = None
+    ) -> Call[int]:
+        """Adds to a number in a consistent keyspace, or raises `too_little` or `too_much`. Returns the result."""
+        return self._decide(address, {"add": by}, "value", least=least, most=most, fence=fence)
+
+    @method
+    def next(self, address: Address | str, count: int = 1) -> Call[range]:
+        """Takes the next numbers of a sequence in a consistent keyspace. It begins with 1."""
+        first = yield from self._decide(address, {"next": count}, "value")
+        return range(first, first + count)
 
     @method
     def apply(
@@ -131,8 +182,11 @@ class Methods:
         return [Keyspace(settings.pop("name"), settings) for settings in answer.json()]
 
     @method
-    def create_keyspace(self, /, name: str, *, conflict: Literal["siblings", "lww"], **settings: Any) -> Call[None]:
-        """Creates a keyspace, or raises `keyspace_exists`. The settings are `n`, `r`, `w`, `layout`, `quorum`, `ttl` and `ttl_max`."""
+    def create_keyspace(self, /, name: str, *, conflict: Literal["siblings", "lww", "refuse"], **settings: Any) -> Call[None]:
+        """Creates a keyspace, or raises `keyspace_exists`. With `refuse` it is consistent.
+
+        The settings are `n`, `r`, `w`, `layout`, `quorum`, `ttl` and `ttl_max`.
+        """
         return self._change_keyspace("PUT", name, encode_json({"conflict": conflict, **settings}))
 
     @method
@@ -145,6 +199,14 @@ class Methods:
         deadline = self._cluster.deadline()
         yield from hold(f"data/{Address.path_of(address)}", deadline)
         return deadline
+
+    def _conflict_at(self, address: Address | str, deadline: float) -> Call[str]:
+        return str((yield from self._cluster.settings_of(Address.path_of(address), deadline))["conflict"])
+
+    def _decide(self, address: Address | str, operation: Document, wanted: str, **optional: Any) -> Call[int]:
+        """Applies an operation to a consistent key, and returns one member of the answer."""
+        operation = {**operation, **{name: value for name, value in optional.items() if value is not None}}
+        return int((yield from self._cluster.decide(_post(address, Operation(operation), {}), self._cluster.deadline()))[wanted])
 
     def _read(self, address: Address | str, deadline: float, r: int | None = None) -> Call[Entry]:
         answer = yield from self._cluster.ask(Request("GET", f"data/{Address.path_of(address)}", {"r": r}), deadline)
@@ -173,6 +235,14 @@ class Methods:
 
 def _post(address: Address | str, operation: Operation, parameters: Document) -> Request:
     return Request("POST", f"data/{Address.path_of(address)}", parameters, body=encode_json(operation.document))
+
+
+def _with_terms(request: Request, unchanged: Entry | None, fence: int | None = None) -> Request:
+    """Adds the conditions that a key is still as it was read, and has seen no greater fencing token."""
+    headers = {"Shoal-Fence": str(fence)} if fence is not None else {}
+    if unchanged:
+        headers |= {"If-None-Match": "*"} if unchanged.version is None else {"If-Match": f'"{unchanged.version}"'}
+    return replace(request, headers={**request.headers, **headers})
 
 
 def _put(address: Address | str, value: Any, seen: Entry, content_type: str, parameters: Document) -> Request:

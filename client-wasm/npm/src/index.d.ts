@@ -91,6 +91,13 @@ export interface Shoal extends Observable<Status>, AsyncDisposable {
    * version is open.
    */
   keyspace<K extends Keyspace | Collection = Keyspace>(name: string, options?: { signal?: AbortSignal }): Promise<K>;
+  /**
+   * Returns a key of a consistent keyspace: `'core/names/ada'`, or `['core', 'names', name]` if a part comes from a user.
+   * Its calls need a connection, and fail with `offline` without one. Nothing of it is kept in this browser.
+   */
+  versioned<T = unknown>(address: string | readonly string[]): Versioned<T>;
+  /** Acquires a lock in a consistent keyspace, and renews its lease in the background. It needs a connection. */
+  lock(address: string | readonly string[], options?: LockOptions): Promise<Lease>;
   /** Resolves when no write waits for a node. */
   synced(options?: { signal?: AbortSignal }): Promise<void>;
   /** Asks the browser not to delete the stored data. Call it after a click. */
@@ -105,6 +112,55 @@ export interface Shoal extends Observable<Status>, AsyncDisposable {
    * Everything that this tab waits for fails with `closed`, and every `for await` ends.
    */
   close(): void;
+}
+
+/**
+ * A linearizable key with one JSON value. A write whose condition does not hold fails with `exists`, `changed`, `absent`,
+ * `too_little`, `too_much`, `not_a_number` or `fenced`. A write is repeated for 10 seconds, and counts once. After `unknown`,
+ * read the key to see whether it was made.
+ */
+export interface Versioned<T = unknown> {
+  /** Reads the newest value. `version` is `null` if the key is absent; `fence` is the token of a lock that is held. */
+  read(): Promise<{ value: T | undefined; version: number | null; fence: number | null }>;
+  /** Writes the value if the key is absent, and returns its version. */
+  create(value: T): Promise<number>;
+  /** Writes the value if the key still has the version that `read` returned, and returns the new one. */
+  replace(version: number | null, value: T): Promise<number>;
+  /** Writes the value without a condition, and returns its version. */
+  put(value: T): Promise<number>;
+  /** Deletes the value; with a version, only if the key still has it. */
+  delete(version?: number): Promise<void>;
+  /** Replaces the value by the result of `change`, which is called again if another write comes in between. */
+  update(change: (value: T | undefined) => T | Promise<T>): Promise<T>;
+  /** Adds to a whole number unless that leads beyond a bound, and returns the result. An absent key counts as 0. */
+  add(by: number, bounds?: { least?: number; most?: number }): Promise<number>;
+  /** Takes the next `count` numbers of a sequence that begins with 1, and returns the first one. */
+  next(count?: number): Promise<number>;
+  /** Returns the key with writes that carry a fencing token. It refuses them once it was written with a greater one. */
+  fenced(fence: number): Versioned<T>;
+}
+
+export interface LockOptions {
+  /** Length of the lease, from 0.1 to 86,400; by default 10. Browsers may run the timers of a hidden tab only once a minute. */
+  seconds?: number;
+  /** The JSON value that readers of the key see while the lock is held. */
+  holder?: unknown;
+  /** With `false`, a lock that is taken gives the error `held`. By default the call waits, also for a connection. */
+  wait?: boolean;
+  /** Ends the waiting. */
+  signal?: AbortSignal;
+}
+
+/** A lock that is held. A tab can stand still at any time, so pass `fence` with everything that the lock protects. */
+export interface Lease extends AsyncDisposable {
+  /** The fencing token. It is greater than that of every earlier holder. */
+  readonly fence: number;
+  /** Whether this client can still be sure that it holds the lock. */
+  readonly isHeld: boolean;
+  /** Aborted when the lease is lost or released, or the client is closed. */
+  readonly signal: AbortSignal;
+  /** Releases the lock. Fails with `not_held` if the lease had ended. */
+  release(): Promise<void>;
 }
 
 export interface Outbox {
@@ -259,4 +315,6 @@ export class ShoalError extends Error {
   readonly code: string;
   /** Whether the same call may succeed later. */
   readonly retryable: boolean;
+  /** For versioned keys and locks: the node's answer, with the key's `version`, `value` or `fence`. */
+  readonly problem?: { readonly version?: number; readonly value?: number; readonly fence?: number };
 }

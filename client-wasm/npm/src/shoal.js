@@ -7,7 +7,9 @@
 import { Engine } from './engine.js';
 import { ShoalError } from './errors.js';
 import { Collection } from './collection.js';
+import { Nodes, Versioned, acquire } from './consistent.js';
 import { Leader } from './leader.js';
+import { addresses } from './link.js';
 import { Mirror } from './mirror.js';
 import { Observable, closed } from './observable.js';
 import { openStore } from './store.js';
@@ -32,6 +34,8 @@ export class Shoal extends Observable {
   #options;
   // The reason why this tab must not lead or read the store: a newer version of the page has changed it.
   #outdated;
+  #nodes;
+  #closed = new AbortController();
   outbox;
 
   constructor(name, options, cluster) {
@@ -39,6 +43,10 @@ export class Shoal extends Observable {
     this.#name = name;
     this.#options = options;
     this.#cluster = cluster;
+    this.#nodes = new Nodes([...options.urls, ...addresses(cluster)], options.token, () => {
+      if (this.isOver) throw closed();
+      if (this.#status.state === 'offline') throw new ShoalError('offline', 'consistent keys and locks need a connection');
+    });
     this.outbox = { rejected: [], discard: (id) => this.#tabs.say({ type: 'discard', entry: Number(id) }) };
   }
 
@@ -96,6 +104,14 @@ export class Shoal extends Observable {
     return layout === 'key' ? collection('') : { name, collection };
   }
 
+  versioned(address) {
+    return new Versioned(this.#nodes, address);
+  }
+
+  lock(address, options) {
+    return acquire(this.versioned(address), options, this.#closed.signal);
+  }
+
   // Resolves when no write waits for a node.
   synced({ signal } = {}) {
     return this.until(() => this.#status.pending === 0 && this.#status.state === 'online', signal);
@@ -121,6 +137,7 @@ export class Shoal extends Observable {
   // Closes the client. Everything that waits for it fails with `closed`.
   close() {
     this.#tabs.close();
+    this.#closed.abort();
     this.#tell({ state: 'closed' });
     this.end();
     this.#mirror.end();

@@ -46,6 +46,8 @@ export async function example(): Promise<number> {
   }
   const notes: readonly Note[] = useShoal(note, () => note.siblings);
   console.log(anything, notes.length, useShoal(note)?.title, shoal.outbox.rejected[0]?.value);
+  const lease = await shoal.lock('core/locks/a', { seconds: 30 });
+  await shoal.versioned<string[]>('core/lists/a').fenced(lease.fence).update((items = []) => [...items, 'a']);
   await shoal.logout({ force: true });
   return rows.length;
 }

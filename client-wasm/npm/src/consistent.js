@@ -1,0 +1,214 @@
+// The keys and locks of consistent keyspaces. They are not part of the replica: each call asks the nodes, by the JSON API.
+//
+// Invariants: all attempts of a write have one ticket, so it counts once. A holder counts its lease from before it asked for it.
+// Source: docs/consistent.md, docs/formats/http.md#consistent-keyspaces. Types and their documentation: index.d.ts.
+
+import { ShoalError } from './errors.js';
+
+const CALL_MS = 10_000;
+const ATTEMPT_MS = 3000;
+const PAUSE_MS = 100;
+const LOOK_EVERY_MS_MAX = 1000;
+const CHANGED = ['changed', 'exists', 'absent'];
+// The refusals that hold for all attempts of a write.
+const UNMET = [...CHANGED, 'too_little', 'too_much', 'not_a_number', 'held', 'not_held', 'fenced'];
+
+export class Nodes {
+  #urls;
+  #token;
+  #check;
+  #node = 0;
+  #lanes = [];
+  #stamp = 0;
+
+  // `check` throws if no call may begin now.
+  constructor(urls, token, check) {
+    this.#urls = urls;
+    this.#token = token;
+    this.#check = check;
+  }
+
+  async write(operation) {
+    const lane = this.#lanes.pop() ?? crypto.getRandomValues(new BigUint64Array(1))[0].toString(16);
+    this.#stamp = Math.max(this.#stamp + 1, Date.now() * 1000);
+    try {
+      return await this.ask({ ...operation, ticket: `${lane}:${this.#stamp}` });
+    } finally {
+      this.#lanes.push(lane);
+    }
+  }
+
+  // Sends an operation to one node after the other, until there is a verdict.
+  async ask(operation) {
+    this.#check();
+    const deadline = performance.now() + CALL_MS;
+    let mayBeStored = false;
+    for (let failures = 1; ; failures++) {
+      const answer = await this.#send(operation);
+      if (!answer.code || answer.code === 'not_found') return answer;
+
+      const error = Object.assign(new ShoalError(answer.code, answer.detail), { problem: answer });
+      if (UNMET.includes(error.code)) throw error;
+      mayBeStored ||= !operation.get && ['unknown', 'offline'].includes(error.code);
+      const isRestamped = answer.ticket && !mayBeStored;
+      if (!(error.retryable || isRestamped) || performance.now() > deadline) {
+        throw mayBeStored ? new ShoalError('unknown', error.message) : error;
+      }
+
+      if (isRestamped) operation.ticket = answer.ticket;
+      this.#node++;
+      if (failures >= this.#urls.length) await sleep(answer.retry_after_ms ?? PAUSE_MS);
+    }
+  }
+
+  // The address is in the body, because a URL cannot have the parts `.` and `..`.
+  async #send(operation) {
+    const token = typeof this.#token === 'function' ? await this.#token() : this.#token;
+    const url = new URL(`/v1/batch?timeout_ms=${ATTEMPT_MS * 0.9}`, this.#urls[this.#node % this.#urls.length]);
+    const headers = token ? { authorization: `Bearer ${token}` } : {};
+    const request = { method: 'POST', headers, body: JSON.stringify([operation]), signal: AbortSignal.timeout(ATTEMPT_MS) };
+    try {
+      const response = await fetch(url, request);
+      const answer = await response.json();
+      if (response.ok ? answer[0] : answer.code) return response.ok ? answer[0] : answer;
+    } catch {
+      // The answer is lost, or does not come from a node.
+    }
+    return { code: 'offline', detail: `no answer from ${url.origin}` };
+  }
+}
+
+export class Versioned {
+  #nodes;
+  #terms;
+
+  constructor(nodes, address, fence) {
+    const parts = typeof address === 'string' ? address.split('/') : address;
+    this.address = parts;
+    this.#nodes = nodes;
+    this.#terms = { at: parts.map((part) => encodeURIComponent(part).replaceAll('.', '%2E')).join('/'), fence };
+  }
+
+  fenced = (fence) => new Versioned(this.#nodes, this.address, fence);
+  create = (value) => this.#put(value, { if_absent: true });
+  replace = (version, value) => this.#put(value, { if_version: version ?? undefined, if_absent: version == null || undefined });
+  put = (value) => this.#put(value);
+  delete = async (version) => void (await this.apply({ delete: true, if_version: version }));
+  add = async (by, { least, most } = {}) => (await this.apply({ add: by, least, most })).value;
+  next = async (count = 1) => (await this.apply({ next: count })).value;
+  apply = (operation) => this.#nodes.write({ ...this.#terms, ...operation });
+
+  async read() {
+    const answer = await this.#nodes.ask({ at: this.#terms.at, get: true });
+    if (answer.code) return { value: undefined, version: null, fence: null };
+    const { values, version, lease } = answer.record ?? answer;
+    if (!version) throw new ShoalError('bad_request', `keyspace \`${this.address[0]}\` is not consistent`);
+    const value = 'json' in values[0] ? values[0].json : Uint8Array.from(atob(values[0].base64), (byte) => byte.charCodeAt(0));
+    return { value, version, fence: lease?.fence ?? null };
+  }
+
+  async update(change) {
+    const deadline = performance.now() + CALL_MS;
+    for (let failures = 1; ; failures++) {
+      const { value, version } = await this.read();
+      const changed = await change(value);
+      try {
+        await this.replace(version, changed);
+        return changed;
+      } catch (error) {
+        if (!CHANGED.includes(error.code) || performance.now() > deadline) throw error;
+      }
+      await sleep(Math.random() * Math.min(2 ** failures, PAUSE_MS));
+    }
+  }
+
+  async #put(value, condition) {
+    if (value === undefined || ArrayBuffer.isView(value)) throw new ShoalError('value', 'a versioned key takes JSON values');
+    return (await this.apply({ put: value, ...condition })).version;
+  }
+}
+
+// Waits for a lock, and returns its lease. `closed` ends the renewals.
+export async function acquire(key, { seconds = 10, holder = null, wait = true, signal } = {}, closed) {
+  for (;;) {
+    signal?.throwIfAborted();
+    try {
+      let askedAt = performance.now();
+      const { fence } = await key.apply({ acquire: holder, for_s: seconds });
+      // A slow answer has used up much of the lease.
+      if (performance.now() - askedAt > seconds * 500) {
+        askedAt = performance.now();
+        await key.apply({ renew: fence });
+      }
+      return new Lease(key, fence, seconds * 1000, askedAt, closed);
+    } catch (error) {
+      if (!wait || !(error.retryable || ['held', 'not_held'].includes(error.code))) throw error;
+    }
+    // A read costs the nodes less than a refused write.
+    do await sleep(Math.min(seconds * 100, LOOK_EVERY_MS_MAX) * (0.5 + Math.random()));
+    while (!signal?.aborted && (await key.read().then(({ fence }) => fence, () => null)));
+  }
+}
+
+class Lease {
+  #key;
+  #length;
+  // When the last successful request began. The monotonic clock may stand still while a device sleeps, so both clocks count.
+  #asked;
+  #lost = new AbortController();
+  signal = this.#lost.signal;
+
+  constructor(key, fence, length, askedAt, closed) {
+    this.fence = fence;
+    this.#key = key;
+    this.#length = length;
+    this.#asked = [askedAt, Date.now() - (performance.now() - askedAt)];
+    closed.addEventListener('abort', () => this.#lose(), { signal: this.signal });
+    this.#renew();
+    this.#expire();
+  }
+
+  get isHeld() {
+    return !this.signal.aborted && this.#left() > 0;
+  }
+
+  async release() {
+    this.#lose();
+    await this.#key.apply({ release: this.fence });
+  }
+
+  [Symbol.asyncDispose ?? Symbol.for('asyncDispose')]() {
+    return this.release();
+  }
+
+  #left = () => this.#length - Math.max(performance.now() - this.#asked[0], Date.now() - this.#asked[1]);
+  #lose = () => this.#lost.abort(new ShoalError('not_held', 'the lease has ended'));
+
+  async #renew() {
+    while (this.isHeld) {
+      await sleep(this.#left() - (this.#length * 2) / 3, this.signal);
+      const asked = [performance.now(), Date.now()];
+      try {
+        if (this.isHeld) await this.#key.apply({ renew: this.fence });
+        if (this.isHeld) this.#asked = asked;
+      } catch (error) {
+        if (!error.retryable) return this.#lose();
+        await sleep(PAUSE_MS, this.signal);
+      }
+    }
+  }
+
+  async #expire() {
+    while (this.isHeld) await sleep(this.#left(), this.signal);
+    this.#lose();
+  }
+}
+
+// Resolves after a time, or when `signal` is aborted.
+function sleep(ms, signal) {
+  return new Promise((resolve) => {
+    const end = () => (clearTimeout(timer), signal?.removeEventListener('abort', end), resolve());
+    const timer = setTimeout(end, Math.max(ms, 0));
+    signal?.addEventListener('abort', end);
+  });
+}

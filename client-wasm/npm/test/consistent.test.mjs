@@ -1,0 +1,71 @@
+// Versioned keys and locks, against real nodes.
+
+import assert from 'node:assert/strict';
+import { once } from 'node:events';
+import { after, test } from 'node:test';
+import { connect } from 'shoal-client';
+import { Cluster } from './cluster.mjs';
+
+const cluster = await Cluster.start();
+const shoal = await connect({ nodes: cluster.url(0) });
+after(() => (shoal.close(), cluster.stop()));
+
+test('a key is created once, and replaced only by its version', async () => {
+  const key = shoal.versioned(['core', 'names', '../ada']);
+  assert.deepEqual(await key.read(), { value: undefined, version: null, fence: null });
+  const first = await key.create({ user: 1 });
+  await assert.rejects(key.create({ user: 2 }), { code: 'exists' });
+
+  const second = await key.replace(first, null);
+  await assert.rejects(key.delete(first), (error) => error.code === 'changed' && error.problem.version === second);
+  assert.deepEqual(await key.read(), { value: null, version: second, fence: null });
+  await key.delete(second);
+  assert.ok((await key.create(3)) > second);
+  await assert.rejects(shoal.versioned('app/names/ada').create(1), /consistent keyspace/);
+});
+
+test('concurrent updates and additions all count, also if answers are lost', async (t) => {
+  const real = globalThis.fetch;
+  let count = 0;
+  t.mock.method(globalThis, 'fetch', async (...request) => {
+    const answer = await real(...request);
+    if (++count % 4 === 0) throw new TypeError('lost');
+    return answer;
+  });
+
+  const [list, stock] = [shoal.versioned('core/lists/a'), shoal.versioned('core/stock/a')];
+  await Promise.all([1, 2, 3].map((item) => list.update((items = []) => [...items, item].sort())));
+  assert.deepEqual((await list.read()).value, [1, 2, 3]);
+
+  await stock.add(12);
+  const sales = await Promise.allSettled([1, 2, 3, 4, 5, 6].map(() => stock.add(-3, { least: 0 })));
+  assert.deepEqual(sales.map(({ value, reason }) => value ?? reason.code).sort(), [0, 3, 6, 9, 'too_little', 'too_little']);
+  assert.deepEqual([await stock.next(10), await stock.next()], [1, 11]);
+});
+
+test('a lock has one holder, and its token fences the earlier one', async () => {
+  const first = await shoal.lock('core/locks/a', { seconds: 600, holder: 'first' });
+  await assert.rejects(shoal.lock('core/locks/a', { wait: false }), { code: 'held' });
+  assert.equal(await cluster.run(['get', 'core/locks/a']), '"first"');
+
+  const waiting = shoal.lock('core/locks/a', { seconds: 600 });
+  await first.release();
+  const second = await waiting;
+  assert.deepEqual([first.isHeld, second.isHeld], [false, true]);
+
+  const report = shoal.versioned('core/reports/a');
+  await report.fenced(second.fence).put(2);
+  await assert.rejects(report.fenced(first.fence).put(1), { code: 'fenced' });
+  await second.release();
+});
+
+test('a lease is renewed, and its signal tells when it is lost', async () => {
+  const lease = await shoal.lock('core/locks/b', { seconds: 3 });
+  const key = shoal.versioned('core/locks/b');
+  while ((await key.read()).version === lease.fence);
+
+  const lost = lease.signal.aborted || once(lease.signal, 'abort');
+  await key.delete();
+  await lost;
+  await assert.rejects(lease.release(), { code: 'not_held' });
+});
