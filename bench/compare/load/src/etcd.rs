@@ -1,4 +1,4 @@
-//! A client for the two calls of etcd that the benchmark needs: gRPC over HTTP/2, written by hand.
+//! A client for the three calls of etcd that the benchmark needs: gRPC over HTTP/2, written by hand.
 //!
 //! Shape: a call is a POST request. Its body is one message (flag byte, length, protobuf), and the trailers of
 //! the answer contain the status.
@@ -46,8 +46,62 @@ struct RangeResponse {
 
 #[derive(Clone, PartialEq, Message)]
 struct KeyValue {
+    #[prost(int64, tag = "3")]
+    mod_revision: i64,
     #[prost(bytes = "vec", tag = "5")]
     value: Vec<u8>,
+}
+
+/// A put if the key has a revision, and otherwise a read.
+#[derive(Clone, PartialEq, Message)]
+struct TxnRequest {
+    #[prost(message, tag = "1")]
+    compare: Option<Compare>,
+    #[prost(message, tag = "2")]
+    success: Option<RequestOp>,
+    #[prost(message, tag = "3")]
+    failure: Option<RequestOp>,
+}
+
+/// Without the field `result`, so it asks for equality.
+#[derive(Clone, PartialEq, Message)]
+struct Compare {
+    #[prost(int32, tag = "2")]
+    target: i32,
+    #[prost(bytes = "vec", tag = "3")]
+    key: Vec<u8>,
+    #[prost(int64, optional, tag = "6")]
+    mod_revision: Option<i64>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct RequestOp {
+    #[prost(message, tag = "1")]
+    range: Option<RangeRequest>,
+    #[prost(message, tag = "2")]
+    put: Option<PutRequest>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct TxnResponse {
+    #[prost(message, tag = "1")]
+    header: Option<ResponseHeader>,
+    #[prost(bool, tag = "2")]
+    succeeded: bool,
+    #[prost(message, tag = "3")]
+    response: Option<ResponseOp>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ResponseHeader {
+    #[prost(int64, tag = "3")]
+    revision: i64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ResponseOp {
+    #[prost(message, tag = "1")]
+    range: Option<RangeResponse>,
 }
 
 impl Member {
@@ -72,6 +126,27 @@ impl Member {
     pub async fn value(&mut self, key: Vec<u8>) -> Outcome<Vec<u8>> {
         let found = self.call::<RangeResponse>("Range", &RangeRequest { key }).await?;
         Ok(found.pairs.into_iter().next().ok_or("no such key")?.value)
+    }
+
+    /// Writes a value if the key has `revision`. Returns whether it had, and the key's revision afterwards.
+    pub async fn replace(&mut self, key: Vec<u8>, revision: i64, value: Vec<u8>) -> Outcome<(bool, i64)> {
+        let request = TxnRequest {
+            compare: Some(Compare { target: TARGET_MOD_REVISION, key: key.clone(), mod_revision: Some(revision) }),
+            success: Some(RequestOp { range: None, put: Some(PutRequest { key: key.clone(), value }) }),
+            failure: Some(RequestOp { range: Some(RangeRequest { key }), put: None }),
+        };
+        let answer = self.call::<TxnResponse>("Txn", &request).await?;
+        if answer.succeeded {
+            return Ok((true, answer.header.ok_or("an answer without a header")?.revision));
+        }
+        let found = answer.response.and_then(|response| response.range?.pairs.pop());
+        Ok((false, found.map_or(0, |pair| pair.mod_revision)))
+    }
+
+    /// Returns the revision of a key's last write.
+    pub async fn revision(&mut self, key: Vec<u8>) -> Outcome<i64> {
+        let found = self.call::<RangeResponse>("Range", &RangeRequest { key }).await?;
+        Ok(found.pairs.first().map_or(0, |pair| pair.mod_revision))
     }
 
     async fn call<A: Message + Default>(&mut self, name: &str, question: &impl Message) -> Outcome<A> {
@@ -120,3 +195,4 @@ fn check(trailers: &HeaderMap) -> Outcome<()> {
 }
 
 const PREFIX_BYTES: usize = 5;
+const TARGET_MOD_REVISION: i32 = 2;

@@ -1,6 +1,6 @@
 //! `compare-load`: puts and gets on etcd and Redis in a closed loop, as `shoal bench` does them on Shoal.
 //!
-//! Shape: every key is written once, which is not measured. Then there is a phase of puts and a phase of gets.
+//! Shape: every key is written once, which is not measured. Then there is a phase for each operation.
 //! Each client sends its next request when the last one was answered. Each phase prints a line of JSON with the
 //! fields of `shoal bench`.
 //! Units: latencies in us. CPU time (us) and bytes written to disks are sums of the given processes, per
@@ -48,6 +48,9 @@ struct Options {
     /// Do not write the keys first, because an earlier run has done so.
     #[arg(long)]
     filled: bool,
+    /// The operations, each with a phase of its own.
+    #[arg(long = "mix", value_enum, default_values = ["put", "get"])]
+    kinds: Vec<Kind>,
     /// Duration of a phase.
     #[arg(long, default_value_t = 5.0)]
     seconds: f64,
@@ -73,10 +76,22 @@ enum Connection {
 }
 
 /// The operations.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
 enum Kind {
     Put,
     Get,
+    /// A put by revision, each client to keys of its own. Only for etcd.
+    Replace,
+    /// A put by revision to any key, repeated until it succeeds. This is how a client of etcd adds to a number.
+    Add,
+}
+
+/// One client of a phase.
+struct Client {
+    number: u32,
+    connection: Connection,
+    /// The last revision of each key that it knows.
+    revisions: Vec<i64>,
 }
 
 /// The results of one client.
@@ -105,7 +120,7 @@ async fn run(options: Options) -> Outcome<()> {
     if !options.filled {
         write_all(&connections, &options).await?;
     }
-    for kind in [Kind::Put, Kind::Get] {
+    for &kind in &options.kinds {
         phase(kind, &connections, &options).await?;
     }
     Ok(())
@@ -130,13 +145,21 @@ async fn write_all(connections: &[Connection], options: &Options) -> Outcome<()>
 }
 
 async fn phase(kind: Kind, connections: &[Connection], options: &Options) -> Outcome<()> {
+    let mut revisions = vec![0; options.keys as usize];
+    if let (Kind::Replace, Connection::Etcd(member)) = (kind, &mut connections[0].clone()) {
+        for (n, revision) in (0..).zip(&mut revisions) {
+            *revision = member.revision(key(n)).await?;
+        }
+    }
+
     let mut clients = JoinSet::new();
     let before = Usage::now(&options.pids)?;
     let start = Instant::now();
     let end = start + Duration::from_secs_f64(options.seconds);
     for client in 0..options.clients {
-        let (connection, options) = (connections[client as usize].clone(), options.clone());
-        clients.spawn_local(async move { closed_loop(kind, connection, &options, end, client).await });
+        let client = Client { number: client, connection: connections[client as usize].clone(), revisions: revisions.clone() };
+        let options = options.clone();
+        clients.spawn_local(async move { closed_loop(kind, client, &options, end).await });
     }
     let mut latency = Histogram::<u64>::new_with_bounds(1, LATENCY_MICROS_MAX, 3)?;
     let errors = Cell::new(0);
@@ -150,13 +173,14 @@ async fn phase(kind: Kind, connections: &[Connection], options: &Options) -> Out
     let count = latency.len();
     let per_operation = |amount: u64| amount as f64 / count.max(1) as f64;
     println!(
-        r#"{{"op":"{}","clients":{},"count":{count},"errors":{},"ops_per_s":{:.1},"latency_us":{{"p50":{},"p99":{}}},"client_cpu_us_per_op":{:.2},"nodes_cpu_us_per_op":{:.2},"nodes_written_bytes_per_op":{:.1}}}"#,
+        r#"{{"op":"{}","clients":{},"count":{count},"errors":{},"ops_per_s":{:.1},"latency_us":{{"p50":{},"p99":{},"max":{}}},"client_cpu_us_per_op":{:.2},"nodes_cpu_us_per_op":{:.2},"nodes_written_bytes_per_op":{:.1}}}"#,
         kind.name(),
         options.clients,
         errors.get(),
         count as f64 / time.as_secs_f64(),
         latency.value_at_quantile(0.5),
         latency.value_at_quantile(0.99),
+        latency.max(),
         per_operation(used.client_ns) / 1e3,
         per_operation(used.servers_ns) / 1e3,
         per_operation(used.written),
@@ -164,13 +188,18 @@ async fn phase(kind: Kind, connections: &[Connection], options: &Options) -> Out
     Ok(())
 }
 
-async fn closed_loop(kind: Kind, mut connection: Connection, options: &Options, end: Instant, client: u32) -> Done {
+async fn closed_loop(kind: Kind, client: Client, options: &Options, end: Instant) -> Done {
+    let Client { number: client, mut connection, mut revisions } = client;
     let mut dice = ChaCha8Rng::seed_from_u64(options.seed << 32 | u64::from(client));
     let mut value = vec![0; options.value_bytes];
     dice.fill_bytes(&mut value);
     let mut done = Done { latencies: Vec::new(), errors: 0 };
     while Instant::now() < end {
-        let key = key(dice.next_u32() % options.keys);
+        let n = match kind {
+            Kind::Replace => (dice.next_u32() % (options.keys / options.clients).max(1) * options.clients + client) % options.keys,
+            Kind::Put | Kind::Get | Kind::Add => dice.next_u32() % options.keys,
+        };
+        let key = key(n);
         let start = Instant::now();
         let answer = match kind {
             Kind::Put => {
@@ -179,6 +208,7 @@ async fn closed_loop(kind: Kind, mut connection: Connection, options: &Options, 
                 }
                 connection.put(key, value.clone()).await
             }
+            Kind::Replace | Kind::Add => connection.replace(&key, &mut revisions[n as usize], &value).await,
             Kind::Get => connection.get(key).await.map(drop),
         };
         match answer {
@@ -197,6 +227,16 @@ impl Connection {
         }
     }
 
+    /// Writes a value by revision, again and again until no other write has come in between.
+    async fn replace(&mut self, key: &[u8], revision: &mut i64, value: &[u8]) -> Outcome<()> {
+        let Self::Etcd(member) = self else { return Err("Redis has no revisions".into()) };
+        let mut is_written = false;
+        while !is_written {
+            (is_written, *revision) = member.replace(key.to_vec(), *revision, value.to_vec()).await?;
+        }
+        Ok(())
+    }
+
     async fn get(&mut self, key: Vec<u8>) -> Outcome<Vec<u8>> {
         match self {
             Self::Etcd(member) => member.value(key).await,
@@ -210,6 +250,8 @@ impl Kind {
         match self {
             Self::Put => "put",
             Self::Get => "get",
+            Self::Replace => "replace",
+            Self::Add => "add",
         }
     }
 }
