@@ -49,7 +49,7 @@ pub enum RequestError {
         wanted: TypeTag,
     },
     /// A limit of docs/design/data-model.md#limits. Nothing changed; operations that shrink are accepted.
-    #[error("limit `{limit}` exceeded: {actual}, the maximum is {max}")]
+    #[error("limit `{limit}` exceeded: {actual}{}, the maximum is {max}{}", limit_words(.limit).0, limit_words(.limit).1)]
     Limit {
         /// Name of the limit: `value`, `siblings`, `depth`, `object`, `actors`, `ranges`, `collection`,
         /// `key`, `batch`, `scan`, `frame`, `keyspaces`, `credentials`, `credential_name`, `grants`, `ttl_max`.
@@ -311,6 +311,25 @@ impl RequestError {
 #[must_use]
 pub fn saturating_u8(count: usize) -> u8 {
     u8::try_from(count).unwrap_or(u8::MAX)
+}
+
+/// Returns the unit of a limit, and the remedy or the setting that raises it.
+fn limit_words(limit: &str) -> (&'static str, &'static str) {
+    match limit {
+        "value" => (" bytes", " (setting `value_bytes_max`)"),
+        "object" => (" bytes", " (setting `object_bytes_max`)"),
+        "depth" => (" levels of maps", " (setting `map_depth_max`)"),
+        "actors" => (" sessions", " (setting `session_actors_max`)"),
+        "siblings" => (
+            " concurrent values",
+            " (setting `siblings_max`); read the key and write with its context, which replaces them",
+        ),
+        "key" | "collection" | "frame" => (" bytes", ""),
+        "batch" => (" operations", ""),
+        "scan" => (" rows", ""),
+        "ttl_max" => (" seconds", ""),
+        _ => ("", ""),
+    }
 }
 
 #[cfg(test)]

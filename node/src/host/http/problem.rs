@@ -49,8 +49,15 @@ impl Problem {
     /// Creates the error for a write that must say what the client has seen.
     pub(in crate::host::http) fn context_required() -> Self {
         let detail = "read the key first and send its Shoal-Context (or, if that is too long for a header, the record's `context` in the \
-            body of a POST), or `Shoal-Context: none` to write without having read";
+            body of a POST), or `Shoal-Context: none` to add a value beside the current ones";
         Self::new(StatusCode::PRECONDITION_REQUIRED, "context_required", detail.into())
+    }
+
+    /// Creates the same error for a delete.
+    pub(in crate::host::http) fn context_required_to_delete() -> Self {
+        let detail = "read the key first and send its Shoal-Context to delete what you have read, or `Shoal-Context: none` to \
+            delete the current content unseen";
+        Self { detail: detail.into(), ..Self::context_required() }
     }
 
     /// Creates the error for a page that is not allowed to use this node, or for a request to a name that is not

@@ -48,7 +48,7 @@ impl SeenContext {
         }
         let removes = matches!(operation, Operation::Delete | Operation::MapRemove { .. });
         match (self, conflict, operation) {
-            (Self::Unsaid, Conflict::Siblings, _) if removes => Err(Problem::context_required()),
+            (Self::Unsaid, Conflict::Siblings, _) if removes => Err(Problem::context_required_to_delete()),
             (Self::Unsaid | Self::Nothing, Conflict::Lww, Operation::Replace { value }) => Ok(Operation::Put { value }),
             (Self::Unsaid | Self::Nothing, Conflict::Siblings, Operation::Replace { value }) => {
                 Ok(Operation::AddSibling { value })
