@@ -85,11 +85,13 @@ macro_rules! handle {
                 Self { key: self.key.with_options(change), path: self.path.clone() }
             }
 
-            async fn operate(
+            /// The future does not borrow the handle, so `join!(map.flag("a").enable(), ...)` compiles.
+            fn operate(
                 &self,
                 operation: shoal_protocol::object::Operation,
-            ) -> Result<shoal_protocol::client::Written, crate::error::Error> {
-                self.key.operate(crate::nested::wrap(&self.path, operation)).await
+            ) -> impl Future<Output = Result<shoal_protocol::client::Written, crate::error::Error>> + use<> {
+                let (key, operation) = (self.key.clone(), crate::nested::wrap(&self.path, operation));
+                async move { key.operate(operation).await }
             }
         }
     )+ };

@@ -42,24 +42,24 @@ impl Set {
     ///
     /// # Errors
     /// See docs/errors.md; `unknown` contains the bound operation.
-    pub async fn add(&self, element: impl IntoElement) -> Result<Written, Error> {
-        self.operate(Operation::SetAdd { element: element.into_element() }).await
+    pub fn add<T: IntoElement>(&self, element: T) -> impl Future<Output = Result<Written, Error>> + use<T> {
+        self.operate(Operation::SetAdd { element: element.into_element() })
     }
 
     /// Reads the set and removes `element`. A concurrent add survives.
     ///
     /// # Errors
     /// See docs/errors.md; `unknown` contains the bound operation.
-    pub async fn remove(&self, element: impl IntoElement) -> Result<Written, Error> {
-        self.operate(Operation::SetRemove { element: element.into_element() }).await
+    pub fn remove<T: IntoElement>(&self, element: T) -> impl Future<Output = Result<Written, Error>> + use<T> {
+        self.operate(Operation::SetRemove { element: element.into_element() })
     }
 
     /// Reads the set and removes all its elements. Concurrent adds survive.
     ///
     /// # Errors
     /// See docs/errors.md; `unknown` contains the bound operation.
-    pub async fn clear(&self) -> Result<Written, Error> {
-        self.operate(Operation::SetClear).await
+    pub fn clear(&self) -> impl Future<Output = Result<Written, Error>> + use<> {
+        self.operate(Operation::SetClear)
     }
 }
 
@@ -88,16 +88,16 @@ impl Map {
     ///
     /// # Errors
     /// See docs/errors.md; `unknown` contains the bound operation.
-    pub async fn remove(&self, field: impl Into<String>) -> Result<Written, Error> {
-        self.operate(Operation::MapRemove { field: field.into() }).await
+    pub fn remove<T: Into<String>>(&self, field: T) -> impl Future<Output = Result<Written, Error>> + use<T> {
+        self.operate(Operation::MapRemove { field: field.into() })
     }
 
     /// Reads the map and removes its whole content.
     ///
     /// # Errors
     /// See docs/errors.md; `unknown` contains the bound operation.
-    pub async fn delete(&self) -> Result<Written, Error> {
-        self.operate(Operation::Delete).await
+    pub fn delete(&self) -> impl Future<Output = Result<Written, Error>> + use<> {
+        self.operate(Operation::Delete)
     }
 
     /// Returns a field as a register.

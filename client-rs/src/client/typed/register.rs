@@ -32,36 +32,39 @@ impl Register {
     /// `bad_request` in a `siblings` keyspace, where a write must say which values it replaces: use `read`
     /// and `replace`, `update`, or `add_sibling`. For others see docs/errors.md; `unknown` contains the bound
     /// operation.
-    pub async fn put<T: Serialize + ?Sized>(&self, value: &T) -> Result<Written, Error> {
-        self.put_value(value::json(value)?).await
+    pub fn put<T: Serialize + ?Sized>(&self, value: &T) -> impl Future<Output = Result<Written, Error>> + use<T> {
+        let put = value::json(value).map(|value| self.put_value(value));
+        async { put?.await }
     }
 
     /// Like `put`, with a value of any content type.
     ///
     /// # Errors
     /// See `put`.
-    pub async fn put_value(&self, value: Value) -> Result<Written, Error> {
-        if self.key.info.spec.conflict == Conflict::Siblings {
-            let reason = "`put` does not read first; in a siblings keyspace use `replace`, `update` or `add_sibling`";
-            return Err(RequestError::BadRequest { reason: reason.into() }.into());
-        }
-        self.operate(Operation::Put { value }).await
+    pub fn put_value(&self, value: Value) -> impl Future<Output = Result<Written, Error>> + use<> {
+        let put = (self.key.info.spec.conflict != Conflict::Siblings).then(|| self.operate(Operation::Put { value }));
+        let reason = "`put` does not read first; in a siblings keyspace use `replace`, `update` or `add_sibling`";
+        async move { put.ok_or_else(|| RequestError::BadRequest { reason: reason.into() })?.await }
     }
 
     /// Adds `value` as JSON, and keeps the existing values.
     ///
     /// # Errors
     /// See docs/errors.md; `unknown` contains the bound operation.
-    pub async fn add_sibling<T: Serialize + ?Sized>(&self, value: &T) -> Result<Written, Error> {
-        self.add_sibling_value(value::json(value)?).await
+    pub fn add_sibling<T: Serialize + ?Sized>(
+        &self,
+        value: &T,
+    ) -> impl Future<Output = Result<Written, Error>> + use<T> {
+        let add = value::json(value).map(|value| self.add_sibling_value(value));
+        async { add?.await }
     }
 
     /// Like `add_sibling`, with a value of any content type.
     ///
     /// # Errors
     /// See `add_sibling`.
-    pub async fn add_sibling_value(&self, value: Value) -> Result<Written, Error> {
-        self.operate(Operation::AddSibling { value }).await
+    pub fn add_sibling_value(&self, value: Value) -> impl Future<Output = Result<Written, Error>> + use<> {
+        self.operate(Operation::AddSibling { value })
     }
 
     /// Reads all values, passes them to `merge` (an empty list if the register is absent), and replaces
@@ -83,7 +86,7 @@ impl Register {
     ///
     /// # Errors
     /// See docs/errors.md; `unknown` contains the bound operation.
-    pub async fn delete(&self) -> Result<Written, Error> {
-        self.operate(Operation::Delete).await
+    pub fn delete(&self) -> impl Future<Output = Result<Written, Error>> + use<> {
+        self.operate(Operation::Delete)
     }
 }

@@ -30,16 +30,16 @@ impl Counter {
     ///
     /// # Errors
     /// See docs/errors.md; `unknown` contains the bound operation.
-    pub async fn add(&self, by: i64) -> Result<Written, Error> {
-        self.operate(Operation::CounterAdd { by }).await
+    pub fn add(&self, by: i64) -> impl Future<Output = Result<Written, Error>> + use<> {
+        self.operate(Operation::CounterAdd { by })
     }
 
     /// Reads the counter and subtracts its value. Concurrent additions survive.
     ///
     /// # Errors
     /// See docs/errors.md; `unknown` contains the bound operation.
-    pub async fn reset(&self) -> Result<Written, Error> {
-        self.operate(Operation::CounterReset).await
+    pub fn reset(&self) -> impl Future<Output = Result<Written, Error>> + use<> {
+        self.operate(Operation::CounterReset)
     }
 }
 
@@ -63,15 +63,15 @@ impl Flag {
     ///
     /// # Errors
     /// See docs/errors.md; `unknown` contains the bound operation.
-    pub async fn enable(&self) -> Result<Written, Error> {
-        self.operate(Operation::Enable).await
+    pub fn enable(&self) -> impl Future<Output = Result<Written, Error>> + use<> {
+        self.operate(Operation::Enable)
     }
 
     /// Reads the flag and disables it. A concurrent enable wins.
     ///
     /// # Errors
     /// See docs/errors.md; `unknown` contains the bound operation.
-    pub async fn disable(&self) -> Result<Written, Error> {
-        self.operate(Operation::Disable).await
+    pub fn disable(&self) -> impl Future<Output = Result<Written, Error>> + use<> {
+        self.operate(Operation::Disable)
     }
 }
