@@ -9,6 +9,7 @@
 mod admin;
 mod batch;
 mod builder;
+mod collections;
 mod engine;
 mod entry;
 mod key;
@@ -31,6 +32,7 @@ use shoal_protocol::time::WallTime;
 
 pub use batch::{Batch, BatchAnswer};
 pub use builder::Builder;
+pub use collections::CollectionList;
 pub use entry::{Entry, Snapshot};
 pub use key::Key;
 pub use keyspace::{Collection, Keyspace};

@@ -14,12 +14,13 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Modules: session, retry, watching, nested, value, url, error (no I/O); transport (connections), quic (the
+//! Modules: session, retry, watching, listing, nested, value, url, error (no I/O); transport (connections), quic (the
 //! only transport), client (the handles). Invariant: `cargo check --no-default-features` builds for wasm32.
 
 #![warn(missing_docs)]
 
 pub mod error;
+pub mod listing;
 pub mod nested;
 pub mod retry;
 pub mod session;
@@ -50,9 +51,12 @@ pub use shoal_protocol::object::{Conflict, ContentType, Element, Operation, Valu
 pub use client::signing;
 #[cfg(feature = "quic")]
 pub use client::{
-    Batch, BatchAnswer, Builder, Client, Collection, Count, Counter, Cursor, Entry, Flag, Key, Keyspace, Map, Page,
-    Register, Row, Rows, Scan, Set, Snapshot, Watch, WatchCursor, WatchFrom,
+    Batch, BatchAnswer, Builder, Client, Collection, CollectionList, Count, Counter, Cursor, Entry, Flag, Key,
+    Keyspace, Map, Page, Register, Row, Rows, Scan, Set, Snapshot, Watch, WatchCursor, WatchFrom,
 };
 pub use error::Error;
+/// Gives `Rows` and `Watch` their method `next`.
+pub use futures_util::StreamExt;
+pub use listing::CollectionSize;
 pub use session::{BoundOperation, StoredSession};
 pub use watching::WatchEvent;

@@ -6,6 +6,8 @@
 //! `Restarted`, all content, `CaughtUp`.
 //! Invariant: the watch may skip intermediate states of a key, but never the last one. Source: docs/decisions/0022.
 
+pub mod keyspace;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use shoal_protocol::address::Place;
@@ -73,8 +75,10 @@ impl Watching {
     pub fn request(&self) -> DataRequest {
         let place = self.place.clone();
         match &self.stage {
-            Stage::Beginning { .. } => DataRequest::Watch(Watch { place, cursor: None }),
-            Stage::Following { cursor } => DataRequest::Watch(Watch { place, cursor: Some(cursor.clone()) }),
+            Stage::Beginning { .. } => DataRequest::Watch(Watch { place, cursor: None, partition: None }),
+            Stage::Following { cursor } => {
+                DataRequest::Watch(Watch { place, cursor: Some(cursor.clone()), partition: None })
+            }
             Stage::Listing { .. } if !place.key.is_empty() => DataRequest::Get(Get { place, r: None, min_ctx: None }),
             Stage::Listing { page, .. } => DataRequest::Scan(Scan {
                 keyspace: place.keyspace,

@@ -259,7 +259,7 @@ impl Sandbox {
     }
 
     /// Returns the changes after a watch's cursor; `None` if there are none yet.
-    fn changes(&self, Watch { place, cursor }: &Watch) -> Option<Changes> {
+    fn changes(&self, Watch { place, cursor, .. }: &Watch) -> Option<Changes> {
         let here = Some(Bytes::copy_from_slice(&(self.feed.len() as u64).to_be_bytes()));
         let Some(cursor) = cursor else { return Some(Changes { rows: Vec::new(), cursor: here, horizon: Day::NONE }) };
         let from = cursor[..].try_into().map(u64::from_be_bytes).ok().and_then(|from| usize::try_from(from).ok());

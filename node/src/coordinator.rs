@@ -405,7 +405,7 @@ impl<T: Copy> Coordinator<T> {
         let (now, principal) = (around.now.instant, Some(entry.held.account().id()));
         for (Ask { to, ask, deadline, request, horizon, .. }, is_awaited) in questions.drain(..) {
             if is_awaited {
-                let waits_for_changes = matches!(request, ReplicaRequest::Watch(WatchAsk::Changes { .. }));
+                let waits_for_changes = matches!(&request, ReplicaRequest::Watch(ask) if ask.waits_for_changes());
                 self.asks.insert(ask, OpenAsk { op: id, to, at: now, horizon, waits_for_changes });
                 entry.asked = Some((entry.asked.map_or(ask, |(first, _)| first), ask));
             }

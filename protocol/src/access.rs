@@ -69,6 +69,12 @@ impl Grant {
         Self { right, keyspace: None, collection: None }
     }
 
+    /// Returns the keyspace; `None` stands for all keyspaces.
+    #[must_use]
+    pub const fn keyspace(&self) -> Option<&KeyspaceName> {
+        self.keyspace.as_ref()
+    }
+
     /// Returns whether this grant allows everything that `other` allows.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {

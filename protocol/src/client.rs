@@ -170,6 +170,15 @@ pub struct Scan {
     pub r: Option<u8>,
 }
 
+impl Scan {
+    /// Returns the cursor with which a scan of a partition continues at the first key of this collection, or of the next
+    /// one that exists.
+    #[must_use]
+    pub fn cursor_before(collection: &Bytes) -> Bytes {
+        crate::codec::encode(&(collection, Bytes::new())).freeze()
+    }
+}
+
 /// The part of a keyspace to scan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ScanScope {

@@ -232,7 +232,7 @@ impl ReplicaRequest {
             | Self::Bind { place, .. }
             | Self::Hold { place, .. }
             | Self::Held { place, .. } => place.partition(class),
-            Self::Watch(ask) => ask.place().partition(class),
+            Self::Watch(ask) => ask.partition(class),
             Self::Scan(scan) => scan.partition,
         }
     }
@@ -397,7 +397,7 @@ pub enum PeerResponse {
         key: Bytes,
         /// The object's length.
         bytes: u32,
-        /// The object's collection, for a scan.
+        /// The object's collection, for a scan or a watch.
         #[serde(default)]
         collection: Bytes,
     },

@@ -1,4 +1,4 @@
-//! Watches of a collection or a key: requests of clients, and the requests between nodes that they cause.
+//! Watches of a key, a collection or a partition: requests of clients, and the requests between nodes that they cause.
 //!
 //! Shape: every request gets one answer. A client asks for changes after a cursor. The answer comes as soon
 //! as there is one, or without changes at the deadline; it contains the cursor for the next request. So no
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::address::Place;
 use crate::client::Row;
-use crate::id::{Actor, Lsn};
+use crate::id::{Actor, Class, Lsn, Partition};
 use crate::time::Day;
 
 /// Returns the changes of a place after a cursor. Answer: `Changes`.
@@ -21,6 +21,10 @@ pub struct Watch {
     pub place: Place,
     /// The cursor. `None` requests a cursor for the present, which is answered at once.
     pub cursor: Option<Bytes>,
+    /// Watch all keys of the keyspace in this partition; `place` then has neither collection nor key. An older node
+    /// skips this field, and refuses such a place.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partition: Option<u16>,
 }
 
 /// The answer to `Watch`.
@@ -54,12 +58,29 @@ pub enum WatchAsk {
         #[serde(default)]
         ticket: u64,
     },
+    /// Like `Changes`, for all keys of a keyspace in one partition. It is a request of its own, because an older node
+    /// must refuse it.
+    PartitionChanges {
+        /// The keyspace, with neither collection nor key.
+        place: Place,
+        /// The index of the partition.
+        partition: u16,
+        /// As in `Changes`.
+        after: Option<Mark>,
+        /// As in `Changes`.
+        wait_ms: u32,
+        /// As in `Changes`.
+        ticket: u64,
+    },
     /// Stop waiting for changes. Neither this request nor the cancelled one gets an answer.
     Cancel {
         /// The watched place.
         place: Place,
         /// The ticket of the `Changes` request.
         ticket: u64,
+        /// The partition, if the request was `PartitionChanges`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        partition: Option<u16>,
     },
     /// Return an object and the position of its last change. Answer: `Shown`, or `PeerResponse::TooLong`.
     Show {
@@ -76,8 +97,30 @@ impl WatchAsk {
     #[must_use]
     pub const fn place(&self) -> &Place {
         match self {
-            Self::Changes { place, .. } | Self::Cancel { place, .. } | Self::Show { place, .. } => place,
+            Self::Changes { place, .. }
+            | Self::PartitionChanges { place, .. }
+            | Self::Cancel { place, .. }
+            | Self::Show { place, .. } => place,
         }
+    }
+
+    /// Returns the partition, if the keyspace has this class.
+    #[must_use]
+    pub fn partition(&self, class: Class) -> Partition {
+        match self {
+            Self::PartitionChanges { partition: index, .. } | Self::Cancel { partition: Some(index), .. } => {
+                Partition { class, index: *index }
+            }
+            Self::Changes { place, .. } | Self::Cancel { place, partition: None, .. } | Self::Show { place, .. } => {
+                place.partition(class)
+            }
+        }
+    }
+
+    /// Returns whether the replica answers only after a change, or after a while.
+    #[must_use]
+    pub const fn waits_for_changes(&self) -> bool {
+        matches!(self, Self::Changes { .. } | Self::PartitionChanges { .. })
     }
 }
 
@@ -92,6 +135,9 @@ pub enum WatchAnswer {
         through: Mark,
         /// Whether changes after the requested mark may be missing.
         is_gap: bool,
+        /// The collection of each key. An older node sends none.
+        #[serde(default)]
+        collections: Vec<Bytes>,
     },
     /// One object, synced at the replica.
     Shown {
@@ -101,6 +147,9 @@ pub enum WatchAnswer {
         object: Bytes,
         /// The object has all its changes up to this position.
         at: Mark,
+        /// The collection of the key. An older node sends none.
+        #[serde(default)]
+        collection: Bytes,
     },
 }
 

@@ -64,7 +64,7 @@ impl Keyspace {
         Scan::new(self.client.clone(), Arc::clone(&self.info), scopes)
     }
 
-    fn expect_layout(&self, layout: KeyspaceLayout) -> Result<(), Error> {
+    pub(super) fn expect_layout(&self, layout: KeyspaceLayout) -> Result<(), Error> {
         if self.info.spec.layout == layout {
             return Ok(());
         }

@@ -21,11 +21,11 @@ use shoal_protocol::client::{
     self, ClientRequest, ClientResponse, DataRequest, KeyspaceInfo, SCAN_LIMIT_MAX, ScanScope,
 };
 use shoal_protocol::codec;
-use shoal_protocol::object::View;
+use shoal_protocol::object::{Element, Operation, View};
 
-use super::Client;
 use super::engine::Ask;
 use super::operate::{decode, not_a};
+use super::{Client, Keyspace};
 use crate::error::Error;
 use crate::retry::Repeat;
 use crate::value;
@@ -79,6 +79,24 @@ impl Row {
             },
             _ => Ok(None),
         }
+    }
+
+    /// Returns the value of a counter; `None` for any other type and in a scan of keys only.
+    #[must_use]
+    pub const fn counter(&self) -> Option<i64> {
+        if let Some(View::Counter(value)) = self.view { Some(value) } else { None }
+    }
+
+    /// Returns whether a flag is enabled; `None` for any other type and in a scan of keys only.
+    #[must_use]
+    pub const fn flag(&self) -> Option<bool> {
+        if let Some(View::Flag(on)) = self.view { Some(on) } else { None }
+    }
+
+    /// Returns the elements of a set; `None` for any other type and in a scan of keys only.
+    #[must_use]
+    pub fn set(&self) -> Option<&[Element]> {
+        if let Some(View::Set(elements)) = &self.view { Some(elements) } else { None }
     }
 }
 
@@ -218,6 +236,33 @@ impl Scan {
         }
     }
 
+    /// Deletes the rows, page by page, and returns their number; `count` tells it beforehand. Each key is read first, so
+    /// content that is written after that read stays.
+    ///
+    /// # Errors
+    /// See docs/errors.md. Some rows may be deleted then; call it again to delete the rest.
+    pub async fn delete(self) -> Result<Count, Error> {
+        let keyspace = Keyspace::new(self.client.clone(), Arc::clone(&self.info));
+        let mut scan = self.keys_only();
+        let mut count = Count { rows: 0, complete: true };
+        loop {
+            let page = scan.page().await?;
+            let mut batch = scan.client.batch();
+            for Row { collection, key, .. } in page.rows.iter().cloned() {
+                let key =
+                    if collection.is_empty() { keyspace.key(key) } else { keyspace.collection(collection)?.key(key) };
+                batch.operate(&key?, Operation::Delete);
+            }
+            batch.send().await?.into_iter().try_for_each(|verdict| verdict.map(drop))?;
+
+            count.rows += page.rows.len() as u64;
+            count.complete &= page.complete;
+            if !scan.advance(&page) {
+                return Ok(count);
+            }
+        }
+    }
+
     /// Moves to the end of `page`. Returns false if the scan is finished.
     fn advance(&mut self, page: &Page) -> bool {
         self.limit = self.limit.map(|limit| limit - page.rows.len() as u64);
@@ -225,7 +270,7 @@ impl Scan {
         self.cursor.is_some() && self.limit != Some(0)
     }
 
-    async fn ask(&self, scope: ScanScope, cursor: Option<Bytes>, limit: u32) -> Result<client::Page, Error> {
+    pub(super) async fn ask(&self, scope: ScanScope, cursor: Option<Bytes>, limit: u32) -> Result<client::Page, Error> {
         let engine = &self.client.engine;
         let class = self.info.spec.class;
         engine.refresh_routes(class);
@@ -364,7 +409,7 @@ pub(super) fn write_hex(bytes: &[u8], f: &mut fmt::Formatter<'_>) -> fmt::Result
 
 /// Reads a cursor from text.
 pub(super) fn read_hex<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
-    let wrong = || Error::Config { reason: format!("invalid cursor `{text}`") };
+    let wrong = || Error::Config { reason: format!("invalid cursor `{text:.64}`") };
     if !text.len().is_multiple_of(2) || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
         return Err(wrong());
     }

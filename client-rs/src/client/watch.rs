@@ -13,18 +13,20 @@ use std::time::Duration;
 
 use futures_core::Stream;
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{self, ClientRequest, ClientResponse, KeyspaceInfo};
+use shoal_protocol::client::{self, ClientRequest, ClientResponse, DataRequest, KeyspaceInfo};
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
+use shoal_protocol::id::Partition;
 use tokio::time::{sleep, timeout};
 
 use super::engine::Ask;
 use super::operate::decode;
 use super::scan::{self, Row};
-use super::{Client, Collection, Key};
+use super::{Client, Collection, Key, Keyspace};
 use crate::error::Error;
 use crate::retry::{Repeat, backoff};
 use crate::transport::locked;
+use crate::watching::keyspace::{KeyspacePosition, KeyspaceWatching, PartitionQuestion};
 use crate::watching::{WatchEvent, Watching};
 
 /// Start of a watch.
@@ -38,25 +40,61 @@ pub enum WatchFrom {
     Cursor(WatchCursor),
 }
 
-/// Position of a watch, from which it can continue later or in another process.
+/// Position of a watch, from which it can continue later or in another process. As text, that of a keyspace is tens of
+/// kilobytes long.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WatchCursor(Watching);
+pub struct WatchCursor(WatchPosition);
 
-/// A stream of changes of a key or a collection. It may skip intermediate states, but never the last one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum WatchPosition {
+    Place(Watching),
+    Keyspace(KeyspacePosition),
+}
+
+/// A stream of changes of a key, a collection or a keyspace. It may skip intermediate states, but never the last one.
 ///
 /// The stream ends only after an error that a retry cannot solve, such as a dropped keyspace.
 pub struct Watch {
     client: Client,
     info: Arc<KeyspaceInfo>,
-    watching: Watching,
-    asking: Option<EventsFuture>,
+    source: WatchSource,
     ready: VecDeque<WatchEvent<Row>>,
     /// Position before the events in `ready`.
-    before: Watching,
+    before: WatchCursor,
     has_ended: bool,
 }
 
-type EventsFuture = Pin<Box<dyn Future<Output = (Watching, Result<Vec<WatchEvent<Row>>, Error>)> + Send>>;
+enum WatchSource {
+    Place { watching: Watching, asking: Option<EventsFuture> },
+    Keyspace(KeyspaceWatching<Error>),
+}
+
+type EventsFuture = Pin<Box<dyn Future<Output = (Watching, Result<Vec<WatchEvent>, Error>)> + Send>>;
+
+impl Keyspace {
+    /// Watches all keys of the keyspace, of either layout. The changes of different collections arrive in no particular
+    /// order, and with layout `key` so do those of different keys. Nodes count this as one watch for each of the 256
+    /// partitions.
+    ///
+    /// # Errors
+    /// `config`: the cursor belongs to another watch. `timeout`: no node returned a start position. `forbidden`: the
+    /// token may not read the whole keyspace.
+    pub async fn watch(&self, from: WatchFrom) -> Result<Watch, Error> {
+        let (client, info) = self.parts();
+        let position = match from {
+            WatchFrom::Now => KeyspacePosition::new(info.id, false),
+            WatchFrom::Current => KeyspacePosition::new(info.id, true),
+            WatchFrom::Cursor(WatchCursor(WatchPosition::Keyspace(position))) if position.is_of(info.id) => position,
+            WatchFrom::Cursor(_) => return Err(another_watch()),
+        };
+        let (asker, asked) = (client.clone(), Arc::clone(info));
+        let mut watching = KeyspaceWatching::new(position, move |question| {
+            Box::pin(ask_partition(asker.clone(), Arc::clone(&asked), question))
+        });
+        timeout(client.engine.settings.deadline, watching.begin()).await.map_err(|_| Error::Timeout)??;
+        Ok(Watch::new(client.clone(), Arc::clone(info), WatchSource::Keyspace(watching)))
+    }
+}
 
 impl Collection {
     /// Watches all keys of the collection.
@@ -87,31 +125,55 @@ impl Watch {
         let wants_rows = match from {
             WatchFrom::Now => false,
             WatchFrom::Current => true,
-            WatchFrom::Cursor(WatchCursor(watching)) if *watching.place() == place => {
-                return Ok(Self::new(client, info, watching));
+            WatchFrom::Cursor(WatchCursor(WatchPosition::Place(watching))) if *watching.place() == place => {
+                return Ok(Self::new(client, info, WatchSource::Place { watching, asking: None }));
             }
-            WatchFrom::Cursor(_) => return Err(Error::Config { reason: "the cursor belongs to another watch".into() }),
+            WatchFrom::Cursor(_) => return Err(another_watch()),
         };
         let first = next_events(client.clone(), Arc::clone(&info), Watching::new(place, wants_rows));
         let (watching, events) = timeout(client.engine.settings.deadline, first).await.map_err(|_| Error::Timeout)?;
-        events.map(|_| Self::new(client, info, watching))
+        events.map(|_| Self::new(client, info, WatchSource::Place { watching, asking: None }))
     }
 
-    fn new(client: Client, info: Arc<KeyspaceInfo>, watching: Watching) -> Self {
-        let before = watching.clone();
-        Self { client, info, watching, asking: None, ready: VecDeque::new(), before, has_ended: false }
+    fn new(client: Client, info: Arc<KeyspaceInfo>, source: WatchSource) -> Self {
+        let before = source.cursor();
+        Self { client, info, source, ready: VecDeque::new(), before, has_ended: false }
     }
 
     /// Returns a position from which nothing is missed. The last few events may be repeated.
     #[must_use]
     pub fn cursor(&self) -> WatchCursor {
-        WatchCursor(if self.ready.is_empty() { self.watching.clone() } else { self.before.clone() })
+        if self.ready.is_empty() && !self.has_ended { self.source.cursor() } else { self.before.clone() }
+    }
+
+    /// Polls for the events of the next answer; there may be none.
+    fn poll_events(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<WatchEvent>, Error>> {
+        match &mut self.source {
+            WatchSource::Keyspace(watching) => watching.poll_events(cx),
+            WatchSource::Place { watching, asking } => {
+                let next = || -> EventsFuture {
+                    Box::pin(next_events(self.client.clone(), Arc::clone(&self.info), watching.clone()))
+                };
+                let (after, events) = ready!(asking.get_or_insert_with(next).as_mut().poll(cx));
+                (*watching, *asking) = (after, None);
+                Poll::Ready(events)
+            }
+        }
+    }
+}
+
+impl WatchSource {
+    fn cursor(&self) -> WatchCursor {
+        WatchCursor(match self {
+            Self::Place { watching, .. } => WatchPosition::Place(watching.clone()),
+            Self::Keyspace(watching) => WatchPosition::Keyspace(watching.position().clone()),
+        })
     }
 }
 
 impl fmt::Debug for Watch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Watch").field("watching", &self.watching).finish_non_exhaustive()
+        f.debug_struct("Watch").field("keyspace", &self.info.name).finish_non_exhaustive()
     }
 }
 
@@ -128,15 +190,11 @@ impl Stream for Watch {
                 return Poll::Ready(None);
             }
 
-            let asking = this.asking.get_or_insert_with(|| {
-                Box::pin(next_events(this.client.clone(), Arc::clone(&this.info), this.watching.clone()))
-            });
-            let (watching, result) = ready!(asking.as_mut().poll(cx));
-            this.asking = None;
-            this.before = std::mem::replace(&mut this.watching, watching);
-
-            match result {
-                Ok(events) => this.ready.extend(events),
+            this.before = this.source.cursor();
+            let events = ready!(this.poll_events(cx));
+            let viewed = |event| with_view(&this.client, &this.info, event);
+            match events.and_then(|events| events.into_iter().map(viewed).collect()) {
+                Ok(events) => this.ready = events,
                 Err(error) => {
                     this.has_ended = true;
                     return Poll::Ready(Some(Err(error)));
@@ -151,18 +209,16 @@ async fn next_events(
     client: Client,
     info: Arc<KeyspaceInfo>,
     mut watching: Watching,
-) -> (Watching, Result<Vec<WatchEvent<Row>>, Error>) {
+) -> (Watching, Result<Vec<WatchEvent>, Error>) {
+    let partition = watching.place().partition(info.spec.class);
     let mut failures = 0;
     loop {
-        let answer = ask(&client, &info, &watching).await;
-        let events = match answer {
-            Ok(response) => watching.answered(response),
-            Err(error) if is_passing(&error) => None,
+        let events = match ask(&client, &info, partition, watching.request()).await {
+            Ok(response) => response.and_then(|response| watching.answered(response)),
             Err(error) => return (watching, Err(error)),
         };
         if let Some(events) = events {
-            let events = events.into_iter().map(|event| with_view(&client, &info, event)).collect();
-            return (watching, events);
+            return (watching, Ok(events));
         }
         failures += 1;
         let pause = backoff(failures, &mut *locked(&client.engine.rng));
@@ -170,16 +226,43 @@ async fn next_events(
     }
 }
 
-async fn ask(client: &Client, info: &KeyspaceInfo, watching: &Watching) -> Result<ClientResponse, Error> {
+async fn ask_partition(
+    client: Client,
+    info: Arc<KeyspaceInfo>,
+    question: PartitionQuestion,
+) -> Result<Option<ClientResponse>, Error> {
+    if let Some(pause) = question.pause {
+        sleep(pause).await;
+    }
+    ask(&client, &info, Partition { class: info.spec.class, index: question.index }, question.request).await
+}
+
+/// Sends a request. Returns `None` after an error that may pass.
+async fn ask(
+    client: &Client,
+    info: &KeyspaceInfo,
+    partition: Partition,
+    request: DataRequest,
+) -> Result<Option<ClientResponse>, Error> {
     let engine = &client.engine;
     engine.refresh_routes(info.spec.class);
-    let deadline = engine.deadline(watching.is_waiting().then_some(WAIT));
-    let session = engine.session(deadline).await?;
-    let partition = Some(watching.place().partition(info.spec.class));
-    let request = ClientRequest::Data(watching.request());
-    let ask = Ask { request, repeat: Repeat::Reads, partition, deadline, again: false };
-    let answer = engine.ask(session.grant(), ask).await;
-    answer.map_err(|failure| engine.noticed(info, &session, failure.into_error(None)))
+    let is_waiting = matches!(&request, DataRequest::Watch(watch) if watch.cursor.is_some());
+    let deadline = engine.deadline(is_waiting.then_some(WAIT));
+    let answer = async {
+        let session = engine.session(deadline).await?;
+        let request = ClientRequest::Data(request);
+        let ask = Ask { request, repeat: Repeat::Reads, partition: Some(partition), deadline, again: false };
+        let answer = engine.ask(session.grant(), ask).await;
+        answer.map_err(|failure| engine.noticed(info, &session, failure.into_error(None)))
+    };
+    match answer.await {
+        Err(error) if is_passing(&error) => Ok(None),
+        answer => answer.map(Some),
+    }
+}
+
+fn another_watch() -> Error {
+    Error::Config { reason: "the cursor belongs to another watch".into() }
 }
 
 /// Returns whether the same request may succeed later.
@@ -218,7 +301,13 @@ fn with_view(client: &Client, info: &KeyspaceInfo, event: WatchEvent) -> Result<
 
 impl fmt::Display for WatchCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        scan::write_hex(&codec::encode(&self.0), f)
+        match &self.0 {
+            WatchPosition::Place(watching) => scan::write_hex(&codec::encode(watching), f),
+            WatchPosition::Keyspace(position) => {
+                f.write_str(OF_KEYSPACE)?;
+                scan::write_hex(&codec::encode(position), f)
+            }
+        }
     }
 }
 
@@ -226,10 +315,15 @@ impl FromStr for WatchCursor {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        scan::read_hex(text).map(Self)
+        Ok(Self(match text.strip_prefix(OF_KEYSPACE) {
+            Some(digits) => WatchPosition::Keyspace(scan::read_hex(digits)?),
+            None => WatchPosition::Place(scan::read_hex(text)?),
+        }))
     }
 }
 
+/// The cursor of a keyspace begins with this.
+const OF_KEYSPACE: &str = "k";
 /// Longest time that a node waits for a change before it answers that there was none. It bounds the time
 /// until a failed node is noticed.
 const WAIT: Duration = Duration::from_secs(20);

@@ -229,7 +229,10 @@ fn weight(request: &ReplicaRequest) -> usize {
         ReplicaRequest::Mint { operation, .. } | ReplicaRequest::Bind { operation, .. } => {
             long(operation.bytes_count())
         }
-        ReplicaRequest::Watch(WatchAsk::Changes { .. } | WatchAsk::Cancel { .. }) | ReplicaRequest::Held { .. } => 0,
+        ReplicaRequest::Watch(
+            WatchAsk::Changes { .. } | WatchAsk::PartitionChanges { .. } | WatchAsk::Cancel { .. },
+        )
+        | ReplicaRequest::Held { .. } => 0,
     }
 }
 

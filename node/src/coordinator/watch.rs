@@ -1,4 +1,4 @@
-//! Watches a collection or a key: answers as soon as something has changed since the client's cursor.
+//! Watches a key, a collection or a partition: answers as soon as something has changed since the client's cursor.
 //!
 //! Shape: the cursor contains a *mark* for every replica, which is a position in its change feed. The
 //! coordinator asks all reachable replicas which keys have changed since their marks. When the first one
@@ -18,7 +18,7 @@ use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientResponse, KeyspaceLayout, Row};
 use shoal_protocol::codec;
 use shoal_protocol::error::{RequestError, saturating_u8};
-use shoal_protocol::id::{Lsn, NodeId, Partition, RequestId};
+use shoal_protocol::id::{Lsn, NodeId, PARTITIONS_COUNT, Partition, RequestId};
 use shoal_protocol::object::Conflict;
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::Day;
@@ -31,6 +31,7 @@ use super::{ClusterView, Step, StepContext, validate};
 /// One request of a watching client, in flight; see docs/design/requests.md#watches.
 #[derive(Debug)]
 pub(crate) struct Watch {
+    /// Has neither collection nor key if the whole partition is watched.
     place: Place,
     conflict: Conflict,
     partition: Partition,
@@ -41,8 +42,11 @@ pub(crate) struct Watch {
     /// Replicas that were asked for changes and have not answered.
     waiting: BTreeSet<NodeId>,
     /// Changed keys to be read, each with the replicas that reported it.
-    changed: BTreeMap<Bytes, Reporters>,
-    reading: BTreeMap<Bytes, KeyRead>,
+    changed: BTreeMap<Place, Reporters>,
+    /// The same keys by their position in the reports. The oldest changes are read first, so that the marks advance
+    /// even if the answer has no room for all keys.
+    oldest_first: BTreeSet<(usize, Place)>,
+    reading: BTreeMap<Place, KeyRead>,
     rows: Vec<Row>,
     /// The horizon when the request began.
     horizon: Day,
@@ -90,14 +94,14 @@ enum WatchStage {
 
 /// The changes that one replica reports; see `WatchAnswer::Changed`.
 struct ChangeReport {
-    keys: Vec<(Bytes, Lsn)>,
+    keys: Vec<(Place, Lsn)>,
     through: Mark,
     is_gap: bool,
 }
 
 /// The object that one replica has under a changed key; see `WatchAnswer::Shown`.
 struct ShownRow {
-    key: Bytes,
+    place: Place,
     object: Bytes,
     at: Mark,
 }
@@ -122,7 +126,7 @@ impl KeyRead {
 
 impl Watch {
     pub(crate) fn new(around: ClusterView<'_>, watch: watch::Watch) -> Result<Self, RequestError> {
-        let watch::Watch { place, cursor } = watch;
+        let watch::Watch { place, cursor, partition } = watch;
         let bad = |reason: &str| Err(RequestError::BadRequest { reason: reason.into() });
         let info = validate::keyspace(around, place.keyspace)?;
         validate::names(&place.collection, &place.key)?;
@@ -130,7 +134,13 @@ impl Watch {
             return bad("the cursor is damaged");
         }
 
-        let partition = if !place.key.is_empty() {
+        let place_hash = cursor_hash(&place, partition);
+        let partition = if let Some(index) = partition {
+            if index >= PARTITIONS_COUNT || !place.collection.is_empty() || !place.key.is_empty() {
+                return bad("no such partition, or a partition with a collection or a key");
+            }
+            Partition { class: info.spec.class, index }
+        } else if !place.key.is_empty() {
             validate::place(info, &place)?
         } else if info.spec.layout == KeyspaceLayout::Key || place.collection.is_empty() {
             return bad("neither a key nor a collection");
@@ -139,7 +149,7 @@ impl Watch {
         };
         let seen = match cursor.map(|cursor| codec::decode::<Cursor>(&cursor)) {
             None => None,
-            Some(Ok(Cursor { version: CURSOR_VERSION, place_hash, marks })) if place_hash == place.row_hash() => {
+            Some(Ok(Cursor { version: CURSOR_VERSION, place_hash: found, marks })) if found == place_hash => {
                 Some(marks)
             }
             Some(Ok(_)) => return bad("the cursor is of another place or version"),
@@ -154,6 +164,7 @@ impl Watch {
             seen,
             waiting: BTreeSet::new(),
             changed: BTreeMap::new(),
+            oldest_first: BTreeSet::new(),
             reading: BTreeMap::new(),
             rows: Vec::new(),
             horizon: around.calendar.horizon,
@@ -188,16 +199,22 @@ impl Watch {
     pub(crate) fn answered(&mut self, cx: &mut StepContext<'_>, from: NodeId, response: PeerResponse) -> Step {
         if let PeerResponse::Watch(answer) = response {
             return match answer {
-                WatchAnswer::Changed { keys, through, is_gap } => {
+                WatchAnswer::Changed { keys, through, is_gap, collections } => {
+                    let mut collections = collections.into_iter();
+                    let placed = |(key, lsn)| (self.place_of(collections.next().unwrap_or_default(), key), lsn);
+                    let keys = keys.into_iter().map(placed).collect();
                     self.heard(cx, from, ChangeReport { keys, through, is_gap })
                 }
-                WatchAnswer::Shown { key, object, at } => self.shown(cx, from, ShownRow { key, object, at }),
+                WatchAnswer::Shown { key, object, at, collection } => {
+                    self.shown(cx, from, ShownRow { place: self.place_of(collection, key), object, at })
+                }
             };
         }
-        if let PeerResponse::TooLong { key, bytes, .. } = response {
-            if let Some(reading) = self.reading.get_mut(&key) {
+        if let PeerResponse::TooLong { key, bytes, collection } = response {
+            let place = self.place_of(collection, key);
+            if let Some(reading) = self.reading.get_mut(&place) {
                 reading.room_bytes = reading.room_bytes.max(room_for(bytes));
-                reading.ask(cx, from, Place { key, ..self.place.clone() });
+                reading.ask(cx, from, place);
             }
             return Step::Pending;
         }
@@ -244,6 +261,7 @@ impl Watch {
             WatchStage::Behind => {
                 self.told = self.seen.clone().unwrap_or_default();
                 self.changed.clear();
+                self.oldest_first.clear();
                 self.reading.clear();
                 self.rows.clear();
                 self.bytes = 0;
@@ -279,7 +297,23 @@ impl Watch {
 
     /// Returns the request that cancels the question `ask` for changes.
     pub(crate) fn cancellation(&self, ask: RequestId) -> ReplicaRequest {
-        ReplicaRequest::Watch(WatchAsk::Cancel { place: self.place.clone(), ticket: ask.0 })
+        ReplicaRequest::Watch(WatchAsk::Cancel {
+            place: self.place.clone(),
+            ticket: ask.0,
+            partition: self.whole_partition(),
+        })
+    }
+
+    /// Returns the index of the partition, if all of it is watched.
+    fn whole_partition(&self) -> Option<u16> {
+        (self.place.collection.is_empty() && self.place.key.is_empty()).then_some(self.partition.index)
+    }
+
+    /// Returns the place of a key that a replica names. Older replicas name no collection, but refuse to watch a
+    /// partition.
+    fn place_of(&self, named: Bytes, key: Bytes) -> Place {
+        let collection = if self.whole_partition().is_some() { named } else { self.place.collection.clone() };
+        Place { keyspace: self.place.keyspace, collection, key }
     }
 
     /// Asks `node` for the changes after its mark.
@@ -288,7 +322,11 @@ impl Watch {
         let wait = left.saturating_sub((left / 10).min(ANSWER_TRAVELS));
         let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
         let after = self.told.get(&node).map(|seen| seen.through);
-        let ask = WatchAsk::Changes { place: self.place.clone(), after, wait_ms, ticket: cx.next_ask().0 };
+        let (place, ticket) = (self.place.clone(), cx.next_ask().0);
+        let ask = match self.whole_partition() {
+            Some(partition) => WatchAsk::PartitionChanges { place, partition, after, wait_ms, ticket },
+            None => WatchAsk::Changes { place, after, wait_ms, ticket },
+        };
         self.waiting.insert(node);
         cx.ask(node, ReplicaRequest::Watch(ask));
     }
@@ -308,8 +346,9 @@ impl Watch {
         let met = ReplicaProgress { through, is_whole: self.seen.is_none() };
         let known = self.told.get(&from).copied().filter(|_| !is_gap);
         self.told.insert(from, known.map_or(met, |known| ReplicaProgress { through, ..known }));
-        for (key, lsn) in keys {
-            self.changed.entry(key).or_default().insert(from, lsn);
+        for (position, (place, lsn)) in keys.into_iter().enumerate() {
+            self.oldest_first.insert((position, place.clone()));
+            self.changed.entry(place).or_default().insert(from, lsn);
         }
 
         if has_gap {
@@ -355,7 +394,8 @@ impl Watch {
         }
 
         while self.reading.len() < READING_MAX && self.bytes < cx.answer_bytes_max {
-            let Some((key, mut reporters)) = self.changed.pop_first() else { break };
+            let Some((_, place)) = self.oldest_first.pop_first() else { break };
+            let Some(mut reporters) = self.changed.remove(&place) else { continue };
             // If a replica cannot be reached any more, its mark must stay before the changes that it
             // reported.
             for (node, lsn) in reporters.extract_if(.., |node, _| !owners.contains(node)) {
@@ -364,10 +404,9 @@ impl Watch {
             // All replicas that reported the key must answer, because the others may not have the change yet.
             let mut tally = self.quorum(cx);
             tally.also(Tally::new(vec![(reporters.keys().copied().collect(), saturating_u8(reporters.len()))]));
-            let place = Place { key: key.clone(), ..self.place.clone() };
             let reading = KeyRead { reporters, tally, shown: BTreeSet::new(), room_bytes: MEDIUM_BYTES };
             owners.iter().for_each(|node| reading.ask(cx, *node, place.clone()));
-            self.reading.insert(key, reading);
+            self.reading.insert(place, reading);
         }
 
         if !self.reading.is_empty() {
@@ -379,12 +418,12 @@ impl Watch {
     /// Takes the object that a replica shows for a key. When enough replicas have shown theirs, the key's row is
     /// complete.
     fn shown(&mut self, cx: &mut StepContext<'_>, from: NodeId, row: ShownRow) -> Step {
-        let ShownRow { key, object, at } = row;
-        let Some(reading) = self.reading.get_mut(&key) else { return Step::Pending };
+        let ShownRow { place, object, at } = row;
+        let Some(reading) = self.reading.get_mut(&place) else { return Step::Pending };
         if reading.reporters.get(&from).is_some_and(|reported| at.lsn < *reported) {
             // This is the answer to an earlier question, perhaps of another watch, and lacks the reported
             // change.
-            reading.ask(cx, from, Place { key, ..self.place.clone() });
+            reading.ask(cx, from, place);
             return Step::Pending;
         }
 
@@ -394,8 +433,7 @@ impl Watch {
             return Step::Pending;
         }
 
-        let Some(KeyRead { shown, .. }) = self.reading.remove(&key) else { return Step::Pending };
-        let place = Place { key, ..self.place.clone() };
+        let Some(KeyRead { shown, .. }) = self.reading.remove(&place) else { return Step::Pending };
         let Ok(row) = cx.shared_rows.merged(cx.around.context_keys, self.conflict, place, shown) else {
             // A replica has shown bytes that are no object.
             let (replied, needed) = self.quorum(cx).reach(|node| *node != from);
@@ -413,7 +451,7 @@ impl Watch {
         for (node, lsn) in unread.flatten() {
             self.told.entry(*node).and_modify(|seen| seen.stop_before(*lsn));
         }
-        let place_hash = self.place.row_hash();
+        let place_hash = cursor_hash(&self.place, self.whole_partition());
         let cursor = Cursor { version: CURSOR_VERSION, place_hash, marks: std::mem::take(&mut self.told) };
         let rows = std::mem::take(&mut self.rows);
         self.answer(Ok(Changes { rows, cursor: Some(codec::encode(&cursor).freeze()), horizon: self.horizon }))
@@ -446,6 +484,12 @@ impl Watch {
             followed.count() >= ring.numbers(self.partition.class).pulls()
         })
     }
+}
+
+/// Returns the number that ties a cursor to what is watched. The numbers of a keyspace's partitions differ in one byte
+/// only, so that their cursors can be compressed together.
+fn cursor_hash(place: &Place, partition: Option<u16>) -> u64 {
+    place.row_hash() ^ u64::from(partition.unwrap_or(0))
 }
 
 /// Returns the replicas that can be read from now.

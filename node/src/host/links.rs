@@ -267,7 +267,9 @@ async fn take_peer_call(
     // Watches wait for long and have a limit of their own, so they leave the places of the link to reads and writes.
     let is_watch = matches!(
         call.request,
-        PeerRequest::Replica(ReplicaRequest::Watch(WatchAsk::Changes { .. } | WatchAsk::Cancel { .. }))
+        PeerRequest::Replica(ReplicaRequest::Watch(
+            WatchAsk::Changes { .. } | WatchAsk::PartitionChanges { .. } | WatchAsk::Cancel { .. }
+        ))
     );
     if !is_watch && admit(&frame, outbox)? != Capacity::Yes {
         return refuse(Refusal::Overloaded);

@@ -38,6 +38,9 @@ impl JsonRecord {
         if line.starts_with('[') {
             return Err("expected one record on each line, not a JSON array; `jq -c '.[]'` converts one".into());
         }
+        if !line.trim_start().starts_with('{') {
+            return Err("expected a JSON object, which begins with `{`".into());
+        }
         let line: Line<'_> = serde_json::from_str(line).map_err(|error| said(&error))?;
         let view = content(line.kind, line.values, line.value, 0)?;
         let collection = line.collection.map(Name::into_bytes).transpose()?;
@@ -142,6 +145,14 @@ impl<'a> Whole<'a> {
         self.weak = weak;
         self
     }
+}
+
+/// A collection with its size.
+#[derive(Serialize)]
+pub(crate) struct CollectionDocument {
+    pub(crate) collection: Name,
+    pub(crate) keys: u64,
+    pub(crate) bytes: u64,
 }
 
 #[derive(Serialize)]
@@ -421,12 +432,19 @@ fn from_base64(text: &str) -> Result<Bytes, String> {
 }
 
 /// Returns the message of an error without serde's line number, because there is only one line.
-fn said(error: &serde_json::Error) -> String {
+pub(crate) fn said(error: &serde_json::Error) -> String {
     let text = error.to_string();
     match text.rsplit_once(" at line 1 column ") {
         Some((said, column)) => format!("{said} (column {column})"),
         None => text,
     }
+}
+
+/// Returns the message of an error without its position.
+#[cfg(feature = "cli")]
+pub(crate) fn reason_of(error: &serde_json::Error) -> String {
+    let text = error.to_string();
+    text.rsplit_once(" at line ").map_or(text.as_str(), |(reason, _)| reason).to_owned()
 }
 
 /// Smallest valid `expires_at`, a moment in 1973. A smaller number is probably in seconds by mistake.

@@ -195,7 +195,7 @@ mod tests {
             DataRequest::Scan(Scan { scope: ScanScope::Partition(_), .. }) => {
                 DataRequest::Scan(scan(place.keyspace, ScanScope::Collection(place.collection)))
             }
-            DataRequest::Scan(_) => DataRequest::Watch(Watch { place, cursor: None }),
+            DataRequest::Scan(_) => DataRequest::Watch(Watch { place, cursor: None, partition: None }),
             DataRequest::Watch(_) => {
                 let operation = Operation::CounterAdd { by: 1 };
                 DataRequest::OperateOnCopy(OperateOnCopy { place, operation, seen: None, contexts: Vec::new() })

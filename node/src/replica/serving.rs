@@ -208,7 +208,10 @@ impl<T: Clone> Replica<T> {
                 self.read(cx, &HintKey { target: *target, place }.row_key(partition), None, None)
             }
             ReplicaRequest::Watch(WatchAsk::Show { place, bytes_max }) => self.show(cx, &key(place), *bytes_max),
-            ReplicaRequest::Watch(WatchAsk::Changes { place, after, wait_ms, ticket }) => {
+            ReplicaRequest::Watch(
+                WatchAsk::Changes { place, after, wait_ms, ticket }
+                | WatchAsk::PartitionChanges { place, after, wait_ms, ticket, .. },
+            ) => {
                 let wait = WatchEnd { until: now.instant + Duration::from_millis((*wait_ms).into()), ticket: *ticket };
                 self.watch(cx, place, *after, wait);
                 Ok(())
@@ -254,7 +257,8 @@ impl<T: Clone> Replica<T> {
         let lsn = visible.lsn();
         let object = visible.bytes();
         let response = too_long(key, &object, bytes_max).unwrap_or_else(|| {
-            PeerResponse::Watch(WatchAnswer::Shown { key: key.place().key, object, at: self.mark(lsn.max(limit)) })
+            let Place { collection, key, .. } = key.place();
+            PeerResponse::Watch(WatchAnswer::Shown { key, object, at: self.mark(lsn.max(limit)), collection })
         });
         self.leave_at(lsn, ReplicaEffect::Answer { to: cx.from, response }, cx.out);
         Ok(())
@@ -361,7 +365,10 @@ impl<T: Clone> Replica<T> {
 /// Returns the answer for a caller that has no room for `object`; `None` if the object fits.
 fn too_long(key: &RowKey, object: &Bytes, bytes_max: Option<u32>) -> Option<PeerResponse> {
     let bytes = u32::try_from(object.len()).unwrap_or(u32::MAX);
-    (bytes > bytes_max?).then(|| PeerResponse::TooLong { key: key.place().key, bytes, collection: Bytes::new() })
+    (bytes > bytes_max?).then(|| {
+        let Place { collection, key, .. } = key.place();
+        PeerResponse::TooLong { key, bytes, collection }
+    })
 }
 
 /// Size of a request with its object from which its work is counted. Smaller ones are limited by their number.

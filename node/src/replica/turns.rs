@@ -92,7 +92,9 @@ impl Need {
             ReplicaRequest::Apply { .. }
             | ReplicaRequest::Hold { .. }
             | ReplicaRequest::Held { .. }
-            | ReplicaRequest::Watch(WatchAsk::Changes { .. } | WatchAsk::Cancel { .. }) => None,
+            | ReplicaRequest::Watch(
+                WatchAsk::Changes { .. } | WatchAsk::PartitionChanges { .. } | WatchAsk::Cancel { .. },
+            ) => None,
         }
     }
 

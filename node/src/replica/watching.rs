@@ -8,7 +8,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::id::Lsn;
 use shoal_protocol::peer::{PeerResponse, Refusal};
@@ -94,7 +93,7 @@ impl<T: Clone> Replica<T> {
     pub(super) fn watch_found(&mut self, found: Changed, out: &mut Vec<ReplicaEffect<T>>) {
         let Changed { id, keys, through, is_gap } = found;
         if let Some(from) = self.watches.take(id) {
-            let keys = keys.into_iter().map(|(key, lsn)| (key.place().key, lsn)).collect();
+            let keys = keys.into_iter().map(|(key, lsn)| (key.place(), lsn)).collect();
             out.push(self.changed(from, keys, through, is_gap));
         }
     }
@@ -117,8 +116,9 @@ impl<T: Clone> Replica<T> {
         Mark { store: self.store.leases().incarnation, lsn }
     }
 
-    fn changed(&self, to: T, keys: Vec<(Bytes, Lsn)>, through: Lsn, is_gap: bool) -> ReplicaEffect<T> {
-        let answer = WatchAnswer::Changed { keys, through: self.mark(through), is_gap };
+    fn changed(&self, to: T, keys: Vec<(Place, Lsn)>, through: Lsn, is_gap: bool) -> ReplicaEffect<T> {
+        let (collections, keys) = keys.into_iter().map(|(place, lsn)| (place.collection, (place.key, lsn))).unzip();
+        let answer = WatchAnswer::Changed { keys, through: self.mark(through), is_gap, collections };
         ReplicaEffect::Answer { to, response: PeerResponse::Watch(answer) }
     }
 }

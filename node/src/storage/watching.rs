@@ -1,4 +1,4 @@
-//! Watches: waiting for the next change of a key or a collection.
+//! Watches: waiting for the next change of a key, a collection, or a keyspace in one partition.
 //!
 //! Shape: a watch reads the change feed of its partition after an lsn. If there is no change of its key or
 //! collection, it sleeps until a matching delta is joined, and reads the feed again once that delta is
@@ -27,7 +27,7 @@ pub struct WatchId {
 #[derive(Clone, Copy, Debug)]
 pub struct WatchRequest<'a> {
     pub partition: Partition,
-    /// A key, or its whole collection if the key is empty.
+    /// A key; its whole collection if the key is empty; the keyspace if the collection is empty, too.
     pub place: &'a Place,
     pub after: Lsn,
     pub principal: Option<PrincipalId>,
@@ -75,7 +75,7 @@ struct FeedWatch {
     principal: Option<PrincipalId>,
     /// The key, or the common prefix of the collection's keys.
     key: RowKey,
-    is_collection: bool,
+    scope: WatchScope,
     /// There was no matching change between the requested lsn and this one.
     through: Lsn,
     /// Lsn of the last matching delta, or an upper bound of it.
@@ -83,9 +83,20 @@ struct FeedWatch {
     is_asleep: bool,
 }
 
+#[derive(Clone, Copy, Debug)]
+enum WatchScope {
+    Key,
+    Collection,
+    Keyspace,
+}
+
 impl FeedWatch {
     fn is_of(&self, key: &RowKey) -> bool {
-        if self.is_collection { key.as_bytes().starts_with(self.key.as_bytes()) } else { *key == self.key }
+        match self.scope {
+            WatchScope::Key => *key == self.key,
+            WatchScope::Collection => key.as_bytes().starts_with(self.key.as_bytes()),
+            WatchScope::Keyspace => key.keyspace() == self.key.keyspace(),
+        }
     }
 }
 
@@ -218,8 +229,12 @@ impl Store {
         // Deltas that are joined but not synced yet would be missing in a page read now, so wait for them.
         let joined = self.progress.given();
         let key = RowKey::new(partition, place);
-        let is_collection = place.key.is_empty();
-        let watch = FeedWatch { principal, key, is_collection, through: after, joined, is_asleep: false };
+        let scope = match (place.collection.is_empty(), place.key.is_empty()) {
+            (_, false) => WatchScope::Key,
+            (false, true) => WatchScope::Collection,
+            (true, true) => WatchScope::Keyspace,
+        };
+        let watch = FeedWatch { principal, key, scope, through: after, joined, is_asleep: false };
         self.watches.by_partition.entry(partition).or_default().insert(id, watch);
         self.watches.due.insert((joined, id));
         self.read_for_watches(out);
@@ -287,8 +302,14 @@ mod tests {
         let partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index };
         let key = RowKey::new(partition, &Place { keyspace: KeyspaceId(1), collection: "c".into(), key: "".into() });
         let principal = Some(PrincipalId(number / 1_000));
-        let watch =
-            FeedWatch { principal, key, is_collection: true, through: Lsn(through), joined: Lsn(9), is_asleep: false };
+        let watch = FeedWatch {
+            principal,
+            key,
+            scope: WatchScope::Collection,
+            through: Lsn(through),
+            joined: Lsn(9),
+            is_asleep: false,
+        };
         let id = WatchId { partition, number };
         watches.by_partition.entry(partition).or_default().insert(id, watch);
         watches.due.insert((Lsn(9), id));

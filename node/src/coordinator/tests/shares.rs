@@ -142,7 +142,7 @@ fn a_batch_reads_no_more_than_an_answer_carries() {
 fn one_client_can_have_all_watches_without_locking_out_others() {
     let mut scene = Scene::new();
     let place = Place { key: Bytes::new(), ..place() };
-    let watch = || DataRequest::Watch(watch::Watch { place: place.clone(), cursor: None });
+    let watch = || DataRequest::Watch(watch::Watch { place: place.clone(), cursor: None, partition: None });
     (0..WATCHES_MAX).for_each(|_| scene.ask_as("hog", watch()));
     scene.start_all();
     assert_eq!(scene.refusal(), "");
@@ -242,7 +242,7 @@ fn a_request_whose_turn_comes_too_late_is_refused_and_stores_nothing() {
 fn a_collection_name_above_the_limit_is_not_remembered() {
     let mut scene = Scene::new();
     let place = Place { collection: vec![b'c'; 1 << 20].into(), ..place() };
-    scene.start(DataRequest::Watch(watch::Watch { place, cursor: None }));
+    scene.start(DataRequest::Watch(watch::Watch { place, cursor: None, partition: None }));
     assert_eq!(scene.refusal(), "limit");
     assert!(scene.coordinator.hottest().is_empty());
 }

@@ -11,7 +11,7 @@ impl Scene {
     /// Asks for the changes after a cursor.
     fn watch(&mut self, cursor: Option<Bytes>) {
         let place = Place { key: Bytes::new(), ..place() };
-        self.start(DataRequest::Watch(watch::Watch { place, cursor }));
+        self.start(DataRequest::Watch(watch::Watch { place, cursor, partition: None }));
     }
 
     /// Returns a cursor with the mark 10 for every replica.
@@ -64,11 +64,16 @@ impl Scene {
 /// Returns a replica's report of changed keys. It has reported everything up to `through`.
 fn changed(keys: &[(&'static str, u64)], through: u64, is_gap: bool) -> PeerResponse {
     let keys = keys.iter().map(|(key, lsn)| ((*key).into(), Lsn(*lsn))).collect();
-    PeerResponse::Watch(WatchAnswer::Changed { keys, through: mark(through), is_gap })
+    PeerResponse::Watch(WatchAnswer::Changed { keys, through: mark(through), is_gap, collections: Vec::new() })
 }
 
 fn shown(object: &Object, lsn: u64) -> PeerResponse {
-    PeerResponse::Watch(WatchAnswer::Shown { key: "k".into(), object: object.encode(), at: mark(lsn) })
+    PeerResponse::Watch(WatchAnswer::Shown {
+        key: "k".into(),
+        object: object.encode(),
+        at: mark(lsn),
+        collection: Bytes::new(),
+    })
 }
 
 fn mark(lsn: u64) -> Mark {
@@ -139,7 +144,7 @@ fn a_cursor_of_another_place_and_damaged_ones_are_refused() {
     let cursor = Scene::new().cursor();
     let elsewhere = Place { collection: "other".into(), key: Bytes::new(), ..place() };
     for (place, cursor) in [(elsewhere, cursor), (place(), Some(Bytes::from_static(b"x")))] {
-        assert_eq!(refused(DataRequest::Watch(watch::Watch { place, cursor })), "bad_request");
+        assert_eq!(refused(DataRequest::Watch(watch::Watch { place, cursor, partition: None })), "bad_request");
     }
 }
 
@@ -165,4 +170,31 @@ fn a_long_object_is_asked_for_again_once_for_all_its_watches() {
     scene.answer_all(2, &PeerResponse::TooLong { key: "k".into(), bytes: 800_000, collection: Bytes::new() });
     assert_eq!(scene.trace.matches("ask 2 an object of up to 900000 bytes").count(), 1);
     assert_eq!(scene.answer_all(2, &shown(&put(1), 11)).len(), 10);
+}
+
+#[test]
+fn a_watch_of_a_partition_keeps_equal_keys_of_two_collections_apart() {
+    let mut scene = Scene::new();
+    let watch = |cursor| {
+        let place = Place { collection: Bytes::new(), key: Bytes::new(), ..place() };
+        DataRequest::Watch(watch::Watch { place, cursor, partition: Some(7) })
+    };
+    scene.start(watch(None));
+    (1..=3).for_each(|node| scene.answer(node, changed(&[], 10, true)));
+    let cursor = scene.changes().cursor;
+
+    scene.start(watch(cursor));
+    let (keys, collections) = (vec![("k".into(), Lsn(11)), ("k".into(), Lsn(12))], vec!["z".into(), "a".into()]);
+    let report = PeerResponse::Watch(WatchAnswer::Changed { keys, through: mark(12), is_gap: false, collections });
+    (1..=3).for_each(|node| scene.answer(node, report.clone()));
+    let asks = std::mem::take(&mut scene.asks);
+    let shows = &asks[asks.len() - 6..];
+    for (collection, asks) in ["z", "a"].into_iter().zip(shows.chunks(3)) {
+        scene.asks = asks.to_vec();
+        let object = put(1).encode();
+        let shown = WatchAnswer::Shown { key: "k".into(), object, at: mark(12), collection: collection.into() };
+        (1..=3).for_each(|node| scene.answer(node, PeerResponse::Watch(shown.clone())));
+    }
+    let collections: Vec<Bytes> = scene.changes().rows.into_iter().map(|row| row.collection).collect();
+    assert_eq!(collections, ["z", "a"]);
 }

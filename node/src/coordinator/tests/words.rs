@@ -19,7 +19,7 @@ pub(super) fn word(request: &ReplicaRequest) -> String {
         ReplicaRequest::Bind { .. } => "bind".into(),
         ReplicaRequest::Hold { target, .. } => format!("hold for {}", target.0),
         ReplicaRequest::Held { .. } => "held".into(),
-        ReplicaRequest::Watch(WatchAsk::Changes { after, .. }) => {
+        ReplicaRequest::Watch(WatchAsk::Changes { after, .. } | WatchAsk::PartitionChanges { after, .. }) => {
             if after.is_some() { "what changes" } else { "where it is" }.into()
         }
         ReplicaRequest::Watch(WatchAsk::Cancel { ticket, .. }) => format!("cancel {ticket}"),

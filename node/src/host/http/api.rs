@@ -10,7 +10,9 @@
 
 mod accept;
 mod batch;
+mod changes;
 mod cluster;
+mod collections;
 mod context;
 mod keyspaces;
 mod listing;
@@ -121,6 +123,7 @@ fn table() -> Vec<(&'static str, &'static str, MethodRouter<Arc<Site>>)> {
         ("get", "/v1/keyspaces/{name}", get(keyspaces::show)),
         ("put", "/v1/keyspaces/{name}", put(keyspaces::create)),
         ("delete", "/v1/keyspaces/{name}", delete(keyspaces::drop_one)),
+        ("get", "/v1/keyspaces/{name}/collections", get(collections::list)),
         ("get", "/v1/status", get(cluster::status)),
         ("get", "/v1/members", get(cluster::members)),
         ("get", "/v1/layouts", get(cluster::layouts)),

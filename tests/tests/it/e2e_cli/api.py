@@ -159,6 +159,15 @@ def main():
     shoal.call("POST", "/v1/data/app/things/visits", {"counter_add": 1})
     next(record for event, record, _ in told if (event, record["key"], record["value"]) == ("changed", "visits", 3))
 
+    # Collections are listed in pages, each of them once.
+    sizes, query = [], "limit=1"
+    while query:
+        _, page, _ = shoal.call("GET", f"/v1/keyspaces/app/collections?{query}")
+        assert len(page["collections"]) <= 1, page
+        sizes += [(size["collection"], size["keys"]) for size in page["collections"]]
+        query = "cursor" in page and urllib.parse.urlencode({"limit": 1, "cursor": page["cursor"]})
+    assert ("things", 4) in sizes and len(dict(sizes)) == len(sizes) > 1, sizes
+
     # An answer from fewer replicas than the keyspace requires is marked as weak.
     expect(shoal.call("GET", "/v1/data/app/things/on?r=1")[1]["weak"], True)
     expect(shoal.call("GET", "/v1/data/app/things/nothing?r=1")[1]["weak"], True)

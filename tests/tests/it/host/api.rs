@@ -246,9 +246,7 @@ async fn unsupported_parameters_and_headers_are_refused_by_name() {
         let refused = api.send(&format!("GET /v1/data/lists/a/?{parameter}"), &events, "").await;
         assert_eq!(refusal(&refused, name), (400, true), "{parameter}");
     }
-    for line in ["GET /v1/data/lists/", "GET /v1/data/lists/a/b"] {
-        assert_eq!(refusal(&api.send(line, &events, "").await, "accept"), (406, true), "{line}");
-    }
+    assert_eq!(refusal(&api.send("GET /v1/data/lists/a/b", &events, "").await, "accept"), (406, true));
 }
 
 /// The next number of a session would be refused until the fallback has delivered the write.

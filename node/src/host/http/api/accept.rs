@@ -20,7 +20,7 @@ pub(super) fn prefers_events(headers: &HeaderMap) -> bool {
 /// Refuses a client that prefers events, for a path that has none.
 pub(super) fn check_no_events(headers: &HeaderMap) -> Result<(), Problem> {
     if prefers_events(headers) {
-        let detail = format!("{ACCEPT}: only a collection (KEYSPACE/COLLECTION/) has a stream of events");
+        let detail = format!("{ACCEPT}: only KEYSPACE/COLLECTION/ and KEYSPACE/ have a stream of events");
         return Err(Problem::new(StatusCode::NOT_ACCEPTABLE, "bad_request", detail));
     }
     Ok(())

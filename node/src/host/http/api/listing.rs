@@ -25,9 +25,9 @@ use shoal_protocol::time::{Day, WallTime};
 use shoal_protocol::watch::Watch;
 use tokio::time::sleep;
 
-use super::accept::{check_no_events, prefers_events};
+use super::accept::prefers_events;
 use super::parameters::{self, ListParameters, NoParameters};
-use super::{CONTEXT, HttpCaller, keyspaces, path};
+use super::{CONTEXT, HttpCaller, changes, keyspaces, path};
 use super::{JSON, Problem};
 use crate::documents::is_weak;
 use crate::host::record::{self, Whole};
@@ -49,7 +49,9 @@ pub(super) async fn show(caller: HttpCaller, uri: &Uri, headers: &HeaderMap) -> 
     };
     let info = keyspaces::find(&caller, KeyspaceName::new(keyspace).map_err(Problem::request)?).await?;
     let Some(collection) = collection else {
-        check_no_events(headers)?;
+        if wants_events {
+            return changes::watch(caller, info, headers.get(&LAST_EVENT_ID).map(AsRef::as_ref)).await;
+        }
         return list_all(&caller, &info, &listing).await;
     };
 
@@ -205,7 +207,7 @@ async fn watch(
 
     // This first request is answered at once. If it can never succeed, the client gets an error instead of a
     // stream. After any other error the stream begins, and tries again by itself.
-    let question = ClientRequest::Data(DataRequest::Watch(Watch { place, cursor: None }));
+    let question = ClientRequest::Data(DataRequest::Watch(Watch { place, cursor: None, partition: None }));
     if let Err(problem) = caller.ask(None, question).await
         && problem.is_final()
     {
@@ -221,7 +223,7 @@ async fn watch(
             Some(events) => {
                 let id = URL_SAFE_NO_PAD.encode(codec::encode(&watching));
                 // If the events cannot be written, the stream ends, and the client asks for them again.
-                write_events(&caller, info.spec.conflict, id, events).await.ok()?
+                write_events(&caller, info.spec.conflict, Some(id), events).await.ok()?
             }
             None => {
                 // No answer can be given now, so ask again a little later.
@@ -243,10 +245,10 @@ async fn watch(
 }
 
 /// Writes events as text, piece by piece. `id` says where to continue after them.
-async fn write_events(
+pub(super) async fn write_events(
     caller: &HttpCaller,
     conflict: Conflict,
-    id: String,
+    id: Option<String>,
     events: Vec<WatchEvent>,
 ) -> Result<String, Problem> {
     let bytes_of = |event: &WatchEvent| if let WatchEvent::Changed(row) = event { row.object.len() } else { 0 };
@@ -254,7 +256,7 @@ async fn write_events(
     let mut text = String::new();
     while let Some(events) = pieces.next() {
         let bytes = events.iter().map(bytes_of).sum();
-        let id = pieces.peek().is_none().then(|| id.clone());
+        let id = id.clone().filter(|_| pieces.peek().is_none());
         let now = caller.now();
         text += &caller.beside(bytes, move || format_events(conflict, now, id.as_deref(), events)).await?;
     }
@@ -283,7 +285,7 @@ fn format_events(conflict: Conflict, now: WallTime, id: Option<&str>, events: Ve
     told
 }
 
-const EVENTS: &str = "text/event-stream";
+pub(super) const EVENTS: &str = "text/event-stream";
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 /// Rows of a page, if the request sets no limit.
 const ROWS_COUNT: u32 = 100;
@@ -292,7 +294,7 @@ const PAGE_BYTES_MAX: usize = 4 << 20;
 /// Bytes of objects after which a piece of a page ends. Nested maps of this size take about 20 ms.
 const PIECE_BYTES: usize = 32 << 10;
 /// How long to wait for a change before a comment is sent, in ms.
-const WAIT_MS: u32 = 15_000;
+pub(super) const WAIT_MS: u32 = 15_000;
 /// Pause after an error, before the next request.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 

@@ -81,6 +81,16 @@ pub(super) struct ListParameters {
     pub(super) keys: bool,
 }
 
+/// Parameters for listing the collections of a keyspace.
+#[derive(Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(serde::Serialize))]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct CollectionsParameters {
+    pub(super) prefix: Option<String>,
+    pub(super) limit: Option<u32>,
+    pub(super) cursor: Option<String>,
+}
+
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[cfg_attr(test, derive(serde::Serialize))]
 #[serde(rename_all = "lowercase")]
@@ -116,6 +126,7 @@ mod tests {
     /// Returns the names of the parameters that a request accepts.
     fn accepted(method: &str, path: &str) -> BTreeSet<String> {
         let defaults = match method {
+            _ if path.ends_with("}/collections") => json!(CollectionsParameters::default()),
             _ if !path.starts_with(DATA) && path != BATCH => json!({}),
             "get" if path.ends_with('/') => json!(ListParameters::default()),
             "get" => json!(ReadParameters::default()),

@@ -38,7 +38,9 @@ pub(super) fn check(method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<(
     if let Some(name) = headers.keys().find(|name| name.as_str().starts_with(OWN) && !is_taken(name)) {
         return Err(Problem::request(format!("{name}: this request does not support the header")));
     }
-    if !is_data && uri.path() != BATCH {
+    let lists_collections =
+        uri.path().strip_prefix("/v1/keyspaces/").is_some_and(|rest| rest.ends_with("/collections"));
+    if !is_data && uri.path() != BATCH && !lists_collections {
         let NoParameters {} = parameters::read(uri)?;
     }
     Ok(())
