@@ -14,6 +14,7 @@
 
 mod backup;
 mod bench;
+mod clear;
 mod cluster;
 mod config;
 mod connect;
@@ -24,11 +25,13 @@ mod environment;
 mod explain;
 mod export;
 mod failure;
+mod help;
 mod import;
 mod inspect;
 mod keyspace;
 mod locate;
 mod log;
+mod ls;
 mod members;
 mod output;
 mod progress;
@@ -88,7 +91,12 @@ enum Command {
     Scan(data::ScanArgs),
     /// Count the rows of a collection or keyspace.
     Count(data::CountArgs),
-    /// Print changes to a collection or a key as they happen; a state may be printed twice.
+    /// List keyspaces, collections with their sizes, or keys.
+    #[command(alias = "list")]
+    Ls(ls::Args),
+    /// Delete all keys of a collection or keyspace, or those with a prefix. Prints their number and asks first.
+    Clear(clear::Args),
+    /// Print changes to a keyspace, a collection or a key as they happen; a state may be printed twice.
     Watch(watch::Args),
     /// Registers: one value, or several concurrent ones (siblings).
     #[command(subcommand)]
@@ -105,7 +113,7 @@ enum Command {
     /// Flags: on or off.
     #[command(subcommand)]
     Flag(typed::FlagCommand),
-    /// Write the records of an NDJSON file into a keyspace.
+    /// Write the rows of a CSV, TSV, JSON or NDJSON file into a keyspace.
     Import(import::Args),
     /// Print every record of a keyspace as NDJSON.
     Export(export::Args),
@@ -117,7 +125,7 @@ enum Command {
     /// Send the writes with an unknown outcome again; each is applied once.
     Repeat,
     /// Print a node's status and its view of the other nodes.
-    Status,
+    Status(inspect::StatusArgs),
     /// Print the members as one node sees them, or as every node sees them.
     Members(members::Args),
     /// Choose the nodes that hold data: join, leave or remove nodes, and follow the transition.
@@ -165,7 +173,7 @@ enum Command {
 /// Runs the command line of this process.
 #[must_use]
 pub fn main() -> ExitCode {
-    let arguments = environment::without_empty(Cli::command()).try_get_matches();
+    let arguments = help::without_unused(environment::without_empty(Cli::command())).try_get_matches();
     let cli = match arguments.and_then(|arguments| Cli::from_arg_matches(&arguments)) {
         Ok(cli) => cli,
         Err(error) => {
@@ -206,6 +214,8 @@ async fn dispatch(connect: Connect, command: Command, out: &mut Output) -> Resul
         Command::Del(args) => data::del(args, &connect, out).await,
         Command::Scan(args) => data::scan(args, &connect, out).await,
         Command::Count(args) => data::count(args, &connect, out).await,
+        Command::Ls(args) => ls::run(args, &connect, out).await,
+        Command::Clear(args) => clear::run(args, &connect, out).await,
         Command::Watch(args) => watch::run(args, &connect, out).await,
         Command::Register(command) => typed::register(command, &connect, out).await,
         Command::Counter(command) => typed::counter(command, &connect, out).await,
@@ -217,7 +227,7 @@ async fn dispatch(connect: Connect, command: Command, out: &mut Output) -> Resul
         Command::Backup(command) => backup::run(command, &connect, out).await,
         Command::Restore(args) => backup::restore(args, &connect, out).await,
         Command::Repeat => unknown::repeat(&connect, out).await,
-        Command::Status => inspect::status(&connect, out).await,
+        Command::Status(args) => inspect::status(args, &connect, out).await,
         Command::Members(args) => members::run(args, &connect, out).await,
         Command::Cluster(command) => cluster::run(command, &connect, out).await,
         Command::Drain(args) => drain::run(args, &connect, out).await,

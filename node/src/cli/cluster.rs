@@ -10,7 +10,7 @@ use shoal_client::Client;
 use shoal_protocol::client::MemberStatus;
 use shoal_protocol::cluster::{LayoutChange, LayoutNode, Layouts, RoleChange};
 use shoal_protocol::id::NodeId;
-use shoal_protocol::layout::NodeRole;
+use shoal_protocol::layout::{NodeRole, NodeState};
 use shoal_protocol::member::Liveness;
 
 use super::connect::Connect;
@@ -270,7 +270,14 @@ fn table(layouts: &Layouts) -> Vec<Vec<String>> {
         cells
     };
 
-    std::iter::once(head.into_iter().map(str::to_owned).collect()).chain(layouts.nodes.iter().map(row)).collect()
+    // A removed node stays in the layout. Once its name is forgotten, only `--json` lists it.
+    let is_shown = |node: &&LayoutNode| {
+        let is_leaving = node.role.as_ref().is_some_and(|role| role.state == NodeState::Leaving);
+        !(is_leaving && node.name.is_empty() && node.partitions == (0, 0) && node.staged.is_none())
+    };
+    std::iter::once(head.into_iter().map(str::to_owned).collect())
+        .chain(layouts.nodes.iter().filter(is_shown).map(row))
+        .collect()
 }
 
 /// Formats a value before and after the transition; once if both are equal.

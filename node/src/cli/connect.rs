@@ -18,6 +18,7 @@ use shoal_protocol::address::Address;
 use super::config::{operator_of, operator_of_environment, url_of_environment};
 use super::environment::variable;
 use super::failure::{CONFIG, Failure};
+use super::output::note;
 use super::session_file::{SessionFile, state_dir};
 use super::unknown::Unknowns;
 use crate::host::config::Settings;
@@ -116,7 +117,14 @@ impl Connect {
         if self.sessionless {
             return work(self.open_at(&url).await?).await;
         }
-        let Some(mut file) = SessionFile::take(&state_dir()?, &url.ca)? else {
+        let file = state_dir().and_then(|dir| SessionFile::take(&dir, &url.ca)).unwrap_or_else(|failure| {
+            let reason = failure.message();
+            note(format_args!(
+                "note: using a new session, because none can be stored ({reason}); XDG_STATE_HOME chooses the directory"
+            ));
+            None
+        });
+        let Some(mut file) = file else {
             return work(self.open_at(&url).await?).await;
         };
         let client = match file.session() {
@@ -216,7 +224,8 @@ impl DevInfo {
 
 /// Parses an address from the command line.
 pub(super) fn address(text: &str) -> Result<Address, String> {
-    Address::parse(text).map_err(|error| error.to_string())
+    let remedy = if text.ends_with('/') { format!("; `shoal ls {text}` lists what is there") } else { String::new() };
+    Address::parse(text).map_err(|error| format!("{error}{remedy}"))
 }
 
 /// Parses a number of seconds, at least 0.001.

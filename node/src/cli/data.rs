@@ -11,7 +11,7 @@ use shoal_protocol::client::Written;
 use shoal_protocol::object::{Conflict, Operation, TypeTag, Value, View};
 
 use super::connect::{Connect, address};
-use super::failure::{Failure, INCOMPLETE};
+use super::failure::{Failure, INCOMPLETE, to_write};
 use super::output::{Output, excerpt, note};
 use super::target::{AckArgs, Target, print_written};
 use super::value::{ValueArgs, plain_view};
@@ -82,7 +82,7 @@ pub(super) struct CountArgs {
 }
 
 #[derive(Debug, clap::Args)]
-struct RowsArgs {
+pub(super) struct RowsArgs {
     /// KEYSPACE/COLLECTION or KEYSPACE
     #[arg(value_name = "KEYSPACE[/COLLECTION]", value_parser = scope)]
     scope: ScanAddress,
@@ -114,7 +114,7 @@ pub(super) async fn get(args: GetArgs, connect: &Connect, out: &mut Output) -> R
 
 pub(super) async fn put(args: PutArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let value = args.value.read()?;
-    let written = connect.in_session(async |client| put_value(&client, &args, value).await).await?;
+    let written = connect.in_session(async |client| put_value(&client, &args, value).await).await.map_err(to_write)?;
     print_written(&args.target.address, &written, out)
 }
 
@@ -132,15 +132,16 @@ async fn put_value(client: &Client, args: &PutArgs, value: Value) -> Result<Writ
         (Conflict::Siblings, false) => {
             let snapshot = key.read().await?;
             let there = nested::only(target.views(&snapshot)?, TypeTag::Register)?;
+            let written = snapshot.operate(target.wrap(Operation::Replace { value })).await?;
             there.iter().for_each(|view| note_removed_content("replaces", view));
-            return Ok(snapshot.operate(target.wrap(Operation::Replace { value })).await?);
+            return Ok(written);
         }
     };
     Ok(key.operate(target.wrap(operation)).await?)
 }
 
 pub(super) async fn del(args: DelArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
-    let deleted = connect.in_session(async |client| delete(&client, &args).await).await?;
+    let deleted = connect.in_session(async |client| delete(&client, &args).await).await.map_err(to_write)?;
     match deleted {
         Some(written) => print_written(&args.address, &written, out),
         None if out.is_json() => {
@@ -212,7 +213,7 @@ pub(super) async fn count(args: CountArgs, connect: &Connect, out: &mut Output) 
 
 impl RowsArgs {
     /// Prepares the scan, and returns whether `--r` is lower than the keyspace requires.
-    async fn scan(&self, client: &Client) -> Result<(Scan, bool), Failure> {
+    pub(super) async fn scan(&self, client: &Client) -> Result<(Scan, bool), Failure> {
         let keyspace = client.keyspace(&self.scope.keyspace).await?;
         let mut scan = match &self.scope.collection {
             Some(collection) => keyspace.collection(collection.clone())?.scan(),
@@ -242,7 +243,7 @@ fn note_removed_content(verb: &str, view: &View) {
 
 /// Reports whether rows may be missing. This is only a note, not an error, if the command asked for it with a
 /// low `--r` (`is_weak`).
-fn complete(is_complete: bool, is_weak: bool, out: &mut Output) -> Result<(), Failure> {
+pub(super) fn complete(is_complete: bool, is_weak: bool, out: &mut Output) -> Result<(), Failure> {
     out.flush()?;
     if is_weak {
         note("note: --r is lower than the keyspace requires; the newest rows may be missing");

@@ -62,6 +62,11 @@ impl Failure {
         Self { hint: Some(hint.to_string()), ..self }
     }
 
+    /// Returns the message, without code and hint.
+    pub(super) fn message(&self) -> &str {
+        &self.message
+    }
+
     /// Returns the write whose outcome is unknown.
     pub(super) fn operation(&self) -> Option<&BoundOperation> {
         self.operation.as_deref()
@@ -84,6 +89,14 @@ impl Failure {
             FailureKind::ReaderGone => "reader_gone",
         }
     }
+}
+
+/// Names the grant that a write needs, if its lookup or its read was refused. A `write` grant includes reading.
+pub(super) fn to_write(mut failure: Failure) -> Failure {
+    if failure.code() == "forbidden" {
+        failure.message = failure.message.replace(" read:", " write:");
+    }
+    failure
 }
 
 impl fmt::Display for Failure {
@@ -179,6 +192,8 @@ pub(super) const ENDED: FailureCode = FailureCode { name: "node_ended", exit: 1 
 pub(super) const NOT_SERVING: FailureCode = FailureCode { name: "not_serving", exit: 4 };
 /// Too few replicas answered, so rows may be missing.
 pub(super) const INCOMPLETE: FailureCode = FailureCode { name: "incomplete", exit: 4 };
+/// The input of an import does not have its format, or does not fit the options.
+pub(super) const INPUT: FailureCode = FailureCode { name: "input", exit: 1 };
 /// Some records were not imported or restored.
 pub(super) const IMPORT: FailureCode = FailureCode { name: "import", exit: 1 };
 /// A directory contains no usable backup, or already contains one.
@@ -208,7 +223,7 @@ mod tests {
         let document = include_str!("../../../docs/cli.md");
         let of_this_machine = [USAGE, NOT_FOUND, IO, PORT_IN_USE, LISTEN, DATA_DIR, DAMAGED, SYSTEM, ENDED];
         for FailureCode { name: code, exit } in
-            of_this_machine.into_iter().chain([INCOMPLETE, IMPORT, BACKUP, NOT_EMPTY])
+            of_this_machine.into_iter().chain([INCOMPLETE, INPUT, IMPORT, BACKUP, NOT_EMPTY])
         {
             let row = document.lines().find(|line| line.starts_with(&format!("| `{code}` |")));
             let row = row.unwrap_or_else(|| panic!("{code} is not in docs/cli.md"));

@@ -1,6 +1,6 @@
-//! `shoal import`: writes the records of an NDJSON file into a keyspace.
+//! `shoal import`: writes the records of a file into a keyspace.
 //!
-//! Shape: lines are parsed and grouped into chunks of at most `CHUNK_LINES` different keys. `IN_FLIGHT`
+//! Shape: `input` converts the file into lines of NDJSON. Lines are parsed and grouped into chunks of at most `CHUNK_LINES` different keys. `IN_FLIGHT`
 //! chunks are applied concurrently, and their outcomes are processed in file order. An invalid or refused
 //! line is reported with its number, and the import continues. If the cluster does not answer for
 //! `RETRY_FOR`, the import ends, and the same command continues it.
@@ -8,13 +8,17 @@
 //! nothing twice (see `ledger`).
 
 mod apply;
+mod columns;
+mod decoding;
+mod formats;
+mod input;
 mod ledger;
 mod lines;
 mod plan;
+mod preview;
 
 use std::collections::{BTreeSet, VecDeque};
-use std::fs::File;
-use std::io::{self, Read, Seek, Write};
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -23,7 +27,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use indicatif::ProgressBar;
 use serde_json::json;
-use shoal_client::{Client, Keyspace};
+use shoal_client::{Client, Keyspace, KeyspaceLayout};
 use shoal_protocol::address::KeyspaceName;
 
 use super::connect::Connect;
@@ -31,20 +35,20 @@ use super::failure::{CONFIG, Failure, IMPORT};
 use super::keyspace::name;
 use super::output::{Output, note};
 use super::progress;
-use super::session_file::state_dir;
-use crate::host::private_files;
-use crate::host::record::JsonRecord;
 use apply::{Applier, LineOutcome, ValidLine};
+use columns::Columns;
+use formats::{InputFormat, LineForm};
+use input::Input;
 use ledger::{ImportProgress, Ledger};
-use lines::{Hashing, Lines};
+use lines::Lines;
 use plan::Counters;
 
-/// Write the records of an NDJSON file into a keyspace.
+/// Write the rows of a CSV, TSV, JSON or NDJSON file into a keyspace.
 ///
-/// One record per line: {"collection", "key", "type", "values": [{"json" | "base64", "content_type",
-/// "expires_at"}]}; `value` is short for a single value; sets, counters, flags and maps have `value` in the
-/// form that `shoal export` prints. Run the same command again to continue an interrupted import. Importing a
-/// file a second time writes its registers again, but does not add to counters again.
+/// With --key, each row becomes the JSON value of one key. Without it, the input consists of records as `shoal export`
+/// prints them. The input can be compressed with gzip or zstd, and be UTF-8 or UTF-16. Run the same command again to
+/// continue an interrupted import. Importing a file a second time writes its registers again, but does not add to
+/// counters again.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     /// The keyspace to write to.
@@ -56,6 +60,14 @@ pub(super) struct Args {
     /// The collection for records without one.
     #[arg(long, value_name = "NAME")]
     collection: Option<String>,
+    #[command(flatten)]
+    columns: Columns,
+    /// The format of the input [default: recognized by its first line].
+    #[arg(long, value_enum)]
+    format: Option<InputFormat>,
+    /// Write nothing: check the whole input, and print its first records.
+    #[arg(long)]
+    dry_run: bool,
     /// Stop at the first line that cannot be imported. Some of the following lines may already have been
     /// imported.
     #[arg(long)]
@@ -78,17 +90,38 @@ pub(super) struct LineCounts {
 pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let client = connect.open().await?;
     let keyspace = client.keyspace(args.keyspace.as_str()).await?;
-    let input = Input::open(&args, &scope(connect, &keyspace)?)?;
-    let mut import = Import::open(connect, client, keyspace, &input.ledger)?;
+    check_collection(&args, &keyspace)?;
+    if args.dry_run {
+        return preview::run(&args, &keyspace, out);
+    }
+    let (input, ledger) = Input::open(&args, &scope(connect, &keyspace)?)?;
+    let mut import = Import::open(connect, client, keyspace, &ledger)?;
+    import.form = input.form;
     import.bar = progress::bytes(input.length);
     import.collection = args.collection.clone().map(Bytes::from);
     import.is_strict = args.strict;
     if let Some(LineCounts { lines, failed, .. }) = import.resumed() {
-        note(format_args!("note: continuing after line {lines}; {failed} lines failed so far"));
+        note(format_args!("note: continuing after {0} {lines}; {failed} {0}s failed so far", input.form.unit));
     }
-    let tally = import.run(input.bytes).await?;
+    let tally = import.run(input.lines).await?;
     import.finish()?;
     report(&args, &tally, out)
+}
+
+/// Checks that a user's rows, which name no collection, get one if the keyspace needs it.
+fn check_collection(args: &Args, keyspace: &Keyspace) -> Result<(), Failure> {
+    match (keyspace.info().spec.layout, &args.collection) {
+        _ if args.columns.keys.is_empty() => Ok(()),
+        (KeyspaceLayout::Collection, Some(name)) => Ok(keyspace.collection(name.clone()).map(drop)?),
+        (KeyspaceLayout::Key, None) => Ok(()),
+        (KeyspaceLayout::Collection, None) => {
+            Err(Failure::usage(format!("`{}` keeps its keys in collections", args.keyspace))
+                .hint("add --collection NAME"))
+        }
+        (KeyspaceLayout::Key, Some(_)) => {
+            Err(Failure::usage(format!("`{}` has no collections", args.keyspace)).hint("omit --collection"))
+        }
+    }
 }
 
 /// Identifies the cluster and keyspace of an import.
@@ -116,6 +149,7 @@ pub(super) struct Import<'a> {
     /// The collection for records without one.
     collection: Option<Bytes>,
     is_strict: bool,
+    form: LineForm,
 }
 
 impl<'a> Import<'a> {
@@ -128,7 +162,14 @@ impl<'a> Import<'a> {
     ) -> Result<Self, Failure> {
         let ledger = Ledger::open(memory, &scope(connect, &keyspace)?)?;
         let applier = Applier::new(connect, client, keyspace, ledger);
-        Ok(Self { applier, bar: ProgressBar::hidden(), source: String::new(), collection: None, is_strict: false })
+        Ok(Self {
+            applier,
+            bar: ProgressBar::hidden(),
+            source: String::new(),
+            collection: None,
+            is_strict: false,
+            form: LineForm::RECORDS,
+        })
     }
 
     /// Sets existing counters to the record's value instead of adding it.
@@ -208,7 +249,7 @@ impl<'a> Import<'a> {
         while chunk.lines.len() + chunk.bad.len() < CHUNK_LINES && bytes < CHUNK_BYTES {
             let Some(line) = lines.next()? else { break };
             bytes += line.text.as_ref().map_or(0, String::len);
-            let record = line.text.and_then(|text| Ok((JsonRecord::parse(&text)?, hash(&text))));
+            let record = line.text.and_then(|text| Ok(((self.form.parse)(&text)?, hash(&text))));
             match record {
                 Ok((mut record, hash)) => {
                     if record.collection.is_none() {
@@ -241,9 +282,9 @@ impl<'a> Import<'a> {
                 Ok(()) => tally.imported += 1,
                 Err(reason) => {
                     tally.failed += 1;
-                    self.bar.suspend(|| note(format_args!("{}line {line}: {reason}", self.source)));
+                    self.bar.suspend(|| note(format_args!("{}{} {line}: {reason}", self.source, self.form.unit)));
                     if self.is_strict {
-                        return Err(Failure::new(IMPORT, format!("line {line} was not imported")));
+                        return Err(Failure::new(IMPORT, format!("{} {line} was not imported", self.form.unit)));
                     }
                 }
             }
@@ -284,76 +325,6 @@ struct LineChunk {
     end: ImportProgress,
 }
 
-/// The input of an import and the file for its progress.
-struct Input {
-    bytes: Box<dyn Read>,
-    length: Option<u64>,
-    ledger: PathBuf,
-}
-
-impl Input {
-    /// Opens the input. A stream is first copied to its end, because the file for the progress is named after
-    /// the content; with `--resume` it is read as it arrives.
-    fn open(args: &Args, scope: &str) -> Result<Self, Failure> {
-        let is_stdin = args.file == Path::new("-");
-        let mut file = None;
-        let mut stream: Box<dyn Read> = if is_stdin {
-            Box::new(io::stdin())
-        } else {
-            let opened = File::open(&args.file).map_err(|error| Failure::file(&args.file, &error))?;
-            if opened.metadata().is_ok_and(|metadata| metadata.is_file()) {
-                file = Some(opened.try_clone()?);
-            }
-            Box::new(opened)
-        };
-
-        if let Some(ledger) = args.resume.clone() {
-            let length = file.and_then(|file| Some(file.metadata().ok()?.len()));
-            return Ok(Self { bytes: stream, length, ledger });
-        }
-
-        let imports = state_dir()?.join("imports");
-        private_files::make_directory(&imports).map_err(|error| Failure::file(&imports, &error))?;
-        let mut file = match file {
-            Some(file) => file,
-            None => kept(&mut stream, &imports)?,
-        };
-        let ledger = imports.join(fingerprint(args, scope, &mut file)?);
-        let length = Some(file.metadata()?.len());
-        Ok(Self { bytes: Box::new(file), length, ledger })
-    }
-}
-
-/// Copies a stream into an unnamed file that disappears with this process.
-fn kept(stream: &mut impl Read, directory: &Path) -> Result<File, Failure> {
-    let failed = |error| Failure::file(directory, &error);
-    let mut file = tempfile::tempfile_in(directory).map_err(failed)?;
-    let bar = progress::bytes(None);
-    let mut buffer = vec![0; READ_BYTES];
-    loop {
-        let read = stream.read(&mut buffer)?;
-        if read == 0 {
-            break;
-        }
-        file.write_all(&buffer[..read]).map_err(failed)?;
-        bar.inc(read as u64);
-    }
-    bar.finish_and_clear();
-    file.rewind().map_err(failed)?;
-    Ok(file)
-}
-
-/// Returns the name of the file for the progress, derived from the content and its destination.
-fn fingerprint(args: &Args, scope: &str, file: &mut File) -> Result<String, Failure> {
-    let mut hasher = blake3::Hasher::new();
-    hasher.update(scope.as_bytes());
-    hasher.update(args.collection.as_deref().unwrap_or_default().as_bytes());
-    io::copy(file, &mut Hashing(&mut hasher))
-        .and_then(|_| file.rewind())
-        .map_err(|error| Failure::file(&args.file, &error))?;
-    Ok(hasher.finalize().to_hex().chars().take(NAME_DIGITS).collect())
-}
-
 fn hash(text: &str) -> [u8; 16] {
     let mut hash = [0; 16];
     hash.copy_from_slice(&blake3::hash(text.as_bytes()).as_bytes()[..16]);
@@ -374,5 +345,3 @@ const CHUNK_BYTES: usize = 1 << 20;
 const IN_FLIGHT: usize = 4;
 /// The longest time that the import retries without an answer from the cluster.
 const RETRY_FOR: Duration = Duration::from_secs(60);
-const READ_BYTES: usize = 1 << 20;
-const NAME_DIGITS: usize = 32;

@@ -24,7 +24,15 @@ pub(super) struct ConnectInfoArgs {
     source: ConfigSource,
 }
 
-pub(super) async fn status(connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+/// Arguments of `shoal status`.
+#[derive(Debug, clap::Args)]
+pub(super) struct StatusArgs {
+    /// Also print the node's figures, such as its open requests and hints.
+    #[arg(long)]
+    all: bool,
+}
+
+pub(super) async fn status(args: StatusArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let status = connect.open().await?.status().await?;
     if out.is_json() {
         return out.document(&documents::status(&status));
@@ -46,6 +54,9 @@ pub(super) async fn status(connect: &Connect, out: &mut Output) -> Result<(), Fa
         status.warnings.iter().try_for_each(|warning| out.line(format_args!("warning   {warning}")))?;
     }
 
+    if !args.all {
+        return Ok(());
+    }
     out.line("")?;
     let figures = status.figures.iter().map(|(name, value)| vec![name.clone(), value.to_string()]);
     out.table(&figures.collect::<Vec<_>>())

@@ -7,10 +7,10 @@ use shoal_protocol::client::Written;
 use shoal_protocol::object::{Conflict, ContentType, Operation, TypeTag, Value, View};
 
 use super::connect::{Connect, address};
-use super::failure::Failure;
+use super::failure::{Failure, to_write};
 use super::output::{Output, note};
 use super::value::plain_view;
-use crate::host::record::{self, Typed};
+use crate::host::record::{self, Name, Typed};
 
 /// A key, or a place inside the map at the key.
 #[derive(Clone, Debug, clap::Args)]
@@ -78,7 +78,7 @@ impl WriteArgs {
             }
             Ok(last)
         };
-        let written = connect.in_session(apply).await?;
+        let written = connect.in_session(apply).await.map_err(to_write)?;
         written.map_or(Ok(()), |written| print_written(&self.target.address, &written, out))
     }
 }
@@ -131,7 +131,9 @@ impl Target {
                 let field = &self.path;
                 let address = self.address.to_string();
                 let context = snapshot.context().to_string();
-                out.document(&ReadDocument { address, field, content, context })
+                let Address { collection, key, .. } = &self.address;
+                let (collection, key) = ((!collection.is_empty()).then(|| Name::of(collection)), Name::of(key));
+                out.document(&ReadDocument { address, collection, key, field, content, context })
             });
         }
         if views.len() > 1 {
@@ -195,6 +197,9 @@ fn print_value(value: &Value, out: &mut Output) -> Result<(), Failure> {
 #[derive(Serialize)]
 struct ReadDocument<'a> {
     address: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    collection: Option<Name>,
+    key: Name,
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     field: &'a [String],
     #[serde(flatten)]

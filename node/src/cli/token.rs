@@ -4,6 +4,7 @@
 //! and the public half of a key.
 
 use serde_json::json;
+use shoal_client::Client;
 use shoal_client::signing::SigningKey;
 use shoal_protocol::access::{Credential, Grant, Proof};
 use shoal_protocol::id::CredentialId;
@@ -64,6 +65,7 @@ pub(super) async fn token(command: TokenCommand, connect: &Connect, out: &mut Ou
     let client = connect.open().await?;
     match command {
         TokenCommand::Create { named: Named { name, grants }, expires_in } => {
+            note_unknown_keyspaces(&client, &grants).await;
             let expires_at = expires_in.map(|seconds| WallTime(client.time().0 + u64::from(seconds) * 1_000));
             let token = client.create_token(&name, grants, expires_at).await?;
             if out.is_json() {
@@ -81,6 +83,7 @@ pub(super) async fn signing_key(command: KeyCommand, connect: &Connect, out: &mu
     let client = connect.open().await?;
     match command {
         KeyCommand::Create(Named { name, grants }) => {
+            note_unknown_keyspaces(&client, &grants).await;
             let key = SigningKey::generate()?;
             client.register(key.credential(name, grants)).await?;
             note("store this key safely; it is not shown again");
@@ -88,6 +91,15 @@ pub(super) async fn signing_key(command: KeyCommand, connect: &Connect, out: &mu
         }
         KeyCommand::List => print(&client.credentials().await?, out),
         KeyCommand::Revoke { id } => Ok(client.revoke(id).await?),
+    }
+}
+
+/// Points out grants for keyspaces that do not exist. Such a grant is valid, because the keyspace can be created later.
+async fn note_unknown_keyspaces(client: &Client, grants: &[Grant]) {
+    for name in grants.iter().filter_map(Grant::keyspace) {
+        if client.keyspace(name.as_str()).await.is_err_and(|error| error.code() == "unknown_keyspace") {
+            note(format_args!("note: there is no keyspace `{name}`; the grant has no effect until one is created"));
+        }
     }
 }
 

@@ -51,15 +51,20 @@ pub(super) enum CounterCommand {
     /// Print the value.
     Get(Target),
     /// Add to the counter.
+    #[command(alias = "incr")]
     Add {
         #[command(flatten)]
         change: WriteArgs,
         /// Amount to add; negative to subtract.
-        #[arg(default_value_t = 1, allow_negative_numbers = true)]
+        #[arg(default_value_t = 1, allow_negative_numbers = true, value_parser = amount)]
         by: i64,
     },
     /// Reset the counter to zero; concurrent additions stay.
     Reset(WriteArgs),
+}
+
+fn amount(text: &str) -> Result<i64, &'static str> {
+    text.parse().map_err(|_| "a counter takes whole numbers of 64 bits; count in a smaller unit, such as cents")
 }
 
 pub(super) async fn counter(command: CounterCommand, connect: &Connect, out: &mut Output) -> Result<(), Failure> {

@@ -20,6 +20,7 @@ mod import;
 mod life;
 mod members;
 mod modes;
+mod own_data;
 mod program;
 mod refusals;
 mod repair;

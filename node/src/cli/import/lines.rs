@@ -123,7 +123,7 @@ impl Write for Hashing<'_> {
 }
 
 /// An object of 4 MiB in base64, with a margin.
-const LINE_BYTES_MAX: usize = 8 << 20;
+pub(super) const LINE_BYTES_MAX: usize = 8 << 20;
 
 #[cfg(test)]
 mod tests {

@@ -47,7 +47,11 @@ fn a_token_allows_exactly_its_grants_until_it_is_revoked() {
     run_as(&servers, &ada, &["put", "app/user:ada/name", "1"]).ok();
     run_as(&servers, &ada, &["put", "app/user:ada:lists/milk", "2"]).ok();
     run_as(&servers, &ada, &["put", "app/user:bob/name", "3"]).fails("forbidden", 7);
-    run_as(&servers, &ada, &["count", "app"]).fails("forbidden", 7);
+    for command in ["count", "ls", "watch"] {
+        run_as(&servers, &ada, &[command, "app"]).fails("forbidden", 7);
+    }
+    assert!(run_as(&servers, &ada, &["put", "app/other/name", "1"]).err.contains("write:app/other"));
+    assert_eq!(http(&servers, "GET /v1/keyspaces/app/collections", Some(&ada), "").0, 403);
     run_as(&servers, &ada, &["keyspace", "drop", "app"]).fails("forbidden", 7);
     run_as(&servers, &ada, &["token", "list"]).fails("forbidden", 7);
     assert_eq!(run_as(&servers, &reader, &["get", "app/user:ada/name"]).ok(), "1\n");

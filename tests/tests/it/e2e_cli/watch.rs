@@ -68,3 +68,31 @@ fn a_watch_continues_at_another_node_and_shows_later_writes() {
     signal("-INT", json.process.id());
     assert_eq!(json.process.wait().unwrap().code(), Some(0));
 }
+
+#[test]
+fn a_watch_of_a_keyspace_of_either_layout_continues_from_its_file_after_a_node_was_killed() {
+    let dev = Dev::start();
+    let keyspaces = [("app", "users/"), ("cache", "")];
+    let watch = |keyspace| Watching::start(&dev, &["watch", keyspace, "--from", "current", "--resume", keyspace]);
+    let put = |keyspace, key: &str| dev.run(&["--via", dev.address(1), "put", &format!("{keyspace}/{key}"), "1"]).ok();
+    for (keyspace, within) in keyspaces {
+        put(keyspace, &format!("{within}old"));
+        let mut first = watch(keyspace);
+        assert_eq!(first.next(), format!("{within}old\t1"));
+        put(keyspace, &format!("{within}gone"));
+        first.until(&format!("{within}gone\t1"));
+        signal("-INT", first.process.id());
+        assert_eq!(first.process.wait().unwrap().code(), Some(0));
+    }
+
+    signal("-KILL", dev.pids()[0]);
+    for (keyspace, within) in keyspaces {
+        // Only a watch that continues can report this deletion.
+        dev.run(&["--via", dev.address(1), "del", &format!("{keyspace}/{within}gone")]).ok();
+        let mut second = watch(keyspace);
+        second.until(&format!("{within}gone\t(deleted)"));
+        put(keyspace, &format!("{within}new"));
+        second.until(&format!("{within}new\t1"));
+    }
+    dev.run(&["watch", "app", "--resume", "cache"]).fails("config", 2);
+}
