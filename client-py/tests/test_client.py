@@ -212,6 +212,32 @@ class Blocking(unittest.TestCase):
         self.shoal.drop_keyspace("cache")
         self.assertEqual([one.name for one in self.shoal.keyspaces()], ["app"])
 
+    def test_collections_are_listed_and_a_prefix_is_counted_and_cleared(self) -> None:
+        for key in ("a/1", "a2", "b"):
+            self.shoal.put(Address("app", self._testMethodName, key), 1)
+        sizes = self.shoal.collections("app", prefix=self._testMethodName)
+        self.assertEqual([(size.name, size.keys_count) for size in sizes], [(self._testMethodName, 3)])
+        self.assertEqual([self.shoal.clear(self.collection, prefix="a", dry_run=dry_run) for dry_run in (True, False)], [2, 2])
+        self.assertEqual([entry.key for entry in self.shoal.scan(self.collection)], ["b"])
+
+    def test_a_watch_of_a_keyspace_continues_at_another_node_from_its_last_id(self) -> None:
+        self.shoal.create_keyspace("watched", conflict="siblings")
+        keys = {(f"c{n}", "key") for n in range(20)}
+        for collection, key in keys:
+            self.shoal.put(f"watched/{collection}/{key}", 1)
+        changes = self.shoal.watch("watched")
+        listed = itertools.takewhile(lambda change: change.kind != "caught_up", changes)
+        self.assertEqual({(change.entry.collection, change.entry.key) for change in listed}, keys)
+        # The id of `caught_up` arrives before this change.
+        self.shoal.put("watched/late/key", 1)
+        next(change for change in changes if change.entry.collection == "late")
+
+        node = self.shoal._cluster.node
+        servers.end(node, signal.SIGKILL)
+        self.addCleanup(servers.start, node)
+        self.shoal.delete("watched/c7/key")
+        self.assertEqual(next(change.entry.collection for change in changes if change.kind != "changed"), "c7")
+
     def test_writes_and_a_watch_go_on_when_their_node_is_killed(self) -> None:
         changes = self.shoal.watch(self.collection)
         self.assertEqual(next(changes).kind, "caught_up")

@@ -1,7 +1,7 @@
 """The Python client of Shoal. `Client` blocks, and `AsyncClient` has the same methods for asyncio."""
 
 from ._client import AsyncClient, Client
-from ._data import Address, Change, Content, Entry, Keyspace, Operation, Written
+from ._data import Address, Change, CollectionSize, Content, Entry, Keyspace, Operation, Written
 from ._errors import PendingWrite, ShoalError, UnknownOutcome
 
 __all__ = [
@@ -9,6 +9,7 @@ __all__ = [
     "AsyncClient",
     "Change",
     "Client",
+    "CollectionSize",
     "Content",
     "Entry",
     "Keyspace",

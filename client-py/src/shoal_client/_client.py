@@ -62,12 +62,12 @@ class Client(Methods):
             entries, parameters["cursor"] = self._run(self._page(address, parameters))
             yield from entries
 
-    def watch(self, collection: Address | str) -> Generator[Change, None, None]:
-        """Yields the content of a collection, and then every change.
+    def watch(self, address: Address | str) -> Generator[Change, None, None]:
+        """Yields the content of a collection or a keyspace, and then every change.
 
         It continues at another node when its own stops, and after about two minutes if its own stands still.
         """
-        watch = Watch(self._cluster, f"data/{Address.path_of(collection)}/")
+        watch = Watch(self._cluster, f"data/{Address.path_of(address)}/")
         while True:
             self._follow_fork()
             try:
@@ -154,12 +154,12 @@ class AsyncClient(Methods):
             for entry in entries:
                 yield entry
 
-    async def watch(self, collection: Address | str) -> AsyncGenerator[Change, None]:
-        """Yields the content of a collection, and then every change.
+    async def watch(self, address: Address | str) -> AsyncGenerator[Change, None]:
+        """Yields the content of a collection or a keyspace, and then every change.
 
         It continues at another node when its own stops, and after about two minutes if its own stands still.
         """
-        watch = Watch(self._cluster, f"data/{Address.path_of(collection)}/")
+        watch = Watch(self._cluster, f"data/{Address.path_of(address)}/")
         while True:
             self._follow_loop()
             try:

@@ -213,6 +213,24 @@ class Keyspace:
     settings: Document
 
 
+@dataclass(frozen=True)
+class CollectionSize:
+    """A collection with its size."""
+
+    #: Bytes if the name is not UTF-8.
+    name: str | bytes
+    keys_count: int
+    #: Of the keys and their objects on one replica.
+    bytes_count: int
+    #: Whether fewer replicas answered than the keyspace requires, so that keys may be missing.
+    weak: bool
+
+    @staticmethod
+    def of(document: Document, weak: bool) -> CollectionSize:
+        """Reads a collection of a page."""
+        return CollectionSize(_decode_name(document["collection"]), document["keys"], document["bytes"], weak)
+
+
 def encode_json(value: Any) -> bytes:
     """Returns a value as JSON. Raises `value` if it has no such form."""
     try:

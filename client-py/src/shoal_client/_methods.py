@@ -8,7 +8,7 @@ from types import MethodType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, Literal, ParamSpec, TypeVar, overload
 
 from ._calls import Call, Cluster, Request, error_of, hold
-from ._data import Address, Document, Entry, Keyspace, Operation, Written, encode_json
+from ._data import Address, CollectionSize, Document, Entry, Keyspace, Operation, Written, encode_json
 from ._errors import PendingWrite, ShoalError
 
 if TYPE_CHECKING:
@@ -129,6 +129,40 @@ class Methods:
         """Lists the keyspaces."""
         answer = yield from self._cluster.ask(Request("GET", "keyspaces"), self._cluster.deadline())
         return [Keyspace(settings.pop("name"), settings) for settings in answer.json()]
+
+    @method
+    def collections(self, keyspace: str, *, prefix: str | None = None) -> Call[list[CollectionSize]]:
+        """Lists the collections of a keyspace with their sizes, in no particular order. The nodes read all of their content."""
+        path = f"keyspaces/{Address.path_of(Address(keyspace))}/collections"
+        parameters: Document = {"prefix": prefix, "limit": 1000}
+        documents, weak = [], False
+        while parameters.get("cursor", True):
+            page = (yield from self._cluster.ask(Request("GET", path, parameters), self._cluster.deadline())).json()
+            documents += page["collections"]
+            weak |= not page["complete"]
+            parameters["cursor"] = page.get("cursor")
+        return [CollectionSize.of(document, weak) for document in documents]
+
+    @method
+    def clear(self, address: Address | str, *, prefix: str | None = None, dry_run: bool = False) -> Call[int]:
+        """Deletes the keys of a collection or keyspace, or those with a prefix, and returns their number. `dry_run` only counts them.
+
+        After an error some keys may be deleted; call it again to delete the rest.
+        """
+        keyspace = Address.path_of(address).split("/")[0]
+        parameters: Document = {"prefix": prefix, "limit": 500, "keys": "true"}
+        count = 0
+        while parameters.get("cursor", True):
+            entries, parameters["cursor"] = yield from self._page(address, parameters)
+            if any(entry.weak for entry in entries):
+                raise ShoalError("unavailable", "too few replicas answered, so keys may be missing")
+            count += len(entries)
+            keys = [] if dry_run else [Address(keyspace, *filter(None, (entry.collection, entry.key))) for entry in entries]
+            answers = yield from self._batch([{"at": Address.path_of(key), **Operation.delete().document} for key in keys], "counts_again")
+            for answer in answers:
+                if "code" in answer:
+                    raise error_of(answer)
+        return count
 
     @method
     def create_keyspace(self, /, name: str, *, conflict: Literal["siblings", "lww"], **settings: Any) -> Call[None]:

@@ -91,6 +91,16 @@ export interface Shoal extends Observable<Status>, AsyncDisposable {
    * version is open.
    */
   keyspace<K extends Keyspace | Collection = Keyspace>(name: string, options?: { signal?: AbortSignal }): Promise<K>;
+  /** Asks a node for the keyspaces that the token may see. Fails with `offline` if no node answers. */
+  keyspaces(options?: { signal?: AbortSignal }): Promise<{ name: string; layout: 'collection' | 'key'; conflict: string }[]>;
+  /**
+   * Asks the nodes for the collections of a keyspace, in no particular order. They read all of their content, and the
+   * token must allow that. `complete` is false if too few replicas answered.
+   */
+  collections(
+    keyspace: string,
+    options?: { prefix?: string; signal?: AbortSignal },
+  ): Promise<{ collections: CollectionSize[]; complete: boolean }>;
   /** Resolves when no write waits for a node. */
   synced(options?: { signal?: AbortSignal }): Promise<void>;
   /** Asks the browser not to delete the stored data. Call it after a click. */
@@ -105,6 +115,14 @@ export interface Shoal extends Observable<Status>, AsyncDisposable {
    * Everything that this tab waits for fails with `closed`, and every `for await` ends.
    */
   close(): void;
+}
+
+export interface CollectionSize {
+  /** The name, or its bytes if they are not UTF-8. */
+  readonly collection: string | { readonly base64: string };
+  readonly keys: number;
+  /** Of the keys and their objects on one replica. */
+  readonly bytes: number;
 }
 
 export interface Outbox {

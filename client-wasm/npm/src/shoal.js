@@ -4,6 +4,7 @@
 // engine decides (`leader.js`). Handles read from the mirror at once, and write through it. Types and their
 // documentation: index.d.ts.
 
+import { collections, keyspaces } from './catalog.js';
 import { Engine } from './engine.js';
 import { ShoalError } from './errors.js';
 import { Collection } from './collection.js';
@@ -94,6 +95,14 @@ export class Shoal extends Observable {
     const parts = { mirror: this.#mirror, tabs: this.#tabs, insist: this.#insist, write: this.#write, ask: this.#ask };
     const collection = (within) => new Collection(parts, name, within);
     return layout === 'key' ? collection('') : { name, collection };
+  }
+
+  keyspaces({ signal } = {}) {
+    return keyspaces(this.#options, signal);
+  }
+
+  collections(keyspace, { prefix = '', signal } = {}) {
+    return collections(this.#options, keyspace, prefix, signal);
   }
 
   // Resolves when no write waits for a node.

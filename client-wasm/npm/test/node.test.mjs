@@ -19,6 +19,10 @@ test('a program in Node.js is a replica in memory', async () => {
   const long = 'more than one message of a WebSocket holds, '.repeat(5_000);
   await list.register('long').put(long).acked;
   assert.equal(await cluster.run(['get', 'app/node/long']), JSON.stringify(long));
+  assert.ok((await shoal.keyspaces()).some(({ name }) => name === 'app'));
+  const { collections } = await shoal.collections('app', { prefix: 'no' });
+  assert.deepEqual(collections.map(({ collection, keys }) => [collection, keys]), [['node', 2]]);
+  await assert.rejects(shoal.collections('missing'), { code: 'unknown_keyspace' });
   shoal.close();
   await cluster.stop();
 });
