@@ -10,6 +10,7 @@
 mod admin;
 mod batch;
 mod builder;
+mod collections;
 mod engine;
 mod entry;
 mod key;
@@ -35,6 +36,7 @@ use shoal_protocol::time::WallTime;
 
 pub use batch::{Batch, BatchAnswer};
 pub use builder::Builder;
+pub use collections::CollectionList;
 pub use entry::{Entry, Snapshot};
 pub use key::Key;
 pub use keyspace::{Collection, Keyspace};

@@ -258,7 +258,7 @@ impl ReplicaRequest {
             | Self::Held { place, .. }
             | Self::Propose(Proposal { place, .. })
             | Self::Vote { place, .. } => place.partition(class),
-            Self::Watch(ask) => ask.place().partition(class),
+            Self::Watch(ask) => ask.partition(class),
             Self::Scan(scan) => scan.partition,
         }
     }
@@ -423,7 +423,7 @@ pub enum PeerResponse {
         key: Bytes,
         /// The object's length.
         bytes: u32,
-        /// The object's collection, for a scan.
+        /// The object's collection, for a scan or a watch.
         #[serde(default)]
         collection: Bytes,
     },

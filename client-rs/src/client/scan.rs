@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_core::Stream;
+use futures_util::future::try_join_all;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use shoal_protocol::causality::EncodedContext;
@@ -21,12 +22,12 @@ use shoal_protocol::client::{
     self, ClientRequest, ClientResponse, DataRequest, KeyspaceInfo, SCAN_LIMIT_MAX, ScanScope,
 };
 use shoal_protocol::codec;
-use shoal_protocol::conditional::Version;
-use shoal_protocol::object::{LeaseTerms, View};
+use shoal_protocol::conditional::{Condition, Version};
+use shoal_protocol::object::{Element, LeaseTerms, Operation, View};
 
-use super::Client;
 use super::engine::Ask;
 use super::operate::{decode, not_a, version_in};
+use super::{Client, Key, Keyspace};
 use crate::error::Error;
 use crate::retry::Repeat;
 use crate::value;
@@ -84,6 +85,24 @@ impl Row {
             },
             _ => Ok(None),
         }
+    }
+
+    /// Returns the value of a counter; `None` for any other type and in a scan of keys only.
+    #[must_use]
+    pub const fn counter(&self) -> Option<i64> {
+        if let Some(View::Counter(value)) = self.view { Some(value) } else { None }
+    }
+
+    /// Returns whether a flag is enabled; `None` for any other type and in a scan of keys only.
+    #[must_use]
+    pub const fn flag(&self) -> Option<bool> {
+        if let Some(View::Flag(on)) = self.view { Some(on) } else { None }
+    }
+
+    /// Returns the elements of a set; `None` for any other type and in a scan of keys only.
+    #[must_use]
+    pub fn set(&self) -> Option<&[Element]> {
+        if let Some(View::Set(elements)) = &self.view { Some(elements) } else { None }
     }
 }
 
@@ -223,6 +242,41 @@ impl Scan {
         }
     }
 
+    /// Deletes the rows, page by page, and returns their number; `count` tells it beforehand. Each key is read first, so
+    /// content that is written after that read stays.
+    ///
+    /// # Errors
+    /// See docs/errors.md. Some rows may be deleted then; call it again to delete the rest.
+    pub async fn delete(self) -> Result<Count, Error> {
+        let keyspace = Keyspace::new(self.client.clone(), Arc::clone(&self.info));
+        let mut scan = self.keys_only();
+        let mut count = Count { rows: 0, complete: true };
+        loop {
+            let page = scan.page().await?;
+            let key = |row: &Row| match row.collection.clone() {
+                collection if collection.is_empty() => keyspace.key(row.key.clone()),
+                collection => keyspace.collection(collection)?.key(row.key.clone()),
+            };
+            let keys = page.rows.iter().map(key).collect::<Result<Vec<_>, _>>()?;
+
+            if scan.info.spec.is_consistent() {
+                let keys: Vec<_> = keys.iter().map(Key::versioned).collect();
+                let deletes: Vec<_> = keys.iter().map(|key| key.delete(Condition::Always)).collect();
+                try_join_all(deletes).await?;
+            } else {
+                let mut batch = scan.client.batch();
+                keys.iter().for_each(|key| _ = batch.operate(key, Operation::Delete));
+                batch.send().await?.into_iter().try_for_each(|verdict| verdict.map(drop))?;
+            }
+
+            count.rows += page.rows.len() as u64;
+            count.complete &= page.complete;
+            if !scan.advance(&page) {
+                return Ok(count);
+            }
+        }
+    }
+
     /// Moves to the end of `page`. Returns false if the scan is finished.
     fn advance(&mut self, page: &Page) -> bool {
         self.limit = self.limit.map(|limit| limit - page.rows.len() as u64);
@@ -230,7 +284,7 @@ impl Scan {
         self.cursor.is_some() && self.limit != Some(0)
     }
 
-    async fn ask(&self, scope: ScanScope, cursor: Option<Bytes>, limit: u32) -> Result<client::Page, Error> {
+    pub(super) async fn ask(&self, scope: ScanScope, cursor: Option<Bytes>, limit: u32) -> Result<client::Page, Error> {
         let engine = &self.client.engine;
         let class = self.info.spec.class;
         engine.refresh_routes(class);
@@ -366,7 +420,7 @@ pub(super) fn write_hex(bytes: &[u8], f: &mut fmt::Formatter<'_>) -> fmt::Result
 
 /// Reads a cursor from text.
 pub(super) fn read_hex<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
-    let wrong = || Error::Config { reason: format!("invalid cursor `{text}`") };
+    let wrong = || Error::Config { reason: format!("invalid cursor `{text:.64}`") };
     if !text.len().is_multiple_of(2) || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
         return Err(wrong());
     }

@@ -91,6 +91,16 @@ export interface Shoal extends Observable<Status>, AsyncDisposable {
    * version is open.
    */
   keyspace<K extends Keyspace | Collection = Keyspace>(name: string, options?: { signal?: AbortSignal }): Promise<K>;
+  /** Asks a node for the keyspaces that the token may see. Fails with `offline` if no node answers. */
+  keyspaces(options?: { signal?: AbortSignal }): Promise<{ name: string; layout: 'collection' | 'key'; conflict: string }[]>;
+  /**
+   * Asks the nodes for the collections of a keyspace, in no particular order. They read all of their content, and the
+   * token must allow that. `complete` is false if too few replicas answered.
+   */
+  collections(
+    keyspace: string,
+    options?: { prefix?: string; signal?: AbortSignal },
+  ): Promise<{ collections: CollectionSize[]; complete: boolean }>;
   /**
    * Returns a key of a consistent keyspace: `'core/names/ada'`, or `['core', 'names', name]` if a part comes from a user.
    * Its calls need a connection, and fail with `offline` without one. Nothing of it is kept in this browser.
@@ -112,6 +122,14 @@ export interface Shoal extends Observable<Status>, AsyncDisposable {
    * Everything that this tab waits for fails with `closed`, and every `for await` ends.
    */
   close(): void;
+}
+
+export interface CollectionSize {
+  /** The name, or its bytes if they are not UTF-8. */
+  readonly collection: string | { readonly base64: string };
+  readonly keys: number;
+  /** Of the keys and their objects on one replica. */
+  readonly bytes: number;
 }
 
 /**

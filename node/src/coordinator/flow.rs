@@ -241,7 +241,10 @@ fn weight(request: &ReplicaRequest) -> usize {
         ReplicaRequest::Propose(proposal) => long(proposal.written_bytes()),
         // The proposer limits its questions itself.
         ReplicaRequest::Vote { .. } => 0,
-        ReplicaRequest::Watch(WatchAsk::Changes { .. } | WatchAsk::Cancel { .. }) | ReplicaRequest::Held { .. } => 0,
+        ReplicaRequest::Watch(
+            WatchAsk::Changes { .. } | WatchAsk::PartitionChanges { .. } | WatchAsk::Cancel { .. },
+        )
+        | ReplicaRequest::Held { .. } => 0,
     }
 }
 

@@ -94,7 +94,9 @@ impl Need {
             | ReplicaRequest::Hold { .. }
             | ReplicaRequest::Held { .. }
             | ReplicaRequest::Propose(_)
-            | ReplicaRequest::Watch(WatchAsk::Changes { .. } | WatchAsk::Cancel { .. }) => None,
+            | ReplicaRequest::Watch(
+                WatchAsk::Changes { .. } | WatchAsk::PartitionChanges { .. } | WatchAsk::Cancel { .. },
+            ) => None,
         }
     }
 

@@ -21,7 +21,7 @@ pub(super) fn word(request: &ReplicaRequest) -> String {
         ReplicaRequest::Propose(_) => "propose".into(),
         ReplicaRequest::Vote { .. } => "vote".into(),
         ReplicaRequest::Held { .. } => "held".into(),
-        ReplicaRequest::Watch(WatchAsk::Changes { after, .. }) => {
+        ReplicaRequest::Watch(WatchAsk::Changes { after, .. } | WatchAsk::PartitionChanges { after, .. }) => {
             if after.is_some() { "what changes" } else { "where it is" }.into()
         }
         ReplicaRequest::Watch(WatchAsk::Cancel { ticket, .. }) => format!("cancel {ticket}"),

@@ -31,6 +31,9 @@ fn names_are_unique_and_stock_stays_above_its_bound() {
     assert_eq!(dev.run(&["next", "core/ids/order", "--count", "100"]).ok(), "1\n");
     assert_eq!(dev.run(&["next", "core/ids/order"]).ok(), "101\n");
 
+    dev.run(&["clear", "core/ids", "--yes"]).ok();
+    assert_eq!(dev.run(&["next", "core/ids/order"]).ok(), "1\n");
+
     // No condition is ignored, and no write gets around the votes.
     dev.run(&["put", "app/names/ada", "1", "--if-absent"]).fails("usage", 2);
     dev.run(&["counter", "add", "core/stock/lamp", "1"]).fails("bad_request", 2);
