@@ -56,3 +56,8 @@ pub use client::{
 pub use error::Error;
 pub use session::{BoundOperation, StoredSession};
 pub use watching::WatchEvent;
+
+/// Makes the example of the README a test.
+#[cfg(all(doctest, feature = "quic"))]
+#[doc = include_str!("../README.md")]
+struct Readme;

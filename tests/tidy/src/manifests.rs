@@ -6,6 +6,8 @@ use super::Finding;
 
 /// Lines that each crate's manifest must have.
 const INHERITED: &[&str] = &["publish.workspace = true", "edition.workspace = true", "license.workspace = true"];
+/// The manifests of the crates that scripts/release packs. They have `publish = true` instead.
+const PUBLISHED: &[&str] = &["client-rs/Cargo.toml", "gossip/Cargo.toml", "node/Cargo.toml", "protocol/Cargo.toml"];
 
 /// Finds the crates that the root manifest lists neither as members nor as excluded. No test would build them.
 pub(super) fn unlisted<'a>(root: &str, paths: impl Iterator<Item = &'a str>) -> Vec<Finding> {
@@ -28,7 +30,9 @@ pub(super) fn inherits_from_workspace(path: &str, text: &str) -> Vec<Finding> {
     if path == "Cargo.toml" {
         return if has("publish = false") { Vec::new() } else { vec![missing("publish = false")] };
     }
-    let mut found: Vec<_> = INHERITED.iter().filter(|line| !has(line)).map(|line| missing(line)).collect();
+    let is_published = |line: &str| line.starts_with("publish") && PUBLISHED.contains(&path);
+    let wanted = INHERITED.iter().map(|line| if is_published(line) { "publish = true" } else { line });
+    let mut found: Vec<_> = wanted.filter(|line| !has(line)).map(missing).collect();
     if !text.contains("\n[lints]\nworkspace = true") && !has("unsafe_code = \"forbid\"") {
         found.push(missing("[lints] workspace = true"));
     }
@@ -44,11 +48,18 @@ mod tests {
 
     #[test]
     fn a_crate_that_lacks_a_common_setting_is_found() {
-        assert!(inherits_from_workspace("gossip/Cargo.toml", GOOD).is_empty());
+        assert!(inherits_from_workspace("tests/Cargo.toml", GOOD).is_empty());
         for line in INHERITED.iter().chain(&["workspace = true"]) {
             let without: Vec<_> = GOOD.lines().filter(|other| other != line).collect();
-            assert_eq!(inherits_from_workspace("gossip/Cargo.toml", &without.join("\n")).len(), 1, "{line}");
+            assert_eq!(inherits_from_workspace("tests/Cargo.toml", &without.join("\n")).len(), 1, "{line}");
         }
+    }
+
+    #[test]
+    fn only_the_crates_of_a_release_may_be_published() {
+        let published = GOOD.replace("publish.workspace", "publish");
+        assert!(inherits_from_workspace("protocol/Cargo.toml", &published).is_empty());
+        assert_eq!(inherits_from_workspace("tests/Cargo.toml", &published).len(), 1);
     }
 
     #[test]
