@@ -45,6 +45,8 @@ class Description:
 
     def wrong(self, schema, value, at="the answer"):
         """Returns how a value violates a schema; None if it is valid. Supports only the parts of JSON Schema that the description uses."""
+        if schema is True:
+            return None
         schema = self.resolve(schema)
         if "type" in schema:
             types = schema["type"] if isinstance(schema["type"], list) else [schema["type"]]
@@ -52,10 +54,11 @@ class Description:
                 return f"{at} is no {types}"
         if "const" in schema and value != schema["const"] or "enum" in schema and value not in schema["enum"]:
             return f"{at} is not one of its values"
-        if "oneOf" in schema:
-            found = [self.wrong(one, value, at) for one in schema["oneOf"]]
-            if found.count(None) != 1:
-                return f"{at} fits {found.count(None)} of its forms: {found}"
+        assert "oneOf" not in schema, "clients that are generated for Java and Go cannot read a `oneOf` whose forms are alike"
+        if "anyOf" in schema:
+            found = [self.wrong(one, value, at) for one in schema["anyOf"]]
+            if None not in found:
+                return f"{at} fits none of its forms: {found}"
         if isinstance(value, int) and not schema.get("minimum", value) <= value <= schema.get("maximum", value):
             return f"{at} is out of bounds"
         if isinstance(value, str) and "pattern" in schema and not re.search(schema["pattern"], value):

@@ -194,8 +194,9 @@ mod tests {
         let document: serde_json::Value = serde_json::from_str(DESCRIPTION).unwrap();
         let schemas = &document["components"]["schemas"];
         for schema in ["Operation", "BatchItem"] {
-            let choices = schemas[schema]["oneOf"].as_array().unwrap().iter();
-            let described = choices.map(|choice| choice["required"][0].as_str().unwrap());
+            // Not `oneOf`: generators would make a type that holds only one member, without `path` and `context`.
+            let choices = schemas[schema]["x-exactly-one-of"].as_array().unwrap().iter();
+            let described = choices.map(|choice| choice.as_str().unwrap());
             assert_eq!(described.filter(|name| *name != "get").collect::<Vec<_>>(), names(), "{schema}");
             for name in names() {
                 assert!(schemas[schema]["properties"].get(name).is_some(), "{schema} lacks `{name}`");
