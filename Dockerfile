@@ -6,6 +6,8 @@ ARG NODE_IMAGE=node:24-bookworm-slim
 ARG RUNTIME_IMAGE=debian:bookworm-slim
 
 FROM ${RUNTIME_IMAGE} AS base
+# With this date, `useradd` writes the same files on any day (scripts/release).
+ARG SOURCE_DATE_EPOCH
 RUN groupadd -g 10001 shoal && \
     useradd -u 10001 -g shoal -d /var/lib/shoal -s /usr/sbin/nologin shoal && \
     install -d -o shoal -g shoal -m 700 /var/lib/shoal /secret
@@ -15,6 +17,8 @@ ENV SHOAL_DATA_DIR=/var/lib/shoal SHOAL_SECRET_FILE=/secret/cluster SHOAL_WEB_DI
 # older state.
 ENV XDG_STATE_HOME=/tmp
 VOLUME /var/lib/shoal
+# `shoal dev` keeps its data in the current directory.
+WORKDIR /var/lib/shoal
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=5s --timeout=5s --start-period=30s --retries=3 CMD ["shoal", "healthcheck"]
 ENTRYPOINT ["shoal"]
