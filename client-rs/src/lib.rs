@@ -62,3 +62,8 @@ pub use futures_util::StreamExt;
 pub use listing::CollectionSize;
 pub use session::{BoundOperation, StoredSession};
 pub use watching::WatchEvent;
+
+/// Makes the example of the README a test.
+#[cfg(all(doctest, feature = "quic"))]
+#[doc = include_str!("../README.md")]
+struct Readme;
