@@ -197,7 +197,9 @@ mod tests {
             // Not `oneOf`: generators would make a type that holds only one member, without `path` and `context`.
             let choices = schemas[schema]["x-exactly-one-of"].as_array().unwrap().iter();
             let described = choices.map(|choice| choice.as_str().unwrap());
-            assert_eq!(described.filter(|name| *name != "get").collect::<Vec<_>>(), names(), "{schema}");
+            // `conditional.rs` reads the operations of consistent keyspaces.
+            let others = ["get", "add", "next", "acquire", "renew", "release"];
+            assert_eq!(described.filter(|name| !others.contains(name)).collect::<Vec<_>>(), names(), "{schema}");
             for name in names() {
                 assert!(schemas[schema]["properties"].get(name).is_some(), "{schema} lacks `{name}`");
             }
