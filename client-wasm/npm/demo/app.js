@@ -3,6 +3,7 @@
 // stay until a person chooses one.
 
 import { connect } from '/shoal/index.js';
+import './nodes.js';
 
 const find = (id) => document.getElementById(id);
 
@@ -26,6 +27,17 @@ await groceries.sync();
 showItems();
 showNote();
 find('new').querySelector('button').disabled = false;
+keepFiles().catch((error) => console.warn('This page will not open without its node:', error));
+
+// The client keeps the data in the browser. To open while its node is away, the page must keep its own files, too.
+async function keepFiles() {
+  await navigator.serviceWorker.register('/demo/worker.js');
+  const loaded = performance.getEntriesByType('resource').map(({ name }) => name);
+  const cache = await caches.open('shoal-demo');
+  await cache.addAll(['/demo/', ...new Set(loaded.filter((url) => url.startsWith(`${location.origin}/shoal/`)))]);
+  await navigator.serviceWorker.ready;
+  find('kept').hidden = false;
+}
 
 function showStatus() {
   const { state, node, transport, pending, problem } = shoal.status;
