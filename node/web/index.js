@@ -1,0 +1,1 @@
+export{o as ShoalError,t as connect}from"./shared.js";
