@@ -103,14 +103,16 @@ pub struct Settings {
     /// directory is created, and can be omitted later [default: 1].
     #[cfg_attr(feature = "cli", arg(long, value_name = "COUNT"))]
     pub stores: Option<u8>,
-    /// Directory with the files of the browser client, which the node serves under `/shoal/`.
+    /// Directory with files that the node serves under `/shoal/`. They override the browser client and the demo
+    /// in the program.
     #[cfg_attr(feature = "cli", arg(long, value_name = "DIR"))]
     pub web_dir: Option<PathBuf>,
     /// Origins of the web pages that can use this node, in addition to its own pages: `https://app.example`,
     /// `http://localhost:*` for any port, or `*` for every page; comma-separated.
     #[cfg_attr(feature = "cli", arg(long, value_name = "ORIGIN", value_delimiter = ','))]
     pub web_origins: Option<Vec<String>>,
-    /// Whether clients need an access token [default: on if there is a cluster secret].
+    /// Whether clients need an access token [default: on if there is a cluster secret; as at the seeds in a
+    /// cluster of `shoal dev`].
     #[cfg_attr(feature = "cli", arg(long, value_name = "on|off"))]
     pub auth: Option<Auth>,
     /// Networks (`172.16.0.0/12`) from which tokens are accepted over HTTP and WebSockets without encryption,

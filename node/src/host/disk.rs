@@ -106,16 +106,21 @@ impl Disk for DirectoryDisk {
         Ok(Self { log_mode: probe(&path), path, lock: Arc::clone(&self.lock) })
     }
 
-    #[cfg(unix)]
     fn free_bytes(&self) -> io::Result<u64> {
-        let space = rustix::fs::statvfs(&self.path)?;
-        Ok(space.f_bavail.saturating_mul(space.f_frsize))
+        free_bytes(&self.path)
     }
+}
 
-    #[cfg(not(unix))]
-    fn free_bytes(&self) -> io::Result<u64> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
+/// Returns the free space of the filesystem that holds `path`.
+#[cfg(unix)]
+pub(super) fn free_bytes(path: &Path) -> io::Result<u64> {
+    let space = rustix::fs::statvfs(path)?;
+    Ok(space.f_bavail.saturating_mul(space.f_frsize))
+}
+
+#[cfg(not(unix))]
+pub(super) fn free_bytes(_: &Path) -> io::Result<u64> {
+    Err(io::ErrorKind::Unsupported.into())
 }
 
 #[derive(Debug)]

@@ -17,6 +17,7 @@ mod discovery;
 mod figures;
 mod files;
 mod health;
+mod history;
 mod memory;
 mod messages;
 mod problem;
@@ -30,6 +31,7 @@ mod upload;
 use std::error::Error;
 use std::io;
 use std::net::TcpListener;
+use std::path::PathBuf;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -97,6 +99,8 @@ pub(super) struct HttpSetup {
     pub(super) measured: Registry,
     /// Most WebSockets, and most other connections.
     pub(super) connections_max: usize,
+    /// The directory whose size the console shows.
+    pub(super) data_dir: PathBuf,
 }
 
 /// Serves HTTP connections until the node ends.
@@ -104,7 +108,7 @@ pub(super) struct HttpSetup {
 /// # Errors
 /// The listener cannot be used.
 pub(super) fn serve(listener: TcpListener, setup: HttpSetup, web: Web, sender: EventSender) -> io::Result<()> {
-    let HttpSetup { secure, access, files: site_files, mut measured, connections_max } = setup;
+    let HttpSetup { secure, access, files: site_files, mut measured, connections_max, data_dir } = setup;
     let listener = tokio::net::TcpListener::from_std(listener)?;
     let (commands, receiver) = CommandSender::new();
     // WebSockets use at most half of the process's files, and HTTP connections a quarter. The rest is for
@@ -114,7 +118,7 @@ pub(super) fn serve(listener: TcpListener, setup: HttpSetup, web: Web, sender: E
     sender.request_times().register(&mut measured);
     let shares = Rc::clone(&sender.shares);
     spawn_local(receive(receiver, sender));
-    let routes = routes(Site {
+    let site = Arc::new(Site {
         web,
         files: site_files,
         commands,
@@ -122,7 +126,10 @@ pub(super) fn serve(listener: TcpListener, setup: HttpSetup, web: Web, sender: E
         short_work: FairSlots::new(1),
         limit,
         measured,
+        history: history::RecentSamples::default(),
     });
+    spawn_local(history::record(Arc::clone(&site), data_dir));
+    let routes = routes(site);
     let limit = ConnectionLimit::new(CONNECTIONS_COUNT_MAX.min(connections_max).min(files / 4));
     let acceptor = HttpAcceptor { secure, access, routes, limit, shares: Rc::clone(&shares) };
     shares.spawn(Payer::Listeners, accept(listener, acceptor));

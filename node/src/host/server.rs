@@ -320,9 +320,7 @@ fn assemble(
     let authenticator = Authenticator::new(&config.access, &secrets);
     let rates = Rates::new(config.limits.rate);
 
-    let (files, secure) = (web_files(&config)?, Secure::new(&config, local_address)?);
-    let connections_max = config.limits.load.connections_max;
-    let setup = http::HttpSetup { secure, access: config.access.clone(), files, measured, connections_max };
+    let setup = http_setup(&config, local_address, measured)?;
     http::serve(sockets.tcp, setup, web.clone(), sender.clone()).map_err(system)?;
     Acceptor::new(web, sender.clone(), &config.limits, window_bytes).start(endpoint.clone());
     let book = AddressBook::open(&config.data_dir).map_err(system)?;
@@ -403,11 +401,22 @@ fn node_config(
     }
 }
 
-/// Reads the files for browsers; there are none without a configured directory.
+fn http_setup(config: &ServerConfig, address: SocketAddr, measured: Registry) -> Result<http::HttpSetup, StartError> {
+    Ok(http::HttpSetup {
+        files: web_files(config)?,
+        secure: Secure::new(config, address)?,
+        access: config.access.clone(),
+        measured,
+        connections_max: config.limits.load.connections_max,
+        data_dir: config.data_dir.clone(),
+    })
+}
+
+/// Reads the files for browsers: those in the program, and those of a configured directory.
 fn web_files(config: &ServerConfig) -> Result<http::Files, StartError> {
     let read =
         |path: &PathBuf| http::Files::read(path).map_err(|error| StartError::WebFiles { path: path.clone(), error });
-    config.web.dir.as_ref().map_or_else(|| Ok(http::Files::default()), read)
+    config.web.dir.as_ref().map_or_else(|| Ok(http::Files::built_in()), read)
 }
 
 /// Opens every store of the data directory, which is created if it does not exist, and starts the threads of

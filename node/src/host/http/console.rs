@@ -1,5 +1,5 @@
-//! The console: a page that shows the state of the cluster and its data. It uses the JSON API, and its files are
-//! part of the program.
+//! The console: a page that shows the state of the cluster, and shows and edits its data. It uses the JSON API, so it
+//! can do what its token allows and no more. Its files are part of the program.
 
 use std::sync::Arc;
 
@@ -8,19 +8,56 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE};
 use axum::response::{IntoResponse, Redirect};
 use axum::routing::get;
 
+use super::files::content_type;
 use super::routes::Site;
 
 pub(super) fn routes() -> Router<Arc<Site>> {
-    Router::new()
+    let routes = Router::new()
+        .route("/", get(async || Redirect::temporary("/console/")))
+        .route("/favicon.ico", get(async || Redirect::permanent("/console/icon.svg")))
         .route("/console", get(async || Redirect::permanent("/console/")))
-        .route("/console/", get(async || file("text/html", include_str!("console/index.html"))))
-        .route("/console/style.css", get(async || file("text/css", include_str!("console/style.css"))))
-        .route("/console/console.js", get(async || file("text/javascript", include_str!("console/console.js"))))
+        .route("/console/", get(async || file("index.html", include_str!("console/index.html"))));
+    FILES.iter().fold(routes, |routes, &(name, text)| {
+        routes.route(&format!("/console/{name}"), get(async move || file(name, text)))
+    })
 }
 
 /// Returns a file with a security policy. The page shows data of clients, so scripts in that data must not run,
 /// and nothing is loaded from other servers.
-fn file(content_type: &'static str, text: &'static str) -> impl IntoResponse {
+fn file(name: &str, text: &'static str) -> impl IntoResponse + use<> {
     let policy = "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
-    ([(CONTENT_TYPE, content_type), (CACHE_CONTROL, "no-cache"), (CONTENT_SECURITY_POLICY, policy)], text)
+    ([(CONTENT_TYPE, content_type(name)), (CACHE_CONTROL, "no-cache"), (CONTENT_SECURITY_POLICY, policy)], text)
 }
+
+macro_rules! texts {
+    ($($name:literal),* $(,)?) => { &[$(($name, include_str!(concat!("console/", $name)))),*] };
+}
+
+/// The files by name. The runbooks are links to those in `docs`, so that they can be read without the internet.
+const FILES: &[(&str, &str)] = texts![
+    "api.js",
+    "chart.js",
+    "console.js",
+    "data.js",
+    "dom.js",
+    "explain.js",
+    "health.js",
+    "icon.svg",
+    "json.js",
+    "key.js",
+    "nodes.js",
+    "overview.js",
+    "runbook.js",
+    "style.css",
+    "values.js",
+    "runbooks/away-node.txt",
+    "runbooks/damaged-disk.txt",
+    "runbooks/full-disk.txt",
+    "runbooks/growing.txt",
+    "runbooks/lost-node.txt",
+    "runbooks/own-certificates.txt",
+    "runbooks/restoring.txt",
+    "runbooks/rotating-the-secret.txt",
+    "runbooks/split-network.txt",
+    "runbooks/upgrading.txt",
+];

@@ -1,6 +1,7 @@
 //! Serves the files of the browser client.
 //!
-//! Shape: all files below a directory are read once at start, and served from memory by their path. So no request
+//! Shape: the program contains a build of the client and the demo (`scripts/prebuilt-web`). The files below a
+//! directory are added to those or replace them. They are read once at start, and served from memory. So no request
 //! reaches the disk, or a file outside of the directory. Bounds: `FILES_COUNT_MAX` entries, `FILES_BYTES_MAX` in
 //! total.
 
@@ -14,7 +15,6 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 
 /// Files by their path from the directory, with `/` between its parts.
-#[derive(Default)]
 pub(in crate::host) struct Files(BTreeMap<String, File>);
 
 struct File {
@@ -25,12 +25,17 @@ struct File {
 }
 
 impl Files {
-    /// Reads all files below a directory.
+    /// Returns the files that are part of the program.
+    pub(in crate::host) fn built_in() -> Self {
+        Self(BUILT_IN.iter().map(|&(name, bytes)| (name.to_owned(), File::new(name, bytes.into()))).collect())
+    }
+
+    /// Reads all files below a directory, in addition to the built-in ones.
     ///
     /// # Errors
     /// The directory cannot be read, or exceeds the bounds.
     pub(in crate::host) fn read(directory: &Path) -> io::Result<Self> {
-        let mut files = BTreeMap::new();
+        let mut files = Self::built_in().0;
         let mut bytes_count = 0;
         let mut entries_count = 0;
         let mut directories = vec![(directory.to_owned(), String::new())];
@@ -43,7 +48,7 @@ impl Files {
                 if path.is_dir() {
                     directories.push((path, format!("{name}/")));
                 } else {
-                    let file = File::new(&name, std::fs::read(path)?);
+                    let file = File::new(&name, std::fs::read(path)?.into());
                     bytes_count += file.bytes.len();
                     files.insert(name, file);
                 }
@@ -59,8 +64,7 @@ impl Files {
     /// Returns the answer to a request for `path`.
     pub(super) fn answer(&self, path: &str, asked: &HeaderMap) -> Response {
         let Some(file) = self.0.get(path) else {
-            let hint = if self.0.is_empty() { "; this node has no files (setting `web_dir`)" } else { "" };
-            return (StatusCode::NOT_FOUND, format!("no file `{path}`{hint}\n")).into_response();
+            return (StatusCode::NOT_FOUND, format!("no file `{path}`\n")).into_response();
         };
         let headers = [
             (CONTENT_TYPE, file.content_type),
@@ -78,14 +82,14 @@ impl Files {
 }
 
 impl File {
-    fn new(name: &str, bytes: Vec<u8>) -> Self {
+    fn new(name: &str, bytes: Bytes) -> Self {
         let tag = format!("\"{}\"", blake3::hash(&bytes).to_hex());
-        Self { content_type: content_type(name), tag, bytes: bytes.into() }
+        Self { content_type: content_type(name), tag, bytes }
     }
 }
 
 /// Returns the media type for a file name. Browsers run modules and wasm only with the right one.
-fn content_type(name: &str) -> &'static str {
+pub(super) fn content_type(name: &str) -> &'static str {
     match name.rsplit_once('.').map(|(_, ending)| ending) {
         Some("js" | "mjs") => "text/javascript; charset=utf-8",
         Some("wasm") => "application/wasm",
@@ -99,6 +103,21 @@ fn content_type(name: &str) -> &'static str {
     }
 }
 
+macro_rules! prebuilt {
+    ($($name:literal),* $(,)?) => { &[$(($name, include_bytes!(concat!("../../../web/", $name)))),*] };
+}
+
+/// The files that `scripts/prebuilt-web` writes.
+const BUILT_IN: &[(&str, &[u8])] = prebuilt![
+    "index.js",
+    "shared.js",
+    "engine_bg.wasm",
+    "demo/index.html",
+    "demo/style.css",
+    "demo/app.js",
+    "demo/nodes.js",
+    "demo/worker.js",
+];
 /// Most entries below the directory. The client has a dozen, and an application's page some more.
 const FILES_COUNT_MAX: usize = 1_000;
 /// Most bytes of all files together, because they stay in memory.

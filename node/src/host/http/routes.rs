@@ -24,6 +24,7 @@ use tokio::sync::oneshot;
 use super::commands::{CommandSender, RouteCommand};
 use super::discovery::{DiscoveryDocument, DiscoveryRequest};
 use super::files::Files;
+use super::history::RecentSamples;
 use super::messages::MESSAGE_BYTES_MAX;
 use super::problem::Problem;
 use super::request_id;
@@ -58,10 +59,10 @@ pub(super) struct Site {
     pub(super) limit: ConnectionLimit,
     /// Metrics that the host itself measures.
     pub(super) measured: Registry,
+    pub(super) history: RecentSamples,
 }
 
-pub(super) fn routes(site: Site) -> Router {
-    let site = Arc::new(site);
+pub(super) fn routes(site: Arc<Site>) -> Router {
     Router::new()
         .merge(api::routes(&site))
         .merge(console::routes())
@@ -73,6 +74,7 @@ pub(super) fn routes(site: Site) -> Router {
         .route("/shoal/{*path}", get(file))
         .route("/demo", get(async || Redirect::permanent("/demo/")))
         .route("/demo/", get(demo))
+        .route("/demo/worker.js", get(demo_worker))
         .fallback(async || Problem::no_path())
         .method_not_allowed_fallback(api::refuse_method)
         .layer(from_fn_with_state(Arc::clone(&site), check_origin))
@@ -196,6 +198,11 @@ async fn file(State(site): State<Arc<Site>>, Path(path): Path<String>, headers: 
 /// Serves the demo page. Its other files are under `/shoal/`.
 async fn demo(State(site): State<Arc<Site>>, headers: HeaderMap) -> Response {
     site.files.answer("demo/index.html", &headers)
+}
+
+/// Serves the demo's service worker, which can only control pages below its own path.
+async fn demo_worker(State(site): State<Arc<Site>>, headers: HeaderMap) -> Response {
+    site.files.answer("demo/worker.js", &headers)
 }
 
 /// Returns the `host[:port]` that the request was sent to.

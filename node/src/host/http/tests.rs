@@ -27,9 +27,10 @@ async fn client_and_crowd(first: &str) -> (Socket, Vec<Socket>) {
     let setup = HttpSetup {
         secure: Secure::new(&config, address).unwrap(),
         access: AccessConfig::open(),
-        files: Files::default(),
+        files: Files::built_in(),
         measured: Registry::default(),
         connections_max: 2 * CROWD_COUNT,
+        data_dir: config.data_dir.clone(),
     };
     let web = Web::new(&config, Arc::new(WebCertificates::new(ClusterSecrets::public(), provider())));
     serve(listener, setup, web, EventSender::new(config.limits.link, config.limits.load).0).unwrap();

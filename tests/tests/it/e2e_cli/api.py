@@ -269,7 +269,7 @@ def main():
     assert hottest["keyspace"] == "app" and 0 < hottest["share"] <= 1, hottest
 
     # Every described operation has answered by now, and takes exactly the described parameters.
-    for path in ["explain/app/people/eve", "status", "members", "layouts", "repair", "openapi.json"]:
+    for path in ["explain/app/people/eve", "status", "members", "layouts", "history", "repair", "openapi.json"]:
         expect(shoal.call("GET", f"/v1/{path}")[0], 200)
     expect(description.silent, set())
     for method, path, names in description.parameters():

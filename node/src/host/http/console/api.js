@@ -1,0 +1,59 @@
+// Requests to the node that served this page (docs/formats/http.md). The node checks the rights of the token.
+
+const TOKEN = 'shoal-token';
+// Longer than the node's own deadline, so that its answer says what went wrong.
+const ANSWER_WITHIN_MS = 15000;
+
+export const hasToken = () => sessionStorage.getItem(TOKEN) !== null;
+export const logIn = (token) => sessionStorage.setItem(TOKEN, token);
+export const logOut = () => sessionStorage.removeItem(TOKEN);
+
+// A request that failed. The status is 0 if the node did not answer.
+export class Refusal extends Error {
+  constructor(status, { code, detail }) {
+    super(detail);
+    Object.assign(this, { status, code });
+  }
+}
+
+// Returns the text of the answer.
+export async function send(path, { headers, withinMs = ANSWER_WITHIN_MS, ...request } = {}) {
+  const token = hasToken() ? { authorization: `Bearer ${sessionStorage.getItem(TOKEN)}` } : {};
+  let answer;
+  try {
+    answer = await fetch(path, { ...request, headers: { ...token, ...headers }, signal: AbortSignal.timeout(withinMs) });
+    if (answer.ok) return await answer.text();
+  } catch {
+    throw new Refusal(0, { detail: `${location.host} does not answer` });
+  }
+  throw new Refusal(answer.status, await answer.json().catch(() => ({ detail: `the answer has status ${answer.status}` })));
+}
+
+export const ask = async (path, options) => JSON.parse(await send(path, options));
+
+// Returns `?a=1&b=2` for the parameters that have a value.
+export function query(parameters) {
+  const given = Object.entries(parameters).filter(([, value]) => value);
+  return given.map(([name, value], at) => `${at === 0 ? '?' : '&'}${name}=${encodeURIComponent(value)}`).join('');
+}
+
+// Returns a name as a part of an address. A name that is not UTF-8 arrives as `{base64}`.
+export function encoded(name) {
+  if (typeof name === 'string') return encodeURIComponent(name);
+  return [...atob(name.base64)].map((byte) => `%${byte.charCodeAt(0).toString(16).padStart(2, '0')}`).join('');
+}
+
+// Returns a part of an address as people read it.
+export function readable(part) {
+  try {
+    return decodeURIComponent(part);
+  } catch {
+    return part;
+  }
+}
+
+// Joins encoded parts. Browsers resolve `.` and `..` in a path, so such a request would reach another key.
+export function address(parts) {
+  if (parts.some((part) => /^(\.|%2e){1,2}$/i.test(part))) throw new Error('browsers cannot address the names . and ..; use the command line');
+  return parts.join('/');
+}

@@ -1,0 +1,98 @@
+// Judges the state of the cluster: which nodes there are, whether all is well, and what to do if not.
+
+import { byName, counted, sentence, total } from './dom.js';
+
+const LEVELS = ['bad', 'warn', 'good'];
+// The runbook for a warning of the node, by a phrase in the warning.
+const RUNBOOKS = [[/the disk/, 'full-disk'], [/tombstones/, 'away-node'], [/lost its data|hints use/, 'lost-node'], [/memtables/, 'growing']];
+const NAMES_COUNT_MAX = 4;
+
+// Returns the nodes that hold data or run. A node that was removed is left out.
+export function nodesOf({ status, views, layouts, repair }) {
+  const placed = layouts?.nodes ?? [];
+  const describe = (id) => {
+    const [member, place, view, repairing] = [status.members, placed, views, repair].map((list) => list?.find(({ node }) => node === id));
+    const isOwn = id === status.node;
+    const isReachable = isOwn || (member?.state === 'alive' && member.linked);
+    const isDown = !isOwn && !['alive', 'suspect'].includes(member?.state);
+    const holdsData = place ? place.partitions_before + place.partitions_after > 0 : member.in_layout;
+    const url = member?.addresses[0] && `${location.protocol}//${member.addresses[0]}/console/`;
+    const answers = isReachable && view?.answered !== false;
+    return { id, name: member?.name || place?.name || id, member, place, view, report: repairing?.report, isOwn, isDown, answers, holdsData, url };
+  };
+  const ids = new Set([...status.members, ...placed].map(({ node }) => node));
+  return [...ids].map(describe).filter((node) => node.holdsData || node.answers).sort(byName);
+}
+
+// Returns what a person should know, the worst first. There is always one finding at least.
+export function findings(cluster) {
+  const found = [ofOwnNode, ofAbsence, ofLinks, ofRepair, ofMovement].flatMap((judge) => judge(cluster)).filter(Boolean);
+  if (found.length > 0) return found.sort((one, other) => LEVELS.indexOf(one.level) - LEVELS.indexOf(other.level));
+  if (cluster.isLimited) return [{ level: '', title: `${cluster.status.name} sees no fault.`, advice: 'To see more of the cluster, the token needs the grant read:*.' }];
+  const answering = cluster.nodes.length === 1 ? 'The only node answers' : `All ${cluster.nodes.length} nodes answer and reach each other`;
+  return [{ level: 'good', title: 'All is well.', advice: `${answering}, no writes are owed, and ${cluster.status.name} has no warnings.` }];
+}
+
+// Returns "n1 is", "n1 and n2 are", or "7 nodes are".
+function subject(nodes, singular, plural) {
+  const names = nodes.length > NAMES_COUNT_MAX ? `${nodes.length} nodes` : new Intl.ListFormat('en').format(nodes.map((node) => node.name));
+  return `${names} ${nodes.length === 1 ? singular : plural}`;
+}
+
+function ofOwnNode({ status, failures, isLimited }) {
+  const title = status.layout ? `${status.name} takes no requests.` : 'The cluster has not formed yet.';
+  const warning = (text) => ({
+    level: /disk is (nearly )?full/.test(text) ? 'bad' : 'warn',
+    title: `${status.name} warns:`,
+    advice: `${text}.`,
+    runbook: RUNBOOKS.find(([phrase]) => phrase.test(text))?.[1],
+  });
+  return [
+    !status.serving && { level: 'bad', title, advice: sentence(status.not_serving_because) },
+    ...status.warnings.map(warning),
+    status.serving && !isLimited && failures.length > 0 && { level: 'warn', title: 'A part of the state is unknown.', advice: sentence(failures[0].message) },
+  ];
+}
+
+function ofAbsence({ nodes }) {
+  const absent = nodes.filter((node) => !node.answers);
+  if (absent.length === 0) return [];
+  const isDown = absent.every((node) => node.isDown);
+  const title = isDown ? `${subject(absent, 'is', 'are')} down.` : `${subject(absent, 'does', 'do')} not answer.`;
+  const advice =
+    absent.length === 1 && nodes.length >= 3
+      ? 'Keys with three replicas can still be read and written. Start the node again, and it gets what it missed.'
+      : 'Requests fail for keys that have too few replicas on the other nodes. Start each absent node again, or check the network.';
+  return [{ level: isDown ? 'bad' : 'warn', title, advice, runbook: 'lost-node' }];
+}
+
+function ofLinks({ nodes }) {
+  const answering = new Set(nodes.filter((node) => node.answers).map((node) => node.id));
+  const misses = (viewer) => (seen) => seen.node !== viewer.id && answering.has(seen.node) && !(seen.state === 'alive' && seen.linked);
+  const cut = nodes.filter((node) => node.answers && node.view?.members.some(misses(node)));
+  const title = `${subject(cut, 'does', 'do')} not reach all other nodes.`;
+  return [cut.length > 0 && { level: 'warn', title, advice: 'That is normal for some seconds after a start.', runbook: 'split-network' }];
+}
+
+function ofRepair({ nodes }) {
+  const damaged = nodes.filter((node) => node.report?.damaged_rows > 0);
+  const rows = counted(total(damaged, (node) => node.report.damaged_rows), 'damaged row');
+  const owed = nodes.flatMap((node) => node.report?.owed ?? []).filter((one) => one.hints.keys + one.partitions.length > 0);
+  const behind = nodes.filter((node) => node.answers && (node.member.catching_up || owed.some(({ to }) => to === node.name)));
+  return [
+    damaged.length > 0 && { level: 'bad', title: `${subject(damaged, 'has', 'have')} ${rows}.`, advice: 'The other replicas restore them, but the disk may be failing.', runbook: 'damaged-disk' },
+    behind.length > 0 && { level: 'warn', title: `${subject(behind, 'is', 'are')} catching up.`, advice: 'This ends by itself. Do not stop another node before that.' },
+  ];
+}
+
+function ofMovement({ layouts }) {
+  if (!layouts) return [];
+  const { done, left } = layouts.transfer;
+  const progress = left > 0 ? `${done} of ${done + left} partitions have reached their new nodes. ` : '';
+  const isMoving = layouts.active.length > 1 || layouts.parting.length > 0;
+  const isStaged = layouts.nodes.some((node) => node.staged);
+  return [
+    isMoving && { level: 'warn', title: 'Data is moving between nodes.', advice: `${progress}Requests are served meanwhile.`, runbook: 'growing' },
+    isStaged && { level: 'warn', title: 'A change of the nodes is staged.', advice: 'It waits for shoal cluster commit.', runbook: 'growing' },
+  ];
+}

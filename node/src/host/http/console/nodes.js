@@ -1,0 +1,67 @@
+// The page for finding faults: how the nodes see each other, the state of repair, and the space of this node.
+
+import { badge, bytes, card, counted, faint, make, number, remark, sentence, span, table, total, update } from './dom.js';
+
+// With more nodes, a cell of the matrix has no room for words.
+const WORDY_COUNT_MAX = 6;
+const SIGNS = { good: '●', warn: '▲', bad: '✕', faint: '·' };
+
+export function nodesPage(page) {
+  const [links, legend, repair, space] = [make('div', { class: 'scrolls', tabindex: 0 }), remark(), make('div', { id: 'repair' }), make('div')];
+  const cards = [card('How the nodes see each other', links, legend), card('Repair', repair), card('Deleted keys', space)];
+  const body = make('div', { class: 'page', hidden: true }, cards);
+  page.append(make('h1', { class: 'unseen' }, 'Nodes'), body);
+
+  return ({ status, nodes, isLimited }) => {
+    body.hidden = false;
+    cards[0].hidden = cards[1].hidden = isLimited;
+    const isWordy = nodes.length <= WORDY_COUNT_MAX;
+    update(links, matrix(nodes, isWordy));
+    update(legend, 'Each row shows what one node says about the others', isWordy ? ', with the time of a round trip.' : ': ● reachable, ▲ in doubt, ✕ down, · no answer.');
+    const heads = ['Node', 'Compared and equal', 'Oldest comparison', 'Owes writes to', 'Has received', 'Damaged rows'];
+    update(repair, table(heads, nodes.map(repairRow)), remark('Nodes compare their partitions, and deliver the writes that another node has missed.'));
+    update(space, forgetting(status));
+  };
+}
+
+function matrix(nodes, isWordy) {
+  const cell = (viewer, subject) => {
+    const [kind, text] = seen(viewer, subject);
+    return make('td', { class: kind, title: `${viewer.name} about ${subject.name}: ${text}` }, isWordy ? text : SIGNS[kind]);
+  };
+  const head = make('tr', {}, make('td'), nodes.map(({ name }) => make('th', { scope: 'col' }, name)));
+  const line = (viewer) => make('tr', {}, make('th', { scope: 'row' }, `${viewer.name} sees`), nodes.map((subject) => cell(viewer, subject)));
+  return make('table', { id: 'links', class: `matrix ${isWordy ? '' : 'dense'}` }, head, nodes.map(line));
+}
+
+// Returns the colour and the words for what one node says about another.
+function seen(viewer, subject) {
+  if (!viewer.view?.answered) return ['faint', 'no answer'];
+  if (viewer === subject) return ['faint', 'itself'];
+  const found = viewer.view.members.find(({ node }) => node === subject.id);
+  if (!found) return ['warn', 'unknown'];
+  if (found.state !== 'alive') return [found.state === 'suspect' ? 'warn' : 'bad', found.state === 'left' ? 'stopped' : found.state];
+  if (!found.linked) return ['warn', 'no link'];
+  return ['good', found.round_trip_us === null ? 'up' : `${number(found.round_trip_us / 1000)} ms`];
+}
+
+function repairRow({ name, report }) {
+  if (!report) return [name, badge('no answer', 'bad'), ...Array.from({ length: 4 }, () => faint('?'))];
+  const clean = report.compared.filter((one) => one.clean_s !== null);
+  const owed = report.owed.filter((one) => one.hints.keys + one.partitions.length > 0);
+  const debt = ({ to, hints }) => (hints.keys > 0 ? `${to} (${counted(hints.keys, 'hint')})` : to);
+  return [
+    name,
+    make('span', { class: clean.length < report.compared.length && 'warn' }, `${clean.length} of ${report.compared.length}`),
+    clean.length > 0 ? `${span(Math.max(...clean.map((one) => one.clean_s)))} ago` : faint('–'),
+    owed.length > 0 ? make('span', { class: 'warn' }, owed.map(debt).join(', ')) : faint('no node'),
+    bytes(total(Object.values(report.repaired), (amount) => amount.bytes)),
+    make('span', { class: report.damaged_rows > 0 ? 'bad' : 'faint' }, number(report.damaged_rows)),
+  ];
+}
+
+function forgetting({ name, forgetting, figures }) {
+  const kept = `A deleted key leaves a tombstone for some days. ${name} keeps ${number(figures.tombstones)}, and has removed ${number(figures.forgotten_rows)} since its start.`;
+  const free = figures.reclaimable_bytes > 0 && `${bytes(figures.reclaimable_bytes)} have become free inside the files. A file shrinks when half of it is free.`;
+  return [make('p', {}, kept, ' ', free), remark(sentence(`forgotten so far: ${forgetting.summary}`))];
+}

@@ -1,0 +1,78 @@
+// The first page: this node's last hour, and the members.
+
+import { chart } from './chart.js';
+import { badge, bytes, card, faint, link, make, number, remark, table, total, update } from './dom.js';
+
+const HEADS = ['Node', 'Health', 'Zone', 'Share of the data', 'Requests', 'Answers in'];
+
+export function overviewPage(page) {
+  const charts = [
+    chart({
+      title: 'Throughput',
+      series: [{ name: 'reads', of: ({ reads }) => reads.per_second }, { name: 'writes', of: ({ writes }) => writes.per_second }],
+      format: (rate) => `${number(rate)}/s`,
+    }),
+    chart({
+      title: 'Latency: 99 % within',
+      series: [{ name: 'reads', of: ({ reads }) => reads.p99_ms }, { name: 'writes', of: ({ writes }) => writes.p99_ms }],
+      format: (ms) => `${number(ms)} ms`,
+    }),
+    chart({
+      title: 'Disk',
+      series: [{ name: 'used', of: (sample) => sample.disk_used_bytes }],
+      format: bytes,
+      base: 1024,
+      detail: ({ disk_free_bytes: free }) => (free === null ? '' : `${bytes(free)} free`),
+    }),
+  ];
+  const [about, members] = [remark(), make('div', { id: 'members' })];
+  const grid = make('div', { class: 'charts' }, charts.map(({ element }) => element));
+  const body = make('div', { class: 'page', hidden: true }, grid, about, card('Nodes', members));
+  page.append(make('h1', { class: 'unseen' }, 'Overview'), body);
+
+  let earlier;
+  return ({ status, nodes, history, metrics, at }) => {
+    body.hidden = false;
+    grid.hidden = about.hidden = !history;
+    if (history) charts.forEach(({ show }) => show(history));
+    update(about, `The charts show ${status.name} since its start, for one hour at most: its disk, and the reads and writes of single keys that clients sent to it.`);
+
+    const now = metrics && { at, replicas: replicaTimes(metrics) };
+    const all = total(nodes, (node) => node.place?.partitions_after ?? 0);
+    const absentFirst = nodes.toSorted((one, other) => one.answers - other.answers);
+    const rows = absentFirst.map((node) => [name(node), health(node), node.place?.role?.zone ?? node.member?.zone, share(node, all), ...load(node, earlier, now)]);
+    const legend = remark(`Requests are those that ${status.name} has sent to each replica in the last seconds.`);
+    update(members, rows.length > 0 ? [table(HEADS, rows), legend] : faint('No node is known yet.'));
+    earlier = now;
+  };
+}
+
+const name = (node) => (node.isOwn ? [make('b', {}, node.name), faint(' this node')] : node.url && node.answers ? link(node.url, node.name) : node.name);
+
+function health({ answers, isDown, member, place, holdsData }) {
+  if (!answers) return isDown ? badge('down', 'bad') : badge('no answer', 'warn');
+  if (member.catching_up) return badge('catching up', 'warn');
+  if (place?.role?.state === 'leaving') return holdsData ? badge('leaving', 'warn') : badge('has left');
+  return holdsData ? badge('up', 'good') : badge('waits to join', 'warn');
+}
+
+function share({ place, answers, holdsData }, all) {
+  if (!place || !holdsData) return faint(holdsData ? '–' : 'none');
+  const { partitions_before: before, partitions_after: after, staged } = place;
+  const percent = (count) => `${number((100 * count) / Math.max(1, all))} %`;
+  const bar = make('span', { class: `bar ${answers ? '' : 'absent'}` }, make('i', { style: `width: ${(100 * after) / Math.max(1, all)}%` }));
+  return [bar, before === after ? percent(after) : `${percent(before)} → ${percent(after)}`, staged && faint(' staged')];
+}
+
+// Returns the rate of a replica's answers between two readings of the metrics, and their mean time.
+function load({ name }, earlier, now) {
+  if (!earlier || !now || now.at === earlier.at) return [faint('–'), faint('–')];
+  const added = (what) => Math.max(0, (now.replicas.get(`${what} ${name}`) ?? 0) - (earlier.replicas.get(`${what} ${name}`) ?? 0));
+  const rate = `${number((1000 * added('count')) / (now.at - earlier.at))}/s`;
+  return [rate, added('count') > 0 ? `${number((1000 * added('sum')) / added('count'))} ms` : faint('–')];
+}
+
+function replicaTimes(metrics) {
+  const lines = metrics.matchAll(/^shoal_replica_duration_seconds_(sum|count)\{node="(.*)"\} (\S+)$/gm);
+  return new Map([...lines].map(([, what, node, value]) => [`${what} ${node}`, Number(value)]));
+}

@@ -1,0 +1,193 @@
+// Shows the content of a key by its type, with the controls that change it. `key` has the functions of key.js, and
+// `path` leads to a field of a map.
+
+import { badge, button, bytes, counted, faint, form, input, make, remark, short, table } from './dom.js';
+import { parse, pretty } from './json.js';
+
+// A longer value is cut until the person asks for all of it.
+const SHOWN_LENGTH_MAX = 20000;
+// Elements and fields are added to the page in portions of this size.
+const PORTION = 100;
+const TEXT = 'text/plain; charset=utf-8';
+
+const VIEWS = { register, counter, flag, set, map };
+
+export function view(content, key, path = []) {
+  return make('div', { class: `content ${content.type}` }, path.length === 0 && make('h2', {}, title(content)), VIEWS[content.type](content, key, path));
+}
+
+function title({ type, values, elements, fields }) {
+  if (values?.length > 1) return `${values.length} siblings`;
+  if (values) return values[0].json ? 'JSON' : values[0].contentType;
+  if (elements) return `Set of ${counted(elements.length, 'element')}`;
+  return fields ? `Map of ${counted(fields.length, 'field')}` : { counter: 'Counter', flag: 'Flag' }[type];
+}
+
+// Returns the content in one line.
+export function summary({ type, values, elements, fields, source }) {
+  if (values) return values.map((value) => short(value.json ?? value.text ?? binary(value), 120)).join(' | ');
+  if (elements) return `{${elements.slice(0, 30).join(', ')}}`;
+  if (fields) return `{${fields.slice(0, 30).map(([name, all]) => `${name}: ${all.map(summary).join(' | ')}`).join(', ')}}`;
+  return type === 'flag' ? (source === 'true' ? 'on' : 'off') : source;
+}
+
+const binary = (value) => `${bytes(value.bytes.length)} of ${value.contentType}`;
+const textOf = (value) => (value.json ? pretty(value.json) : value.text);
+
+// Returns the controls that give an absent key, or a new field, its first content.
+export function creation(key, path) {
+  const types = key.onlyRegisters ? ['JSON', 'text'] : ['JSON', ...(path ? [] : ['text']), 'counter', 'set', 'flag', ...(path ? [] : ['map'])];
+  const place = make('div');
+  const show = (type) => {
+    const empty = { counter: { source: '0' }, set: { elements: [] }, flag: { source: 'false' }, map: { fields: [] } }[type];
+    place.replaceChildren(empty ? make('div', {}, VIEWS[type](empty, key, path ?? [])) : editor(type === 'JSON' ? {} : { contentType: TEXT }, '', key, path));
+  };
+  show(types[0]);
+  const choice = make('select', { change: ({ target }) => show(target.value) }, types.map((type) => make('option', {}, type)));
+  return make('div', { class: 'stack' }, make('label', {}, 'Create it as ', choice), place);
+}
+
+// Registers.
+
+function register({ values }, key, path) {
+  if (values.length > 1) return siblings(values, key, path);
+  const [value] = values;
+  const edit = () => {
+    shown.replaceChildren(editor(value, textOf(value), key, path, button('Cancel', show, { class: 'quiet' })));
+    shown.querySelector('textarea').focus();
+  };
+  const canEdit = value.json || (value.text !== undefined && path.length === 0);
+  const show = () => shown.replaceChildren(make('div', { class: 'stack' }, plain(value), canEdit && button('Edit', edit, { class: path.length > 0 && 'quiet' })));
+  const shown = make('div');
+  show();
+  return shown;
+}
+
+// Shows one value. Its bytes are only offered as a file, because a client's data must never run as a page.
+function plain(value) {
+  const expiry = value.expiresAt && remark(`Expires ${new Date(value.expiresAt).toLocaleString()}`);
+  const download = () => {
+    const href = URL.createObjectURL(new Blob([value.json ?? value.bytes], { type: 'application/octet-stream' }));
+    make('a', { href, download: 'value' }).click();
+    URL.revokeObjectURL(href);
+  };
+  const text = textOf(value);
+  if (text === undefined) return [make('div', { class: 'line' }, binary(value), button('Download', download, { class: 'quiet' })), expiry];
+
+  const box = make('pre', { class: 'value', tabindex: 0 }, short(text, SHOWN_LENGTH_MAX));
+  const showAll = ({ target }) => {
+    box.textContent = text;
+    box.focus();
+    target.remove();
+  };
+  const size = bytes(new Blob([value.json ?? value.bytes]).size);
+  return [box, text.length > SHOWN_LENGTH_MAX && button(`Show all ${size}`, showAll, { class: 'quiet' }), expiry];
+}
+
+// Returns a form that writes a value of the same content type and expiry as `like`.
+function editor({ contentType, expiresAt }, text, key, path, ...buttons) {
+  const rows = Math.min(20, Math.max(4, text.split('\n').length + 1));
+  const area = make('textarea', { 'aria-label': 'Value', rows, spellcheck: 'false', placeholder: !contentType && '{"name": "Ada"}' }, text);
+  const save = () => {
+    // A text area drops the carriage returns of line ends.
+    if (contentType) return key.put({ text: text.includes('\r\n') ? area.value.replaceAll('\n', '\r\n') : area.value, contentType, expiresAt }, path);
+    try {
+      JSON.parse(area.value);
+    } catch (error) {
+      throw new Error(`the value is not valid JSON. ${error.message}`);
+    }
+    return key.put({ json: area.value, expiresAt }, path);
+  };
+  return form(() => key.attempt(save), area, make('button', {}, 'Save'), buttons);
+}
+
+function siblings(values, key, path) {
+  const keep = (value) => button('Keep this one', () => key.attempt(() => key.put(value, path), 'Merged.'), { class: 'quiet' });
+  const cards = values.map((value, at) => make('div', { class: 'sibling stack' }, make('h3', {}, `Sibling ${at + 1}`), plain(value), keep(value)));
+  const isAlike = values.every((value) => value.contentType === values[0].contentType && textOf(value) !== undefined);
+  return [
+    remark('These values were written without seeing each other. Keep one or merge them; either replaces all that are shown here.'),
+    make('div', { class: 'siblings' }, cards),
+    isAlike && [make('h3', {}, 'Merge'), merger(values, key, path)],
+  ];
+}
+
+// Returns an editor for the merged value. If all siblings are objects, a table chooses each field in which they differ.
+function merger(values, key, path) {
+  const expiresAt = values.every((value) => value.expiresAt) && Math.max(...values.map((value) => value.expiresAt));
+  const editing = (text) => editor({ ...values[0], expiresAt }, text, key, path);
+  const objects = values.map((value) => value.json && parse(value.json).members);
+  if (!objects.every(Boolean)) return editing(textOf(values[0]));
+
+  const names = [...new Set(objects.flatMap((object) => [...object.keys()]))];
+  const sources = (name) => objects.map((object) => object.get(name)?.source);
+  const chosen = new Map(names.map((name) => [name, sources(name).find(Boolean)]));
+  const merged = () => pretty(`{${[...chosen].filter(([, source]) => source).map(([name, source]) => `${JSON.stringify(name)}:${source}`)}}`);
+  const result = editing(merged());
+
+  const option = (name) => (source, at, all) => {
+    const change = () => {
+      chosen.set(name, source);
+      result.querySelector('textarea').value = merged();
+    };
+    const radio = make('input', { type: 'radio', name: JSON.stringify([...path, name]), checked: at === all.findIndex(Boolean), change });
+    return make('label', {}, radio, source ? make('code', {}, short(source, 200)) : faint('absent'));
+  };
+  const differing = names.filter((name) => new Set(sources(name)).size > 1);
+  const heads = ['Field', ...values.map((_, at) => `Sibling ${at + 1}`)];
+  return [differing.length > 0 && table(heads, differing.map((name) => [name, ...sources(name).map(option(name))]), { class: 'choices' }), result];
+}
+
+// The types that merge by themselves.
+
+function counter({ source }, key, path) {
+  const add = ({ amount }) => key.attempt(() => key.operate('counter_add', String(BigInt(amount.value)), path));
+  const amount = input('amount', 'Amount', { required: true, title: 'A whole number, such as 5 or -2', pattern: '-?\\d+' });
+  return form(add, make('output', {}, BigInt(source).toLocaleString('en')), amount, make('button', {}, 'Add'));
+}
+
+function flag({ source }, key, path) {
+  const isOn = source === 'true';
+  const toggle = () => key.attempt(() => key.operate('flag', String(!isOn), path));
+  return make('div', { class: 'line' }, make('output', {}, isOn ? 'on' : 'off'), button(isOn ? 'Turn off' : 'Turn on', toggle));
+}
+
+function set({ elements }, key, path) {
+  const remove = (source) => () => key.attempt(() => key.operate('set_remove', source, path));
+  const chip = (source) => make('li', {}, make('code', {}, short(source, 200)), button('×', remove(source), { 'aria-label': `Remove ${short(source, 200)}` }));
+  const add = ({ element, kind }) => {
+    const source = () => (kind.value === 'text' ? JSON.stringify(element.value) : String(BigInt(element.value)));
+    key.attempt(() => key.operate('set_add', source(), path));
+  };
+  const kinds = make('select', { name: 'kind', 'aria-label': 'Type of the element' }, ['text', 'integer'].map((kind) => make('option', {}, kind)));
+  return [portions('chips', elements, chip), form(add, input('element', 'New element', { required: true }), kinds, make('button', {}, 'Add'))];
+}
+
+function map({ fields }, key, path) {
+  const field = ([name, all]) => {
+    const inner = [...path, name];
+    const remove = () => confirm(`Remove the field ${name}?`) && key.attempt(() => key.operate('delete', 'true', inner), 'Removed.');
+    const removal = button('Remove', remove, { class: 'danger', 'aria-label': `Remove ${name}` });
+    const head = make('div', { class: 'line' }, make('b', {}, name), all.map(({ type }) => badge(type)), removal);
+    return make('li', {}, head, all.map((content) => view(content, key, inner)));
+  };
+  const place = make('div');
+  const begin = ({ field }) => {
+    const isTaken = fields.some(([name]) => name === field.value);
+    place.replaceChildren(isTaken ? remark('The map has this field already.') : creation(key, [...path, field.value]));
+  };
+  const adding = form(begin, input('field', 'Name of a new field', { required: true }), make('button', { class: 'quiet' }, 'Add field'));
+  return [portions('fields', fields, field), adding, place];
+}
+
+// Returns a list that shows its items in portions; an object can have hundreds of thousands.
+function portions(kind, items, show) {
+  const list = make('ul', { class: kind });
+  const extend = () => {
+    list.append(...items.slice(list.children.length, list.children.length + PORTION).map(show));
+    more.hidden = list.children.length === items.length;
+  };
+  const more = button('Show more', extend, { class: 'quiet' });
+  extend();
+  return [list, more];
+}
