@@ -22,9 +22,18 @@ export class Cluster {
   }
 
   // Starts the nodes at this port and the next two.
-  static async startAt(base, ...more) {
+  static startAt(base, ...more) {
+    return Cluster.launch(base, ['--web-dir', FILES, ...more]);
+  }
+
+  // Starts nodes that serve the build of the client that the program contains, instead of the fresh one.
+  static async startPlain() {
+    return Cluster.launch(await freePorts(), []);
+  }
+
+  static async launch(base, more) {
     const directory = mkdtempSync(join(tmpdir(), 'shoal-browser-'));
-    const options = ['--port-base', String(base), '--restart-after', '1', '--web-dir', FILES, ...more];
+    const options = ['--port-base', String(base), '--restart-after', '1', ...more];
     const process = spawn(PROGRAM, ['dev', ...options], { cwd: directory, stdio: ['ignore', 'pipe', 'pipe'] });
     const cluster = Object.assign(new Cluster(), { directory, base, process, pids: [] });
     createInterface(process.stderr).on('line', (line) => {
@@ -35,7 +44,8 @@ export class Cluster {
     for await (const line of createInterface(process.stdout)) {
       const node = line.match(/^\s+n(\d)\s.*pid (\d+)/);
       if (node) cluster.pids[node[1] - 1] = Number(node[2]);
-      if (line.includes('Browsers begin at')) break;
+      if (line.startsWith('Demo')) cluster.demo = line.split(/\s+/)[1];
+      if (line.includes('Clients connect to')) break;
     }
     process.stdout.resume();
     return cluster;

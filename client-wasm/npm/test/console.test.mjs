@@ -1,60 +1,299 @@
-// The console as an operator sees it. Leaves screenshots in target/screenshots for a person to look at.
+// The console as an operator uses it. Leaves screenshots in target/screenshots for a person to look at.
 
-import { rmSync } from 'node:fs';
+import assert from 'node:assert/strict';
+import { readdirSync } from 'node:fs';
 import { join } from 'node:path';
-import { after, before, test } from 'node:test';
-import { Cluster, browser, until } from './cluster.mjs';
+import { test } from 'node:test';
+import { open, until } from './cluster.mjs';
 
-const PICTURES = join(import.meta.dirname, '../../../target/screenshots');
+const ROOT = join(import.meta.dirname, '../../..');
+const LOOKS = { light: [1280, 'light'], dark: [1280, 'dark'], phone: [390, 'light'] };
 
-let cluster;
-let context;
+const { cluster, device } = await open('--auth', 'on');
+const context = await device();
+context.setDefaultTimeout(0);
+const writer = await cluster.run(['token', 'create', 'writer', '--grant', 'read:*', '--grant', 'write:*']);
 
-before(async () => {
-  cluster = await Cluster.start('--auth', 'on');
-  context = await browser();
-});
-after(async () => {
-  await context.close();
-  rmSync(context.directory, { recursive: true, force: true });
-  await cluster.stop();
-});
-
-test('the console asks for a token, then shows the cluster, and the siblings of a key', async () => {
-  await cluster.run(['put', 'app/people/ada', '"London"']);
-  for (const city of ['"Paris"', '"Turin"']) await cluster.run(['register', 'add-sibling', 'app/people/ada', city]);
-  await cluster.run(['put', 'app/people/bob', '"Rome"']);
-  await cluster.run(['del', 'app/people/bob']);
-  const token = await cluster.run(['token', 'create', 'console', '--grant', 'read:*']);
-
+// Opens the console in a new tab and logs in. `answers` replace those of the node, by path.
+async function tab(t, route, { token = writer, answers = {} } = {}) {
   const page = await context.newPage();
-  await page.setViewportSize({ width: 1280, height: 1100 });
-  await page.goto(`${cluster.url(0)}/console/`);
+  const errors = [];
+  page.on('pageerror', (error) => errors.push(error)).on('dialog', (dialog) => dialog.accept());
+  t.after(() => page.close().then(() => assert.deepEqual(errors, [])));
+
+  await page.goto(`${cluster.url(0)}/console/#/${route}`);
   await page.fill('input[name=token]', token);
-  await page.getByRole('button', { name: 'Open' }).click();
-  await until(page, () => document.querySelectorAll('.share').length, 3);
-  await until(page, () => [...document.querySelectorAll('#members .good')].filter((seen) => / ms$/.test(seen.textContent)).length, 6);
-  await until(page, () => [...document.querySelectorAll('#repair tr')].map((row) => row.cells[0].textContent), ['', 'n1', 'n2', 'n3']);
-  // Send requests meanwhile, so that the table of requests counts some.
-  const clicks = setInterval(() => page.getByRole('button', { name: 'Show' }).click().catch(() => {}), 100);
-  await until(page, () => [...document.querySelectorAll('#requests tr')].some((row) => parseFloat(row.cells[1].textContent) > 0 && /ms/.test(row.cells[3].textContent)), true);
-  clearInterval(clicks);
+  for (const [path, answer] of Object.entries(answers)) {
+    await page.route((url) => url.pathname === path, (asked) => asked.fulfill(answer(asked.request())));
+  }
+  await press(page, 'Log in');
+  await page.getByRole('button', { name: 'Log out' }).waitFor();
+  return page;
+}
 
-  const counts = () => [...document.querySelectorAll('#space tr')].slice(1).map((row) => [...row.cells].slice(0, 3).map((one) => one.textContent));
-  await until(page, counts, [['app', '1', '1']]);
+// Takes a picture in each look, and checks that the page is never wider than the window.
+async function pictures(page, name) {
+  for (const [look, [width, colorScheme]] of Object.entries(LOOKS)) {
+    await page.setViewportSize({ width, height: 720 });
+    await page.emulateMedia({ colorScheme });
+    await page.screenshot({ path: join(ROOT, `target/screenshots/console-${name}-${look}.png`), fullPage: true });
+    assert.ok((await page.evaluate(() => document.documentElement.scrollWidth)) <= width, `${name} is too wide in the look ${look}`);
+  }
+  await page.setViewportSize({ width: 1280, height: 720 });
+}
 
-  await page.selectOption('select[name=keyspace]', 'app');
-  await page.getByRole('button', { name: 'Show' }).click();
-  await page.getByRole('button', { name: 'people / ada' }).click();
-  await until(page, () => [...document.querySelectorAll('.piece pre')].map((piece) => piece.textContent).sort(), ['"London"', '"Paris"', '"Turin"']);
-  await page.screenshot({ path: join(PICTURES, 'console.png'), fullPage: true });
+const press = (page, name) => page.getByRole('button', { name, exact: true }).first().click();
+const follow = (page, name) => page.getByRole('link', { name, exact: true }).first().click();
+const sees = (page, text) => page.getByText(text).first().waitFor();
+const firstLine = () => document.querySelector('#health strong').textContent;
+const rowsCount = () => document.querySelectorAll('#rows tbody tr').length;
+const get = (address) => cluster.run(['get', address]);
 
-  await cluster.run(['cluster', 'leave', 'n3', '--stage']);
-  await until(page, () => [...document.querySelectorAll('.share')].map((share) => /staged/.test(share.textContent)), [false, false, true]);
-  await page.screenshot({ path: join(PICTURES, 'console-plan.png'), fullPage: true });
+async function save(page, text) {
+  await page.fill('textarea', text);
+  await press(page, 'Save');
+}
 
-  cluster.signal('n3', 'SIGSTOP');
-  await until(page, () => document.querySelectorAll('#members .bad').length > 0, true);
-  await page.screenshot({ path: join(PICTURES, 'console-node-down.png'), fullPage: true });
-  cluster.signal('n3', 'SIGCONT');
+test('the first line says that all is well, and the charts show the requests', async (t) => {
+  const page = await tab(t, '');
+  await until(page, firstLine, 'All is well.');
+  const isBusy = () => parseFloat(document.querySelector('.legend .series-1 b').textContent) > 0;
+  while (!(await page.evaluate(isBusy))) await cluster.run(['--via', `127.0.0.1:${cluster.base}`, 'counter', 'add', 'app/stats/busy', '1']);
+  assert.equal(await page.getByRole('link', { name: 'n2' }).getAttribute('href'), `${cluster.url(1)}/console/`);
+  await pictures(page, 'overview');
+
+  await follow(page, 'Nodes');
+  await until(page, () => document.querySelectorAll('#links .good').length, 6);
+  await pictures(page, 'nodes');
 });
+
+test('a wrong token is refused with the reason', async (t) => {
+  const page = await tab(t, '', { token: 'shoal_wrong' });
+  await until(page, firstLine, 'The token was refused.');
+  await pictures(page, 'login');
+});
+
+test('siblings are merged field by field, large numbers stay exact, and a later write survives', async (t) => {
+  await cluster.run(['put', 'app/people/ada', '{"city":"London"}']);
+  await cluster.run(['put', 'app/people/ada', '{"id":12345678901234567891,"city":"Paris"}']);
+  await cluster.run(['register', 'add-sibling', 'app/people/ada', '{"id":12345678901234567891,"city":"Turin","born":1815}']);
+  const page = await tab(t, 'data');
+  await page.waitForSelector('#keyspaces');
+  await pictures(page, 'keyspaces');
+  await follow(page, 'app');
+  await follow(page, 'people');
+  await follow(page, 'ada');
+  await page.getByLabel('"Turin"').check();
+  await until(page, () => document.querySelectorAll('.lineage path').length, 2);
+  await pictures(page, 'siblings');
+
+  await cluster.run(['register', 'add-sibling', 'app/people/ada', '"unseen"']);
+  await press(page, 'Save');
+  await sees(page, 'Saved.');
+  assert.deepEqual((await get('app/people/ada')).split('\n').sort(), ['"unseen"', '{"id":12345678901234567891,"city":"Turin","born":1815}']);
+  await page.locator('.sibling', { hasText: 'unseen' }).getByRole('button').click();
+  await sees(page, 'Merged.');
+  assert.equal(await get('app/people/ada'), '"unseen"');
+});
+
+test('a key is created, edited and deleted with the keyboard alone', async (t) => {
+  const page = await tab(t, 'data/cache');
+  const { keyboard } = page;
+  const reach = async (name) => {
+    const isThere = (name) => [document.activeElement.ariaLabel, document.activeElement.textContent].includes(name);
+    while (!(await page.evaluate(isThere, name))) await keyboard.press('Tab');
+  };
+  const enter = (name) => reach(name).then(() => keyboard.press('Enter'));
+
+  await reach('Name of a key');
+  await keyboard.type('a/b ü\n');
+  await reach('Value');
+  await keyboard.type('[1');
+  await enter('Save');
+  await sees(page, 'not valid JSON');
+  await pictures(page, 'new-key');
+  await reach('Value');
+  await keyboard.type(']');
+  await enter('Save');
+  await sees(page, 'Saved.');
+  assert.equal(await get('cache/a%2Fb ü'), '[1]');
+
+  await enter('Edit');
+  await keyboard.press('ControlOrMeta+a');
+  await keyboard.type('"<img src=x>"');
+  await enter('Save');
+  await until(page, () => document.querySelector('pre.value')?.textContent, '"<img src=x>"');
+  await enter('Delete key');
+  await sees(page, 'Deleted.');
+  await assert.rejects(get('cache/a%2Fb ü'), /: 3$/);
+});
+
+test('the fields of a map are shown and changed by their types', async (t) => {
+  const operations = [{ path: ['visits'], counter_add: 5 }, { path: ['tags'], set_add: 'old' }, { path: ['done'], flag: true }, { path: ['json', 'name'], put: 'Bob' }];
+  await batch(operations.map((operation) => ({ at: 'app/people/bob', ...operation })));
+  const page = await tab(t, 'data/app/people/bob');
+  await page.waitForSelector('.lineage');
+  await pictures(page, 'map');
+
+  await page.fill('input[name=amount]', '-2');
+  await page.press('input[name=amount]', 'Enter');
+  await until(page, () => document.querySelector('.counter output').textContent, '3');
+  await page.fill('input[name=element]', 'new');
+  await page.press('input[name=element]', 'Enter');
+  await sees(page, '"new"');
+  await press(page, 'Remove "old"');
+  await until(page, () => document.querySelectorAll('.chips li').length, 1);
+  await press(page, 'Edit');
+  await save(page, '"Robert"');
+  await until(page, () => document.querySelector('pre.value')?.textContent, '"Robert"');
+  await press(page, 'Remove done');
+  await sees(page, 'Removed.');
+  assert.deepEqual(JSON.parse(await get('app/people/bob')), { json: { name: 'Robert' }, tags: ['new'], visits: 3 });
+});
+
+test('an edit keeps the content type and the expiry, and a long value is cut', async (t) => {
+  const headers = { 'shoal-context': 'none', 'content-type': 'text/csv' };
+  await call('/v1/data/app/files/long?expires_in=100000', { method: 'PUT', headers, body: `${'a,b '.repeat(49)}a,b\n`.repeat(4000) });
+  const page = await tab(t, 'data/app/files/long');
+  await sees(page, 'Show all 781 KiB');
+  await pictures(page, 'long');
+  await press(page, 'Edit');
+  await save(page, 'c,d');
+  await sees(page, 'Saved.');
+  const [value] = (await call('/v1/data/app/files/long')).values;
+  assert.deepEqual([atob(value.base64), value.content_type, 'expires_at' in value], ['c,d', 'text/csv', true]);
+});
+
+test('a search by prefix reaches every key, page by page', async (t) => {
+  await batch(Array.from({ length: 130 }, (_, at) => ({ at: `app/many/${at < 120 ? 'a' : 'b'}${at}`, put: { at } })));
+  const page = await tab(t, 'data/app/many?prefix=a');
+  for (const count of [50, 100]) {
+    await until(page, rowsCount, count);
+    await press(page, 'Show more');
+  }
+  await sees(page, /^120 keys$/);
+  await page.fill('input[name=prefix]', 'b');
+  await press(page, 'Search');
+  await until(page, rowsCount, 10);
+  await pictures(page, 'keys');
+
+  await follow(page, 'b125');
+  await page.goBack();
+  await until(page, rowsCount, 10);
+  await page.fill('input[name=prefix]', 'c');
+  await press(page, 'Search');
+  await sees(page, 'No key begins with “c”.');
+});
+
+test('a token that may only read one keyspace sees its keys and changes nothing', async (t) => {
+  await cluster.run(['put', 'app/people/eve', '1']);
+  const page = await tab(t, 'data/app/people/eve', { token: await cluster.run(['token', 'create', 'reader', '--grant', 'read:app']) });
+  await press(page, 'Edit');
+  await save(page, '2');
+  await sees(page, /Nothing was changed.*write:app/);
+  await sees(page, 'the token needs the grant read:*');
+  await pictures(page, 'forbidden');
+  assert.deepEqual([await get('app/people/eve'), await page.inputValue('textarea')], ['1', '2']);
+});
+
+test('a key of a consistent keyspace is written with its version', async (t) => {
+  const sent = [];
+  const key = (record) => (request) => {
+    if (request.method() === 'GET') return record;
+    sent.push(['if-match', 'if-none-match', 'shoal-context'].map((name) => request.headers()[name]));
+    return { status: 412, json: { detail: 'refused' } };
+  };
+  const answers = {
+    '/v1/keyspaces': () => ({ json: [{ name: 'names', layout: 'key', conflict: 'refuse' }] }),
+    '/v1/data/names/ada': key({ json: { key: 'ada', type: 'register', values: [{ json: 1 }], version: 7 } }),
+    '/v1/data/names/bob': key({ status: 404, json: { code: 'not_found' } }),
+  };
+  for (const name of ['ada', 'bob']) {
+    const page = await tab(t, `data/names/${name}`, { answers });
+    if (name === 'ada') await press(page, 'Edit');
+    await save(page, '2');
+    await sees(page, 'the key has changed since this page read it');
+  }
+  assert.deepEqual(sent, [['"7"', undefined, undefined], [undefined, '*', undefined]]);
+});
+
+test('collections are listed with their sizes, or by their keys if the node cannot list them', async (t) => {
+  const path = '/v1/keyspaces/app/collections';
+  const collections = [{ collection: 'events', keys: 1e6, bytes: 3e9 }, { collection: 'settings', keys: 1, bytes: 40 }];
+  const page = await tab(t, 'data/app', { answers: { [path]: () => ({ json: { collections, cursor: 'more', complete: true } }) } });
+  await sees(page, '1,000,000');
+  await pictures(page, 'collections');
+
+  await cluster.run(['put', 'app/older/key', '1']);
+  await follow(await tab(t, 'data/app?prefix=key', { answers: { [path]: () => ({ status: 404, json: {} }) } }), 'older');
+});
+
+test('a cluster of 30 nodes fits the page, and one without a layout says what it waits for', async (t) => {
+  const [status, layouts, repair] = await Promise.all(['status', 'layouts', 'repair'].map((name) => call(`/v1/${name}`)));
+  const ids = Array.from({ length: 30 }, (_, at) => ({ name: `node-${at + 1}`, node: `id${at}` }));
+  const members = ids.map((id, at) => ({ ...status.members[0], ...id, state: at === 16 ? 'down' : 'alive', round_trip_us: 400 }));
+  const traffic = (rate, ms) => ({ per_second: rate, median_ms: 1, p99_ms: ms });
+  const sample = (_, at) => ({ at: at * 1e4, reads: traffic(9000 + 3000 * Math.sin(at / 20), 2), writes: traffic(at * 9, at % 90 > 80 ? 32 : 8), disk_used_bytes: 3e10 + at * 1e7, disk_free_bytes: 2e11 });
+  const answering = (all) => Object.fromEntries(Object.entries(all).map(([name, json]) => [`/v1/${name}`, () => ({ json })]));
+
+  const large = answering({
+    status: { ...status, ...ids[0], members },
+    members: ids.map((id, at) => ({ ...id, answered: at !== 16, members })),
+    layouts: { ...layouts, nodes: ids.map((id) => ({ ...layouts.nodes[0], ...id })) },
+    repair: ids.map((id, at) => ({ ...id, report: at === 16 ? null : { ...repair[0].report, owed: [] } })),
+    history: { now: 3.6e6, samples: Array.from({ length: 361 }, sample) },
+  });
+  const page = await tab(t, '', { answers: large });
+  await until(page, firstLine, 'node-17 is down.');
+  await pictures(page, 'overview-30');
+  await follow(page, 'Nodes');
+  await until(page, () => document.querySelectorAll('#links .bad').length, 29);
+  await pictures(page, 'nodes-30');
+
+  const unformed = { ...status, layout: null, serving: false, not_serving_because: 'waiting for 2 more nodes', members: [] };
+  const none = answering({ status: unformed, members: [], layouts: { ...layouts, active: [], nodes: [] }, repair: [], history: { now: 0, samples: [] } });
+  const empty = await tab(t, '', { answers: none });
+  await until(empty, firstLine, 'The cluster has not formed yet.');
+  await pictures(empty, 'overview-0');
+});
+
+test('the console has every runbook', async (t) => {
+  const page = await tab(t, 'runbooks');
+  for (const file of readdirSync(join(ROOT, 'docs/runbooks'))) {
+    await page.click(`main a[href="#/runbooks/${file.replace('.md', '')}"]`);
+    await page.waitForSelector('article h1');
+    await follow(page, 'Runbooks');
+    await page.waitForSelector('.index');
+  }
+});
+
+test('a stopped node is named in the first line, with a link to the runbook', async (t) => {
+  const page = await tab(t, '');
+  await cluster.run(['dev', 'stop', 'n3']);
+  await until(page, firstLine, 'n3 is down.');
+  await pictures(page, 'overview-down');
+  await follow(page, 'Nodes');
+  await pictures(page, 'nodes-down');
+  await follow(page, 'What to do');
+  await sees(page, 'A node is lost');
+  await pictures(page, 'runbook');
+
+  await cluster.run(['dev', 'start', 'n3']);
+  await until(page, firstLine, 'All is well.');
+  await cluster.run(['cluster', 'leave', 'n3', '--stage']);
+  await until(page, firstLine, 'A change of the nodes is staged.');
+  await cluster.run(['dev', 'stop', 'n1']);
+  await until(page, firstLine, `127.0.0.1:${cluster.base} does not answer.`);
+  await page.locator('#health').getByRole('link', { name: 'n2' }).waitFor();
+});
+
+async function call(path, { headers, ...request } = {}) {
+  const answer = await fetch(cluster.url(0) + path, { ...request, headers: { ...headers, authorization: `Bearer ${writer}` } });
+  assert.equal(answer.status, 200);
+  return answer.json();
+}
+
+async function batch(operations) {
+  const answers = await call('/v1/batch', { method: 'POST', body: JSON.stringify(operations) });
+  assert.deepEqual(answers.filter(({ status }) => status !== 200), []);
+}

@@ -21,12 +21,12 @@ after(async () => {
   await cluster.stop();
 });
 
-async function phone(node) {
+async function phone(node, url = `${cluster.url(node)}/demo/`) {
   const context = await browser();
   phones.push(context);
   const page = await context.newPage();
   await page.setViewportSize(PHONE);
-  await page.goto(`${cluster.url(node)}/demo/`);
+  await page.goto(url);
   await page.waitForSelector('#new button:enabled');
   return page;
 }
@@ -73,4 +73,43 @@ test('two phones share a list, go on without nodes, and choose between two notes
   await picture(ada, 'demo-siblings');
   await ada.getByRole('button', { name: 'Keep' }).first().click();
   await until(bob, () => document.querySelectorAll('.sibling').length, 0);
+});
+
+test('the page stops and starts nodes, and opens again while all of them are stopped', async () => {
+  const page = await phone(0, cluster.demo);
+  const press = async (action, node) => {
+    await page.getByRole('button', { name: `${action} ${node}` }).click();
+    await page.getByRole('button', { name: `${action === 'Stop' ? 'Start' : 'Stop'} ${node}` }).waitFor();
+  };
+  const has = (item) => page.locator('li', { hasText: item }).waitFor();
+  const delivered = () => until(page, () => /^Connected[^·]*$/.test(document.getElementById('status').textContent), true);
+  await page.waitForSelector('#kept');
+  assert.equal(new URL(page.url()).hash, '', 'the secret does not stay in the address');
+
+  await press('Stop', 'n1');
+  await add(page, 'Eggs');
+  await has('eggs');
+  await delivered();
+  assert.equal(await page.getAttribute('#console', 'href'), `${cluster.url(1)}/console/`);
+  await picture(page, 'demo-node-stopped');
+
+  for (const node of ['n2', 'n3']) await press('Stop', node);
+  await add(page, 'Tea');
+  await page.getByText('1 waiting').waitFor();
+  await page.reload();
+  for (const item of ['eggs', 'tea']) await has(item);
+
+  for (const node of ['n1', 'n2', 'n3']) await press('Start', node);
+  await delivered();
+  assert.match(await cluster.run(['get', 'app/groceries/item%2Ftea']), /wanted/);
+});
+
+test('the client inside the program works, and a page without the link of `shoal dev` cannot stop nodes', async (t) => {
+  const plain = await Cluster.startPlain();
+  t.after(() => plain.stop());
+  const page = await phone(0, `${plain.url(0)}/demo/`);
+  await add(page, 'Milk');
+  await until(page, () => document.querySelectorAll('li:not(.pending)').length, 1);
+  await page.getByText('open the link').waitFor();
+  assert.equal(await page.locator('#nodes button').count(), 0);
 });

@@ -14,7 +14,7 @@ use shoal_protocol::layout::NodeRole;
 use shoal_protocol::member::Liveness;
 
 use super::connect::Connect;
-use super::failure::{Failure, NOT_FOUND};
+use super::failure::{Failure, NOT_FOUND, NOT_SERVING};
 use super::output::Output;
 use super::progress;
 use super::transfer::{line, remark};
@@ -117,6 +117,39 @@ pub(super) async fn run(command: Command, connect: &Connect, out: &mut Output) -
         layouts = settled(&client).await?;
     }
     print(&client, &layouts, out).await
+}
+
+/// Takes a node out of the layout, and waits until the others have its data. A running node hands its data over; that of
+/// a stopped one is copied from the other replicas.
+pub(super) async fn let_go(client: &Client, name: &str, is_running: bool) -> Result<(), Failure> {
+    let node = node_id(client.status().await?.cluster, name);
+    if is_running {
+        until_member(client, name).await?;
+        let role = RoleChange { leaving: Some(true), ..RoleChange::default() };
+        client.change_layout(LayoutChange::Set { node, role, staged: false }).await?;
+    } else if has_role(client, node).await? {
+        until_down(client, node).await?;
+        client.change_layout(LayoutChange::Remove { node, accept_data_loss: false }).await?;
+    }
+    settled(client).await.map(drop)
+}
+
+/// Waits until a new node is in the layout. A node serves some seconds before that.
+pub(super) async fn until_member(client: &Client, name: &str) -> Result<(), Failure> {
+    let node = node_id(client.status().await?.cluster, name);
+    let joined = async {
+        while !has_role(client, node).await? {
+            tokio::time::sleep(LOOK_AGAIN).await;
+        }
+        Ok(())
+    };
+    let late = |_| Failure::new(NOT_SERVING, format!("{name} runs, but has not joined yet"));
+    let joined = tokio::time::timeout(JOINED_WITHIN, joined).await.map_err(late);
+    joined.map_err(|late| late.hint("`shoal cluster status` shows what the cluster waits for"))?
+}
+
+async fn has_role(client: &Client, node: NodeId) -> Result<bool, Failure> {
+    Ok(client.layouts().await?.nodes.iter().any(|known| known.node == node && known.role.is_some()))
 }
 
 async fn set(client: &Client, args: &RoleArgs, leaving: Option<bool>) -> Result<LayoutChange, Failure> {
@@ -292,5 +325,7 @@ fn name(layouts: &Layouts, node: NodeId) -> String {
 const BYTES_COLUMN: usize = 6;
 /// Interval between checks whether the transition is over.
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
+/// Time in which a new node joins, unless the cluster waits for something. Guess: a multiple of the usual time.
+const JOINED_WITHIN: Duration = Duration::from_secs(60);
 /// Time after which gossip has declared a dead node down. Guess: a multiple of the usual time.
 const DOWN_WITHIN: Duration = Duration::from_secs(30);

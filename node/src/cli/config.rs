@@ -23,11 +23,16 @@ pub(super) struct ConfigSource {
 }
 
 impl ConfigSource {
-    /// Combines the sources: flags override `SHOAL_*`, which override the file, which overrides the defaults.
+    /// Returns the complete configuration.
     pub(super) fn resolve(self) -> Result<ServerConfig, Failure> {
+        Ok(self.settings()?.resolve()?)
+    }
+
+    /// Combines the sources: flags override `SHOAL_*`, which override the file.
+    pub(super) fn settings(self) -> Result<Settings, Failure> {
         let environment = Settings::from_env(variables()?)?;
         let file = self.config.map(|path| Settings::from_file(&path)).transpose()?.unwrap_or_default();
-        Ok(Settings::merge([file, environment, self.flags])?.resolve()?)
+        Ok(Settings::merge([file, environment, self.flags])?)
     }
 
     /// Whether a configuration file was given.

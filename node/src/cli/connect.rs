@@ -181,6 +181,15 @@ pub(super) struct DevInfo {
     pub(super) url: String,
     /// The nodes of the cluster.
     pub(super) nodes: Vec<DevNode>,
+    /// How to give orders to `shoal dev`; older versions take none.
+    pub(super) control: Option<ControlAccess>,
+}
+
+/// The port on which `shoal dev` takes orders, and the secret that they need.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct ControlAccess {
+    pub(super) port: u16,
+    pub(super) secret: String,
 }
 
 /// One node of a development cluster.
@@ -188,7 +197,10 @@ pub(super) struct DevInfo {
 pub(super) struct DevNode {
     pub(super) name: String,
     pub(super) address: String,
+    /// The last process of the node.
     pub(super) pid: u32,
+    #[serde(default)]
+    pub(super) running: bool,
 }
 
 impl DevInfo {
@@ -229,7 +241,15 @@ pub(super) fn seconds(text: &str) -> Result<Duration, String> {
     Ok(time)
 }
 
+pub(super) fn dev_does_not_run() -> Failure {
+    Failure::new(CONFIG, "the `shoal dev` of this directory does not run, or is still starting")
+        .hint("run `shoal dev` in another terminal, and wait until it prints its links")
+}
+
 fn no_cluster() -> Failure {
+    if DevInfo::secret_file(Path::new(DEV_DIR_DEFAULT)).exists() {
+        return dev_does_not_run();
+    }
     Failure::new(CONFIG, "no cluster given").hint(
         "set --url or SHOAL_URL (`shoal connect-info` prints it), or run this command in the directory where `shoal dev` was started",
     )
@@ -268,7 +288,8 @@ mod tests {
         assert_eq!(DevInfo::read(dir.path()).unwrap_err().code(), "config");
         let info = DevInfo {
             url: "shoal://a".into(),
-            nodes: vec![DevNode { name: "n1".into(), address: "a:1".into(), pid: 1 }],
+            nodes: vec![DevNode { name: "n1".into(), address: "a:1".into(), pid: 1, running: true }],
+            control: None,
         };
         std::fs::write(DevInfo::path(dir.path()), serde_json::to_vec(&info).unwrap()).unwrap();
         assert_eq!(DevInfo::read(dir.path()).unwrap(), Some(info));

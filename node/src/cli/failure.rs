@@ -40,6 +40,12 @@ pub(super) struct FailureCode {
     exit: u8,
 }
 
+impl FailureCode {
+    pub(super) const fn name(self) -> &'static str {
+        self.name
+    }
+}
+
 impl Failure {
     pub(super) fn new(code: FailureCode, message: impl fmt::Display) -> Self {
         Self { kind: FailureKind::Coded(code), message: message.to_string(), hint: None, operation: None }
@@ -60,6 +66,10 @@ impl Failure {
 
     pub(super) fn hint(self, hint: impl fmt::Display) -> Self {
         Self { hint: Some(hint.to_string()), ..self }
+    }
+
+    pub(super) fn message(&self) -> &str {
+        &self.message
     }
 
     /// Returns the write whose outcome is unknown.

@@ -6,6 +6,7 @@ use tokio::sync::oneshot;
 use tracing_subscriber::EnvFilter;
 
 use super::config::ConfigSource;
+use super::dev::joining;
 use super::environment::unknown_variables;
 use super::failure::{ENDED, Failure};
 use super::log::{LogFormat, begin};
@@ -35,7 +36,10 @@ pub(super) async fn run(args: Args) -> Result<(), Failure> {
     for name in unknown_variables() {
         tracing::warn!(name, "unknown variable");
     }
-    let config = args.source.resolve()?;
+    let settings = args.source.settings()?;
+    let is_auth_set = settings.auth.is_some();
+    let mut config = settings.resolve()?;
+    joining::fit(&mut config, is_auth_set).await?;
     let name = config.name.clone();
     allow_all_open_files();
     // Before the server starts, so that no signal is missed.

@@ -11,6 +11,7 @@ mod certificates;
 mod clocks;
 mod cluster;
 mod data;
+mod dev;
 mod disk;
 mod examples;
 mod forgetting;

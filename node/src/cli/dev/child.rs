@@ -6,17 +6,19 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use tokio::process::{ChildStdin, Command};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::super::connect::DevNode;
 use super::super::failure::{ENDED, Failure};
-use super::DevDirectory;
+use super::{CLUSTER_NAME, DevDirectory};
 use crate::host::private_files;
 
 /// A node, running or stopped.
 pub(super) struct Child {
     pub(super) name: String,
     pub(super) address: SocketAddr,
+    /// When the node is started again, if it has ended by itself.
+    pub(super) restart_at: Option<Instant>,
     program: PathBuf,
     arguments: Vec<String>,
     log: PathBuf,
@@ -32,44 +34,37 @@ struct Running {
 }
 
 impl Child {
-    /// Prepares the node with this index and address; `common` holds the arguments of all nodes. The seeds
-    /// are the first two of `addresses`: if one loses its data, it learns from the other that there is a
-    /// cluster (docs/design/layouts.md#formation).
+    /// Prepares the node with this number and address; `common` holds the arguments of all nodes.
     pub(super) fn new(
         directory: &DevDirectory,
-        index: usize,
+        number: u16,
         address: SocketAddr,
-        addresses: &[SocketAddr],
         common: &[String],
     ) -> Result<Self, Failure> {
-        let name = format!("n{}", index + 1);
+        let name = format!("n{number}");
         let text = |path: PathBuf| path.to_string_lossy().into_owned();
 
         let mut arguments: Vec<String> =
-            ["server", "--until-stdin-closes", "--cluster", "dev"].map(str::to_owned).into();
+            ["server", "--until-stdin-closes", "--cluster", CLUSTER_NAME].map(str::to_owned).into();
         let settings = [
             ("--name", name.clone()),
             ("--zone", name.clone()),
             ("--listen", address.to_string()),
             ("--data-dir", text(directory.data(&name))),
             ("--secret-file", text(directory.secret_file())),
-            ("--expect", addresses.len().to_string()),
         ];
         arguments.extend(settings.into_iter().flat_map(|(option, value)| [option.to_owned(), value]));
         arguments.extend_from_slice(common);
-        match addresses {
-            [] | [_] => arguments.push("--found-alone".to_owned()),
-            [first, second, ..] => arguments.extend(["--seeds".to_owned(), format!("{first},{second}")]),
-        }
 
         let log = directory.log(&name);
         let program = std::env::current_exe()?;
-        Ok(Self { name, address, program, arguments, log, running: None, pid: 0, status: None })
+        Ok(Self { name, address, restart_at: None, program, arguments, log, running: None, pid: 0, status: None })
     }
 
     /// Starts the process in its own process group, so that ctrl-C reaches only the parent, which then stops
-    /// all nodes.
-    pub(super) fn spawn(&mut self) -> Result<(), Failure> {
+    /// all nodes. `addresses` are those of all nodes, and the first two are the seeds: if one loses its data, it
+    /// learns from the other that there is a cluster (docs/design/layouts.md#formation).
+    pub(super) fn spawn(&mut self, addresses: &[SocketAddr]) -> Result<(), Failure> {
         let log = private_files::open(private_files::options().append(true), &self.log);
         let log = log.map_err(|error| Failure::file(&self.log, &error))?;
         let mut command = Command::new(&self.program);
@@ -80,11 +75,17 @@ impl Child {
             }
         }
         command.args(&self.arguments).stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
+        command.args(["--expect", &addresses.len().to_string()]);
+        match addresses {
+            [] | [_] => command.arg("--found-alone"),
+            [first, second, ..] => command.args(["--seeds", &format!("{first},{second}")]),
+        };
         #[cfg(unix)]
         command.process_group(0);
         let mut process = command.spawn().map_err(|error| Failure::file(&self.program, &error))?;
         let stdin = process.stdin.take();
         self.pid = process.id().unwrap_or(0);
+        self.restart_at = None;
         self.running = Some(Running { process, stdin });
         Ok(())
     }
@@ -98,7 +99,12 @@ impl Child {
     }
 
     pub(super) fn info(&self) -> DevNode {
-        DevNode { name: self.name.clone(), address: self.address.to_string(), pid: self.pid }
+        DevNode {
+            name: self.name.clone(),
+            address: self.address.to_string(),
+            pid: self.pid,
+            running: self.is_running(),
+        }
     }
 
     /// Waits until the process ends and returns the node's name.
@@ -125,6 +131,7 @@ impl Child {
         let Some(running) = &mut self.running else { return Ok(()) };
         let Ok(status) = timeout(within, running.process.wait()).await else {
             running.process.kill().await?;
+            self.running = None;
             return Err(Failure::new(ENDED, format!("{} did not stop within {} s", self.name, within.as_secs())));
         };
         let status = status?;

@@ -7,8 +7,8 @@ use super::super::failure::Failure;
 use super::super::output::Output;
 use super::DevDirectory;
 
-/// Prints the addresses, and commands to try.
-pub(super) fn print(directory: &DevDirectory, info: &DevInfo, has_demo: bool, out: &mut Output) -> Result<(), Failure> {
+/// Prints the links to the pages, the addresses, and commands to try.
+pub(super) fn print(directory: &DevDirectory, info: &DevInfo, out: &mut Output) -> Result<(), Failure> {
     if out.is_json() {
         let nodes = info.nodes.iter().map(|node| {
             json!({
@@ -17,32 +17,38 @@ pub(super) fn print(directory: &DevDirectory, info: &DevInfo, has_demo: bool, ou
             })
         });
         let nodes: Vec<_> = nodes.collect();
-        out.document(&json!({ "url": info.url, "data_dir": directory.path(), "nodes": nodes }))?;
+        let [console, demo] = links(info);
+        let path = directory.path();
+        out.document(&json!({ "url": info.url, "console": console, "demo": demo, "data_dir": path, "nodes": nodes }))?;
     } else {
-        text(directory, info, has_demo, out)?;
+        text(directory, info, out)?;
     }
     out.flush()
 }
 
-fn text(directory: &DevDirectory, info: &DevInfo, has_demo: bool, out: &mut Output) -> Result<(), Failure> {
+/// Returns the links to the console and to the demo. The fragment, which a browser sends to no server, lets the demo
+/// stop and start nodes.
+fn links(info: &DevInfo) -> [String; 2] {
+    let address = info.nodes.first().map_or("", |node| &node.address);
+    let access = info.control.as_ref().map(|access| format!("#dev={}-{}", access.port, access.secret));
+    [format!("http://{address}/console/"), format!("http://{address}/demo/{}", access.unwrap_or_default())]
+}
+
+fn text(directory: &DevDirectory, info: &DevInfo, out: &mut Output) -> Result<(), Failure> {
     let shoal = std::env::args().next().unwrap_or_else(|| "shoal".to_owned());
-    let nodes_count = info.nodes.len();
-    out.line(format_args!("{nodes_count} nodes serve; data and logs are in {}", directory.path().display()))?;
+    let [console, demo] = links(info);
+    out.line(format_args!("Console  {console}"))?;
+    out.line(format_args!("Demo     {demo}"))?;
+    out.line("         a shopping list that goes on working while you stop nodes")?;
+
+    let serve = if info.nodes.len() == 1 { "node serves" } else { "nodes serve" };
+    out.line(format_args!("\n{} {serve}; data and logs are in {}", info.nodes.len(), directory.path().display()))?;
     for node in &info.nodes {
         out.line(format_args!("  {}  {}  pid {}", node.name, node.address, node.pid))?;
     }
 
     out.line("\nClients connect to")?;
     out.line(format_args!("  {}", info.url))?;
-    if let Some(node) = info.nodes.first() {
-        out.line("\nBrowsers begin at")?;
-        out.line(format_args!("  http://{}/shoal.json", node.address))?;
-        if has_demo {
-            out.line(format_args!("  http://{}/demo/  a shopping list that works offline", node.address))?;
-        } else {
-            out.line("  run scripts/browser-client to build the browser client and a demo page")?;
-        }
-    }
 
     out.line("\nTry, in another terminal:")?;
     let here = std::env::current_dir().is_ok_and(|here| here.join(DEV_DIR_DEFAULT) == directory.path());
@@ -61,6 +67,10 @@ fn text(directory: &DevDirectory, info: &DevInfo, has_demo: bool, out: &mut Outp
     ] {
         out.line(format_args!("  {shoal} {command}"))?;
     }
+
+    let place = if here { String::new() } else { format!(" --data-dir '{}'", directory.path().display()) };
+    let last = info.nodes.last().map_or("", |node| &node.name);
+    out.line(format_args!("  {shoal} dev stop {last}{place}    # also: start, add, remove"))?;
 
     out.line("\nFrom Rust:")?;
     out.line(format_args!("  let client = shoal_client::Client::connect(\"{}\").await?;", info.url))?;

@@ -126,16 +126,16 @@ impl Dev {
     }
 
     pub(super) fn start_one_in(place: Place, ports: Ports) -> Self {
-        Self::start_nodes("1", place, ports)
+        Self::start_with(&["--nodes", "1"], place, ports)
     }
 
     pub(super) fn start_in(place: Place, ports: Ports) -> Self {
-        Self::start_nodes("3", place, ports)
+        Self::start_with(&[], place, ports)
     }
 
-    fn start_nodes(count: &str, place: Place, ports: Ports) -> Self {
-        let mut command = place.command(&["dev", "--json", "--restart-after", "never", "--nodes", count]);
-        let command = command.args(["--port-base", &ports.base.to_string()]);
+    pub(super) fn start_with(options: &[&str], place: Place, ports: Ports) -> Self {
+        let mut command = place.command(&["dev", "--json", "--restart-after", "never"]);
+        let command = command.args(options).args(["--port-base", &ports.base.to_string()]);
         let mut process = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::inherit()).spawn().unwrap();
         let mut greeting = String::new();
         BufReader::new(process.stdout.take().unwrap()).read_line(&mut greeting).unwrap();
