@@ -42,6 +42,12 @@ pub(super) struct FailureCode {
     exit: u8,
 }
 
+impl FailureCode {
+    pub(super) const fn name(self) -> &'static str {
+        self.name
+    }
+}
+
 impl Failure {
     pub(super) fn new(code: FailureCode, message: impl fmt::Display) -> Self {
         Self { kind: FailureKind::Coded(code), message: message.to_string(), hint: None, operation: None }

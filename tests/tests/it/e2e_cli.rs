@@ -12,6 +12,7 @@ mod clocks;
 mod cluster;
 mod consistent;
 mod data;
+mod dev;
 mod disk;
 mod examples;
 mod forgetting;
