@@ -265,7 +265,7 @@ impl Scan {
                 try_join_all(deletes).await?;
             } else {
                 let mut batch = scan.client.batch();
-                keys.iter().for_each(|key| _ = batch.operate(key, Operation::Delete));
+                keys.iter().for_each(|key| batch.operate(key, Operation::Delete));
                 batch.send().await?.into_iter().try_for_each(|verdict| verdict.map(drop))?;
             }
 
