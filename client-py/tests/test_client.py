@@ -116,6 +116,11 @@ class Blocking(unittest.TestCase):
             list(pool.map(count, [self.connect() for _ in range(4)]))
         self.assertEqual([entry.value for entry in self.shoal.scan("core/counts")], [4, 4])
 
+    def test_the_error_of_a_block_is_not_replaced_by_the_loss_of_its_lock(self) -> None:
+        with self.assertRaises(ValueError), self.shoal.lock("core/errors/key"):
+            self.shoal.delete("core/errors/key")
+            raise ValueError
+
     def test_a_lease_is_renewed_and_its_loss_is_reported(self) -> None:
         key = "core/leases/key"
         with self.failing("not_held"), self.shoal.lock(key, seconds=3) as lease:

@@ -56,7 +56,6 @@ use self::backlog::Backlog;
 use self::call::ReplySlot;
 pub use self::call::{Call, OpId, Origin};
 pub use self::cluster_view::ClusterView;
-use self::confirming::Unconfirmed;
 pub use self::effect::{Ask, Effect, MissedWrite};
 use self::figures::StepCounters;
 pub use self::figures::{CoordinatorFigures, Times};
@@ -446,29 +445,6 @@ impl<T: Copy> Coordinator<T> {
         }
 
         self.answer_once(around, id, step, out);
-    }
-
-    /// Gives the caller the answer that a step has found, and drops the operation if it has ended.
-    fn answer_once(&mut self, around: ClusterView<'_>, id: OpId, step: Step, out: &mut Vec<Effect<T>>) {
-        let (Some(entry), now) = (self.ops.get_mut(&id), around.now.instant) else { return };
-        let (step, is_refused) = size::hold(&mut entry.held, &entry.op, step);
-        if matches!(step, Step::Answer(Ok(_))) {
-            self.figures.reached(&entry.op, now.since(entry.began));
-        }
-        if let Step::Answer(result) = step
-            && let Some(origin) = entry.origin.take()
-        {
-            let rest = entry.held.account().hold();
-            let held = std::mem::replace(&mut entry.held, rest);
-            let (reply, deadline) = (ReplySlot { origin, caller: entry.caller, held }, entry.deadline);
-            match (entry.op.unconfirmed_keyspace(), result) {
-                (Some(keyspace), Ok(response)) => {
-                    self.confirm(around, reply, Unconfirmed { keyspace, deadline, response }, out)
-                }
-                (_, result) => self.deliver(around, reply, result, out),
-            }
-        }
-        if is_refused { self.remove(now, id) } else { self.retire(now, id) }
     }
 
     /// Drops an operation that has answered and waits for no more replicas.

@@ -29,7 +29,7 @@ use shoal_protocol::time::Instant;
 
 use self::asks::OpenVotes;
 pub use self::ledger::ReceiptLimits;
-use self::queue::{KeyQueue, Shares, Waiter};
+use self::queue::{KeyQueue, ProposerShares, Waiter};
 use self::rounds::Remembered;
 use crate::coordinator::{ClusterView, MissedWrite};
 
@@ -39,7 +39,7 @@ pub struct Proposer<T> {
     queues: BTreeMap<Place, KeyQueue<T>>,
     /// When to look at each queue again.
     timers: BTreeSet<(Instant, Place)>,
-    shares: Shares,
+    shares: ProposerShares,
     votes: OpenVotes,
     remembered: Remembered,
     limits: ReceiptLimits,
@@ -50,7 +50,7 @@ pub struct Proposer<T> {
 #[derive(Debug)]
 pub enum ProposerInput<T> {
     /// A coordinator asks for a decision. It has checked the request.
-    Proposed(Request<T>),
+    Proposed(ProposalRequest<T>),
     /// A replica has answered `ProposerEffect::Ask`.
     Answered { ask: RequestId, response: PeerResponse },
     /// A node will answer no open question.
@@ -61,7 +61,7 @@ pub enum ProposerInput<T> {
 
 /// A request of a coordinator.
 #[derive(Debug)]
-pub struct Request<T> {
+pub struct ProposalRequest<T> {
     pub from: T,
     pub deadline: Instant,
     pub partition: Partition,
@@ -122,7 +122,7 @@ impl<T> Proposer<T> {
         Self {
             queues: BTreeMap::new(),
             timers: BTreeSet::new(),
-            shares: Shares::default(),
+            shares: ProposerShares::default(),
             votes: OpenVotes::new(first_id),
             remembered: Remembered::new(),
             limits,
@@ -161,8 +161,8 @@ impl<T> Proposer<T> {
         self.figures
     }
 
-    fn enqueue(&mut self, at: &mut Moment<'_, T>, request: Request<T>) {
-        let Request { from, deadline, partition, principal, proposal } = request;
+    fn enqueue(&mut self, at: &mut Moment<'_, T>, request: ProposalRequest<T>) {
+        let ProposalRequest { from, deadline, partition, principal, proposal } = request;
         let bytes = REQUEST_BYTES + proposal.written_bytes();
         if !self.shares.admit(principal, bytes) {
             let overloaded = RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS };

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::address::Place;
+use crate::codec;
 use crate::distance::Distance;
 use crate::error::RequestError;
 use crate::object::{JSON_DEPTH_MAX, Value};
@@ -150,7 +151,7 @@ pub enum Unmet {
         lease_ms: u32,
     },
     /// The lease has ended. Its holder must stop working.
-    #[error("the lease has ended")]
+    #[error("the lease with this fencing token has ended")]
     NotHeld,
     /// The key was written with a greater fencing token. The writer has lost its lock.
     #[error("the key was written with the greater fencing token {fence}")]
@@ -256,6 +257,15 @@ impl Proposal {
         self.write
             .as_ref()
             .is_some_and(|write| write.change.value().is_some() || matches!(write.change, Change::Add { .. }))
+    }
+}
+
+impl ConditionalWrite {
+    /// Returns a hash that tells this write from another one with the same ticket.
+    #[must_use]
+    pub fn digest(&self) -> u32 {
+        let [a, b, c, d, ..] = *blake3::hash(&codec::encode(&(&self.change, self.fence))).as_bytes();
+        u32::from_le_bytes([a, b, c, d])
     }
 }
 

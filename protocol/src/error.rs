@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::address::KeyspaceName;
 use crate::codec::{self, CodecError};
-use crate::conditional::Stamp;
+use crate::conditional::Ticket;
 use crate::id::{CredentialId, KeyspaceId};
 use crate::object::{AdmitError, TypeTag};
 
@@ -198,11 +198,11 @@ pub enum RequestError {
     #[error("the key is crowded; write without a session")]
     Crowded,
     /// The key cannot tell whether the write with this ticket was made: the stamp is too old or too far ahead. This attempt
-    /// changed nothing. If there was no other attempt, send the write again with the given stamp.
+    /// changed nothing. If there was no other attempt, send the write again with the given ticket.
     #[error("the key does not accept this ticket, because its stamp is too old or too far ahead")]
     TicketRefused {
-        /// A stamp that the key accepts.
-        stamp: Stamp,
+        /// A ticket in a new lane. In the old lane, an earlier write may have had this stamp.
+        ticket: Ticket,
     },
 }
 

@@ -102,12 +102,17 @@ class Client(Methods):
 
         renewal = threading.Thread(target=renew, daemon=True)
         renewal.start()
+        pid = os.getpid()
         try:
             yield lease
         finally:
-            has_ended.set()
-            renewal.join()
-            self._run(lease._release())
+            # A forked child leaves the block, too, and must not release the lock of its parent.
+            if os.getpid() == pid:
+                has_ended.set()
+                renewal.join()
+                was_held = self._run(lease._release())
+        if os.getpid() == pid and not was_held:
+            raise lease._lost()
 
     def _open(self) -> None:
         self._http = httpx.Client(**self._options)
@@ -221,7 +226,9 @@ class AsyncClient(Methods):
             yield lease
         finally:
             renewal.cancel()
-            await self._run(lease._release())
+            was_held = await self._run(lease._release())
+        if not was_held:
+            raise lease._lost()
 
     def _follow_loop(self) -> None:
         """Gives each event loop its own connections, and a child process also its own session."""

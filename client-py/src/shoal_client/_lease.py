@@ -70,16 +70,17 @@ class Lease:
         else:
             self._until = asked_at + self._seconds if self.is_held else 0
 
-    def _release(self) -> Call[None]:
-        """Raises `not_held` if the lease had ended. If no node answers, the lock is free when the lease ends."""
+    def _release(self) -> Call[bool]:
+        """Returns whether the lease has lasted until now. If no node answers, the lock is free when the lease ends."""
         was_held, self._until = self.is_held, 0
         try:
             yield from self._apply({"release": self.fence})
         except ShoalError as error:
-            if error.code not in RETRYABLE:
-                raise
-        if not was_held:
-            raise ShoalError("not_held", "the lease has ended")
+            return was_held and error.code != "not_held"
+        return was_held
+
+    def _lost(self) -> ShoalError:
+        return ShoalError("not_held", f"the lease with fencing token {self.fence} has ended")
 
     def _apply(self, operation: Document) -> Call[Document]:
         return self._cluster.decide(Request("POST", self._path, body=encode_json(operation)), self._cluster.deadline())

@@ -3,7 +3,7 @@
 //! Shape: the request goes to the first replica in the order that all nodes use. If that one is silent, the next one is asked as
 //! well. All attempts of a write have one ticket, so the write counts once.
 //! Source: docs/design/conditional-writes.md#tickets.
-//! Invariant: a write gets a new stamp only if no attempt with the old one can have been applied.
+//! Invariant: a write gets a new ticket only if no attempt with the old one can have been applied.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -90,7 +90,7 @@ impl Engine {
             match self.propose(key, Some(&write), deadline).await {
                 Ok(ClientResponse::Decided(outcome)) => return outcome.map_err(Error::Unmet),
                 Ok(_) => return Err(not_a("decision")),
-                Err(Error::Request(RequestError::TicketRefused { stamp })) => write.ticket.stamp = stamp,
+                Err(Error::Request(RequestError::TicketRefused { ticket })) => write.ticket = ticket,
                 Err(error) => return Err(error),
             }
         }

@@ -16,6 +16,7 @@ mod ledger;
 mod lines;
 mod plan;
 mod preview;
+mod quotes;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io::Read;

@@ -13,13 +13,13 @@ use std::time::Duration;
 use shoal_client::{Error, Lease, Lock, Unmet};
 use shoal_protocol::address::Address;
 use tokio::process::{Child, Command};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::conditional::versioned;
 use super::connect::{Connect, address, seconds};
 use super::failure::Failure;
 use super::output::note;
-use super::signals::server_stops;
+use super::signals::endings;
 
 /// Run a command while holding a lock in a consistent keyspace.
 ///
@@ -49,7 +49,16 @@ pub(super) async fn run(args: Args, connect: &Connect) -> Result<(), Failure> {
     let holder =
         args.holder.clone().unwrap_or_else(|| format!("{}, process {}", program.display(), std::process::id()));
     let key = versioned(&connect.open().await?, &args.address).await?;
-    let lease = acquire(&key.key().lock().hold_for(args.length).holder(&holder)?, args.wait).await?;
+    let lease =
+        acquire(&key.key().lock().hold_for(args.length).holder(&holder)?, args.wait).await.map_err(|error| {
+            if matches!(error, Error::Unmet(Unmet::Exists { .. })) {
+                Failure::from(error).hint("the key has a value and is not a lock; `shoal del` frees it")
+            } else if matches!(error, Error::Unmet(Unmet::Held { .. })) {
+                Failure::from(error).hint(format_args!("`shoal get {}` prints its holder", args.address))
+            } else {
+                error.into()
+            }
+        })?;
 
     let ended = run_command(&args.command, &lease).await;
     if !lease.is_held() {
@@ -67,9 +76,15 @@ pub(super) async fn run(args: Args, connect: &Connect) -> Result<(), Failure> {
 }
 
 async fn acquire(lock: &Lock, wait: Option<Duration>) -> Result<Lease, Error> {
+    match lock.try_acquire().await {
+        Err(held @ Error::Unmet(Unmet::Held { .. })) if wait != Some(Duration::ZERO) => {
+            note(format_args!("waiting: {held}"))
+        }
+        Err(_) if wait != Some(Duration::ZERO) => {}
+        first => return first,
+    }
     match wait {
         None => lock.acquire().await,
-        Some(Duration::ZERO) => lock.try_acquire().await,
         // The last attempt says why the lock cannot be had.
         Some(wait) => match timeout(wait, lock.acquire()).await {
             Ok(acquired) => acquired,
@@ -80,7 +95,7 @@ async fn acquire(lock: &Lock, wait: Option<Duration>) -> Result<Lease, Error> {
 
 /// Runs the command to its end. It is asked to stop when this process is, and killed soon after the lease is lost.
 async fn run_command(words: &[OsString], lease: &Lease) -> Result<ExitStatus, Failure> {
-    let mut stop_ordered = server_stops()?;
+    let mut stop_ordered = endings()?;
     let mut command = Command::new(&words[0]);
     command.args(&words[1..]).env(FENCE_VARIABLE, lease.fence().to_string());
     // In a group of its own, the command can be ended with its children, but could not read from a terminal.
@@ -92,36 +107,58 @@ async fn run_command(words: &[OsString], lease: &Lease) -> Result<ExitStatus, Fa
     let mut child = command.spawn().map_err(|error| Failure::file(Path::new(&words[0]), &error))?;
     let id = child.id();
 
-    let mut lost = pin!(lease.lost());
+    let (mut lost, mut is_stopping) = (pin!(lease.lost()), false);
     loop {
         tokio::select! {
-            status = child.wait() => return Ok(status?),
-            () = stop_ordered() => stop(&mut child, id, has_group, false),
-            () = &mut lost => break,
+            status = child.wait() => if is_stopping { break } else { return Ok(status?) },
+            () = stop_ordered() => is_stopping |= stop(&mut child, id, has_group, Some(Force::Ask)),
+            () = &mut lost => {
+                stop(&mut child, id, has_group, Some(Force::Ask));
+                break;
+            }
         }
     }
 
-    stop(&mut child, id, has_group, false);
-    let _ = timeout(KILL_AFTER, child.wait()).await;
-    stop(&mut child, id, has_group, true);
+    // The children of the command may still be cleaning up.
+    let patience = if lease.is_held() { CLEAN_UP_WITHIN } else { KILL_AFTER };
+    let all_ended = async {
+        let _ = child.wait().await;
+        while stop(&mut child, id, has_group, None) {
+            sleep(LOOK_EVERY).await;
+        }
+    };
+    if timeout(patience, all_ended).await.is_err() {
+        stop(&mut child, id, has_group, Some(Force::Kill));
+    }
     Ok(child.wait().await?)
 }
 
-/// Sends SIGTERM or SIGKILL to the command, or to its group. An error means that it has ended.
+/// SIGTERM or SIGKILL.
+#[derive(Clone, Copy)]
+enum Force {
+    Ask,
+    Kill,
+}
+
+/// Sends a signal, if one is given, to the command or to its group. Returns whether a process was there.
 #[cfg(unix)]
-fn stop(child: &mut Child, group: Option<u32>, has_group: bool, kills: bool) {
-    use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+fn stop(child: &mut Child, group: Option<u32>, has_group: bool, force: Option<Force>) -> bool {
+    use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group};
 
     let Some(pid) = if has_group { group } else { child.id() }.and_then(|id| Pid::from_raw(id.cast_signed())) else {
-        return;
+        return false;
     };
-    let signal = if kills { Signal::KILL } else { Signal::TERM };
-    let _ = if has_group { kill_process_group(pid, signal) } else { kill_process(pid, signal) };
+    let signal = match force {
+        Some(Force::Ask) => Signal::TERM,
+        Some(Force::Kill) => Signal::KILL,
+        None => return !has_group || test_kill_process_group(pid).is_ok(),
+    };
+    if has_group { kill_process_group(pid, signal) } else { kill_process(pid, signal) }.is_ok()
 }
 
 #[cfg(not(unix))]
-fn stop(child: &mut Child, _group: Option<u32>, _has_group: bool, _kills: bool) {
-    let _ = child.start_kill();
+fn stop(child: &mut Child, _group: Option<u32>, _has_group: bool, force: Option<Force>) -> bool {
+    force.is_some() && child.start_kill().is_ok()
 }
 
 /// Returns the exit code as a shell reports it.
@@ -147,3 +184,6 @@ fn wait(text: &str) -> Result<Duration, String> {
 pub(super) const FENCE_VARIABLE: &str = "SHOAL_FENCE";
 /// Time in which the command can end by itself after the lock was lost.
 const KILL_AFTER: Duration = Duration::from_secs(1);
+/// Time in which the children of a command that was asked to stop can end, while the lock is kept.
+const CLEAN_UP_WITHIN: Duration = Duration::from_secs(30);
+const LOOK_EVERY: Duration = Duration::from_millis(20);

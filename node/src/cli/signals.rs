@@ -20,6 +20,24 @@ pub(super) fn server_stops() -> io::Result<impl AsyncFnMut()> {
     Ok(async move || first_of(&mut signals).await)
 }
 
+/// Waits for any signal that would end this process; it can be called repeatedly.
+#[cfg(unix)]
+pub(super) fn endings() -> io::Result<impl AsyncFnMut()> {
+    use SignalKind as Kind;
+    let mut signals = listen(&[
+        Kind::interrupt(),
+        Kind::terminate(),
+        Kind::hangup(),
+        Kind::quit(),
+        Kind::user_defined1(),
+        Kind::user_defined2(),
+    ])?;
+    Ok(async move || first_of(&mut signals).await)
+}
+
+#[cfg(not(unix))]
+pub(super) use server_stops as endings;
+
 /// Waits for signals to reload certificates; it can be called repeatedly.
 #[cfg(unix)]
 pub(super) fn renewals() -> io::Result<impl AsyncFnMut()> {

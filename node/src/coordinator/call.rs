@@ -6,8 +6,9 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::Actor;
 use shoal_protocol::time::Instant;
 
+use super::confirming::Unconfirmed;
 use super::op::Op;
-use super::{ClusterView, Coordinator, Effect, Step};
+use super::{ClusterView, Coordinator, Effect, Step, size};
 use crate::budget::{Account, Hold};
 
 /// Where the answer to a request goes.
@@ -73,6 +74,29 @@ impl Call<()> {
 }
 
 impl<T: Copy> Coordinator<T> {
+    /// Gives the caller the answer that a step has found, and drops the operation if it has ended.
+    pub(super) fn answer_once(&mut self, around: ClusterView<'_>, id: OpId, step: Step, out: &mut Vec<Effect<T>>) {
+        let (Some(entry), now) = (self.ops.get_mut(&id), around.now.instant) else { return };
+        let (step, is_refused) = size::hold(&mut entry.held, &entry.op, step);
+        if matches!(step, Step::Answer(Ok(_))) {
+            self.figures.reached(&entry.op, now.since(entry.began));
+        }
+        if let Step::Answer(result) = step
+            && let Some(origin) = entry.origin.take()
+        {
+            let rest = entry.held.account().hold();
+            let held = std::mem::replace(&mut entry.held, rest);
+            let (reply, deadline) = (ReplySlot { origin, caller: entry.caller, held }, entry.deadline);
+            match (entry.op.unconfirmed_keyspace(), result) {
+                (Some(keyspace), Ok(response)) => {
+                    self.confirm(around, reply, Unconfirmed { keyspace, deadline, response }, out)
+                }
+                (_, result) => self.deliver(around, reply, result, out),
+            }
+        }
+        if is_refused { self.remove(now, id) } else { self.retire(now, id) }
+    }
+
     /// Sends an answer to the client, or passes it to the operation that waits for it.
     pub(super) fn deliver(
         &mut self,

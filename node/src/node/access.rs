@@ -289,11 +289,11 @@ mod tests {
 
     #[test]
     fn an_admin_of_one_collection_is_refused_every_request_about_another() {
-        let mut rig = Rig::start(1);
-        let place = Place { keyspace: rig.keyspace(), collection: "user:bob".into(), key: "k".into() };
         // Clients need the keyspace's id, which they find by its name.
         let open = ["Keyspace Show", "Keyspace List", "Cluster Routes", "Cluster Status"];
         for grant in ["admin:app/user:ada", "admin:app/user:bo", "admin:app/user:bob:lists", "admin:app/user:bobby"] {
+            let mut rig = Rig::start(1);
+            let place = Place { keyspace: rig.keyspace(), collection: "user:bob".into(), key: "k".into() };
             assert_eq!(allowed(&mut rig, grant, &place), open, "{grant}");
         }
     }

@@ -8,7 +8,7 @@ use shoal_protocol::time::{Instant, Now};
 use super::calls::{CallId, Owner};
 use super::work::{Turn, Work};
 use super::{Asker, Effect, Node};
-use crate::proposer::{ProposerEffect, ProposerInput, Request, VoteQuestion};
+use crate::proposer::{ProposalRequest, ProposerEffect, ProposerInput, VoteQuestion};
 use crate::replica::Question;
 use crate::system::SystemInput;
 
@@ -59,5 +59,5 @@ pub(super) fn proposed(
     proposal: Proposal,
 ) -> ProposerInput<Asker> {
     let principal = from.principal().unwrap_or(PrincipalId(0));
-    ProposerInput::Proposed(Request { from, deadline, partition, principal, proposal })
+    ProposerInput::Proposed(ProposalRequest { from, deadline, partition, principal, proposal })
 }

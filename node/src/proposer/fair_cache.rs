@@ -9,7 +9,7 @@ use shoal_protocol::id::PrincipalId;
 
 #[derive(Debug)]
 pub(super) struct FairCache<K, V> {
-    entries: BTreeMap<K, CacheSlot<V>>,
+    entries: BTreeMap<K, OwnedEntry<V>>,
     /// The bytes of each principal that has entries, and its keys by age.
     owners: BTreeMap<PrincipalId, (usize, BTreeMap<u64, K>)>,
     inserts_count: u64,
@@ -18,7 +18,7 @@ pub(super) struct FairCache<K, V> {
 }
 
 #[derive(Debug)]
-struct CacheSlot<V> {
+struct OwnedEntry<V> {
     value: V,
     owner: PrincipalId,
     number: u64,
@@ -41,7 +41,7 @@ impl<K: Ord + Clone, V> FairCache<K, V> {
         let (held, keys) = self.owners.entry(owner).or_default();
         *held += bytes;
         keys.insert(self.inserts_count, key.clone());
-        self.entries.insert(key, CacheSlot { value, owner, number: self.inserts_count, bytes });
+        self.entries.insert(key, OwnedEntry { value, owner, number: self.inserts_count, bytes });
 
         while self.bytes > self.bytes_max {
             let largest = self.owners.values().max_by_key(|(held, _)| *held);
@@ -51,7 +51,7 @@ impl<K: Ord + Clone, V> FairCache<K, V> {
     }
 
     pub(super) fn remove(&mut self, key: &K) -> Option<V> {
-        let CacheSlot { value, owner, number, bytes } = self.entries.remove(key)?;
+        let OwnedEntry { value, owner, number, bytes } = self.entries.remove(key)?;
         self.bytes -= bytes;
         let (held, keys) = self.owners.get_mut(&owner)?;
         *held -= bytes;

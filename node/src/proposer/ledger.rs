@@ -6,7 +6,6 @@
 //! Invariant: a write without a receipt whose stamp is above `Ledger::dropped` has not been applied to this state.
 
 use shoal_protocol::conditional::{Ballot, Change, Condition, ConditionalWrite, Done, Outcome, Stamp, Unmet, Version};
-use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{ContentType, LeaseTerms, Receipt, Value, Versioned};
 use shoal_protocol::time::{CLOCK_AHEAD_MS_MAX, WallTime};
 
@@ -51,12 +50,12 @@ impl Draft {
     /// Applies a write, unless that was done before.
     ///
     /// # Errors
-    /// `TicketRefused`: the state does not tell whether that was done, or the stamp is too far ahead. Nothing has changed.
-    pub(super) fn apply(&mut self, write: &ConditionalWrite) -> Result<Outcome, RequestError> {
-        let (ticket, ledger) = (write.ticket, &self.state.ledger);
+    /// A stamp that fits, if the state does not tell whether that was done or the stamp is too far ahead. Nothing has changed.
+    pub(super) fn apply(&mut self, write: &ConditionalWrite) -> Result<Outcome, Stamp> {
+        let (ticket, digest, ledger) = (write.ticket, write.digest(), &self.state.ledger);
         let earlier = ledger.receipts.iter().position(|receipt| receipt.ticket.lane == ticket.lane);
         let receipt = earlier.map(|at| ledger.receipts[at]).filter(|_| !Rule::ReceiptsAreRead.is_broken());
-        if let Some(receipt) = receipt.filter(|receipt| receipt.ticket == ticket) {
+        if let Some(receipt) = receipt.filter(|receipt| receipt.ticket == ticket && receipt.digest == digest) {
             return Ok(receipt.outcome);
         }
 
@@ -64,7 +63,7 @@ impl Draft {
         let fitting = ledger.receipts.last().map_or(ledger.dropped, |last| last.ticket.stamp).next(self.wall);
         let latest = fitting.max(Stamp::of(WallTime(self.wall.0.saturating_add(CLOCK_AHEAD_MS_MAX))));
         if ticket.stamp <= receipt.map_or(dropped, |receipt| receipt.ticket.stamp) || ticket.stamp > latest {
-            return Err(RequestError::TicketRefused { stamp: fitting });
+            return Err(fitting);
         }
 
         let outcome = self.decide(write);
@@ -72,7 +71,7 @@ impl Draft {
             let receipts = &mut self.state.ledger.receipts;
             earlier.into_iter().for_each(|at| _ = receipts.remove(at));
             let at = receipts.partition_point(|receipt| receipt.ticket.stamp <= ticket.stamp);
-            receipts.insert(at, Receipt { ticket, outcome });
+            receipts.insert(at, Receipt { ticket, digest, outcome });
         }
         Ok(outcome)
     }
@@ -229,7 +228,7 @@ mod tests {
         assert_eq!((state.ledger.receipts.len(), state.ledger.dropped), (2, Stamp(3)));
 
         let mut next = Draft::new(state, Ballot(20_000), NOW);
-        let refusal = Err(RequestError::TicketRefused { stamp: Stamp::of(NOW) });
+        let refusal = Err(Stamp::of(NOW));
         assert_eq!(next.apply(&write(3, 3, add(1, None, None))), refusal);
         assert_eq!(next.apply(&write(9, u64::MAX, add(1, None, None))), refusal);
         assert_eq!(

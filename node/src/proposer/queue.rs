@@ -63,7 +63,7 @@ pub(super) struct Waiter<T> {
 
 /// The memory and the rounds of all principals.
 #[derive(Debug, Default)]
-pub(super) struct Shares {
+pub(super) struct ProposerShares {
     principals: BTreeMap<PrincipalId, ProposerShare>,
     bytes: usize,
     rounds_count: usize,
@@ -126,7 +126,7 @@ impl<T> KeyQueue<T> {
     }
 
     /// Asks for a turn if requests wait for one.
-    pub(super) fn wait_for_turn(&mut self, shares: &mut Shares) {
+    pub(super) fn wait_for_turn(&mut self, shares: &mut ProposerShares) {
         if let (QueueTurn::None, None, Some(first)) =
             (self.turn, self.paused_until, self.batch.first().or(self.waiting.front()))
         {
@@ -137,7 +137,7 @@ impl<T> KeyQueue<T> {
     }
 
     /// Ends the round, and gives its turn back.
-    pub(super) fn end_turn(&mut self, shares: &mut Shares) {
+    pub(super) fn end_turn(&mut self, shares: &mut ProposerShares) {
         self.poll = None;
         if let QueueTurn::Running(principal) = std::mem::replace(&mut self.turn, QueueTurn::None) {
             shares.rounds_count -= 1;
@@ -163,7 +163,7 @@ impl<T> KeyQueue<T> {
     }
 }
 
-impl Shares {
+impl ProposerShares {
     /// Counts a request, unless its principal has no room for it.
     pub(super) fn admit(&mut self, principal: PrincipalId, bytes: usize) -> bool {
         let own = self.principals.get(&principal).map_or(0, |share| share.bytes);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rand_core::Rng;
 use shoal_protocol::address::Place;
-use shoal_protocol::conditional::{Ballot, Epoch, Version, VoteAsk};
+use shoal_protocol::conditional::{Ballot, Epoch, Ticket, Version, VoteAsk};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{KeyspaceId, NodeId, PrincipalId, ViewId};
 use shoal_protocol::object::{Receipt, Versioned};
@@ -197,7 +197,10 @@ impl<T> Proposer<T> {
         queue.fill_batch();
         for mut waiter in std::mem::take(&mut queue.batch) {
             match waiter.write.as_deref().map(|write| draft.apply(write)) {
-                Some(Err(refusal)) => self.give_up(at, waiter, refusal),
+                Some(Err(stamp)) => {
+                    let ticket = Ticket { lane: self.rng.next_u64(), stamp };
+                    self.give_up(at, waiter, RequestError::TicketRefused { ticket });
+                }
                 Some(Ok(outcome)) => {
                     (waiter.outcome, waiter.was_proposed) = (Some(outcome), true);
                     queue.batch.push(waiter);

@@ -61,6 +61,8 @@ pub struct LeaseTerms {
 pub struct Receipt {
     /// The write.
     pub ticket: Ticket,
+    /// See `ConditionalWrite::digest`.
+    pub digest: u32,
     /// Its outcome.
     pub outcome: Outcome,
 }

@@ -1,7 +1,7 @@
 //! Impatient clients in virtual time. Each has one open call, and repeats it while earlier attempts are still under way.
 //!
 //! Shape: the world sends what `due` returns to any node, and passes the answers to `answered`.
-//! Rule: as in the real clients, a write gets a new stamp only if no attempt with the old one can have been applied.
+//! Rule: as in the real clients, a write gets a new ticket only if no attempt with the old one can have been applied.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -121,10 +121,10 @@ impl Callers {
             }
             Err(error) => {
                 open.doubtful_count -= usize::from(!error.may_have_happened());
-                if let (RequestError::TicketRefused { stamp }, 0, Some(write)) =
+                if let (RequestError::TicketRefused { ticket }, 0, Some(write)) =
                     (error, open.doubtful_count, &mut open.proposal.write)
                 {
-                    write.ticket.stamp = stamp;
+                    write.ticket = ticket;
                     open.attempts_left += 1;
                 }
                 caller.wake = caller.wake.min(now + Duration::from_millis(self.patience_ms.0));

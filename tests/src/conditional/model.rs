@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use shoal_node::coordinator::ClusterView;
-use shoal_node::proposer::{Proposer, ProposerEffect, ProposerInput, ReceiptLimits, Request, VoteQuestion};
+use shoal_node::proposer::{ProposalRequest, Proposer, ProposerEffect, ProposerInput, ReceiptLimits, VoteQuestion};
 use shoal_node::replica::vote;
 use shoal_node::ring::Rings;
 use shoal_node::rules::Rule;
@@ -130,7 +130,8 @@ impl Model {
         match event {
             Event::Propose { node, attempt, proposal } => {
                 let (deadline, partition) = (self.now + DEADLINE, proposal.place.partition(USUAL.class));
-                let request = Request { from: attempt, deadline, partition, principal: PrincipalId(0), proposal };
+                let request =
+                    ProposalRequest { from: attempt, deadline, partition, principal: PrincipalId(0), proposal };
                 self.feed(node, ProposerInput::Proposed(request));
             }
             Event::Ask { from, to, ask, ref place, ref question } => {

@@ -45,6 +45,7 @@ const SELECTS: &[(&str, &str)] = &[
     ("node/src/host/event_loop.rs", "the only place where a node waits"),
     ("client-rs/src/quic.rs", "the client tries an address while another one has not answered"),
     ("node/src/cli/server.rs", "a process waits for its node, for signals and for its parent"),
+    ("node/src/cli/lock.rs", "a parent waits for its command, for signals and for the loss of its lock"),
     ("node/src/cli/dev.rs", "a parent waits for its children and for signals"),
 ];
 

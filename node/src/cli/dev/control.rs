@@ -1,16 +1,16 @@
 //! The port on which `shoal dev` takes orders, from `shoal dev stop` and its like, and from the demo page.
 //!
 //! Shape: `POST /` on a free port of 127.0.0.1, with a `NodeOrder` as JSON and `Authorization: Bearer SECRET`. The answer
-//! is an `OrderOutcome`. Port and secret are new at each start. Commands find them in `connect-info`; the page finds them in
-//! the link that `shoal dev` prints.
+//! is an `OrderOutcome`. Port and secret are new at each start. Commands find them in `connect-info`; the page finds the port and
+//! a weaker secret in the link that `shoal dev` prints.
 //! Invariants: nodes have no such port. An order needs the secret and this port's own `Host`. A page must come from
-//! this machine, and cannot add or remove nodes.
+//! this machine. Its secret cannot add or remove nodes.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use axum::body::Bytes;
-use axum::extract::State;
+use axum::extract::{DefaultBodyLimit, State};
 use axum::http::header::{ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_ORIGIN, AUTHORIZATION, HOST, ORIGIN};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -74,7 +74,10 @@ impl DevControl {
         let access = ControlAccess { port: listener.local_addr()?.port(), secret };
 
         let (sender, orders) = mpsc::channel(ORDERS_COUNT_MAX);
-        let routes = Router::new().route("/", post(answer).options(answer)).with_state((access.clone(), sender));
+        let routes = Router::new()
+            .route("/", post(answer).options(answer))
+            .layer(DefaultBodyLimit::max(ORDER_BYTES_MAX))
+            .with_state((access.clone(), sender));
         tokio::spawn(async move {
             loop {
                 let Ok((stream, _)) = listener.accept().await else {
@@ -172,14 +175,20 @@ fn is_local(access: &ControlAccess, headers: &HeaderMap) -> bool {
 /// Returns the order of a request that has the secret and may give that order.
 fn admit(access: &ControlAccess, headers: &HeaderMap, body: &[u8]) -> Result<NodeOrder, (StatusCode, &'static str)> {
     let shown = headers.get(AUTHORIZATION).and_then(|value| value.as_bytes().strip_prefix(b"Bearer "));
-    if !shown.is_some_and(|shown| constant_time_eq(shown, access.secret.as_bytes())) {
+    let has = |secret: &str| shown.is_some_and(|shown| constant_time_eq(shown, secret.as_bytes()));
+    if !has(&access.secret) && !has(&page_secret(access)) {
         return Err((StatusCode::UNAUTHORIZED, "the secret is missing or wrong\n"));
     }
     let order = serde_json::from_slice(body).map_err(|_| (StatusCode::BAD_REQUEST, "invalid order\n"))?;
-    if headers.contains_key(ORIGIN) && matches!(order, NodeOrder::Add | NodeOrder::Remove(_)) {
+    if !has(&access.secret) && matches!(order, NodeOrder::Add | NodeOrder::Remove(_)) {
         return Err((StatusCode::FORBIDDEN, "a page may only stop and start nodes\n"));
     }
     Ok(order)
+}
+
+/// Returns the secret for the link to the demo. Links end up in histories and screenshots.
+pub(super) fn page_secret(access: &ControlAccess) -> String {
+    blake3::hash(access.secret.as_bytes()).to_hex()[..access.secret.len()].to_owned()
 }
 
 fn address(access: &ControlAccess) -> SocketAddr {
@@ -188,3 +197,5 @@ fn address(access: &ControlAccess) -> SocketAddr {
 
 /// Most orders that wait. They are carried out one after another.
 const ORDERS_COUNT_MAX: usize = 16;
+/// Longest order: a word and the name of a node.
+const ORDER_BYTES_MAX: usize = 1 << 10;

@@ -13,6 +13,7 @@ use serde_json::value::RawValue;
 use super::columns::{Columns, ObjectMembers, RowCell, listed};
 use super::decoding::{invalid, pieces};
 use super::lines::{LINE_BYTES_MAX, Lines};
+use super::quotes::CheckedQuotes;
 use crate::host::json::compact;
 use crate::host::record::{JsonRecord, reason_of};
 
@@ -175,7 +176,7 @@ fn table(
     // If only a line feed ends a row, and every row has one, the reader's position tells the row's line.
     let mut builder = csv::ReaderBuilder::new();
     builder.delimiter(delimiter).terminator(csv::Terminator::Any(b'\n')).has_headers(false).flexible(true);
-    let mut reader = builder.from_reader(TrackedText::new(text.chain(&b"\n"[..])));
+    let mut reader = builder.from_reader(TrackedText::new(CheckedQuotes::new(text, delimiter).chain(&b"\n"[..])));
 
     let (line, names) = table_row(&mut reader)?.unwrap_or((1, Ok(Vec::new())));
     let names = names.map_err(|reason| invalid(format!("line {line}: {reason}")))?;
@@ -199,7 +200,9 @@ fn table(
 
 fn check_header(names: &[String], columns: &Columns) -> io::Result<()> {
     let all = || names.iter().map(String::as_str);
-    if columns.keys.is_empty() {
+    if all().any(|name| name.contains('\r')) {
+        return Err(invalid("the lines end with a carriage return only; convert the file with `tr '\\r' '\\n'`"));
+    } else if columns.keys.is_empty() {
         return Err(needs_key(all()));
     }
     let mut named = columns.keys.iter().chain(columns.types.iter().map(|(name, _)| name));
@@ -221,7 +224,7 @@ fn table_row<R: Read>(reader: &mut csv::Reader<TrackedText<R>>) -> io::Result<Op
     loop {
         reader.get_mut().row_bytes = 0;
         let from = reader.position().line();
-        if !reader.read_byte_record(&mut row).map_err(|error| invalid(format!("line {from}: {error}")))? {
+        if !reader.read_byte_record(&mut row).map_err(|error| at_line(from, &error))? {
             return Ok(None);
         }
         let breaks_count = row.as_slice().iter().filter(|byte| **byte == b'\n').count() as u64;
@@ -243,6 +246,12 @@ fn table_row<R: Read>(reader: &mut csv::Reader<TrackedText<R>>) -> io::Result<Op
         };
         return Ok(Some((line - 1, row.iter().enumerate().map(cell).collect())));
     }
+}
+
+/// Adds a line to an error that names none.
+fn at_line(line: u64, error: &csv::Error) -> io::Error {
+    let text = error.to_string();
+    invalid(if text.starts_with("line ") { text } else { format!("line {line}: {text}") })
 }
 
 /// A text that knows the position of its reader, and refuses a row without an end.
@@ -352,6 +361,8 @@ mod tests {
     fn input_whose_rows_cannot_be_told_apart_is_refused_with_its_position() {
         for (text, reason) in [
             ("id,say\na,ok\nb,\"open\nc,swallowed\n", "line 3, column 2: the quote is never closed"),
+            ("id,n\n1,\"a\n2,b\n3,\"c\"\n", "line 2: text follows the quotes"),
+            ("id,n\r1,a\r", "carriage return"),
             ("name,age\nAda,3", "the header has no column `id`, but `name`, `age`"),
             ("id,a,a\n1,2,3", "column 3 of the header repeats `a`"),
             ("[{\"id\":1},\n {\"id\" 2}]", "line 2, column 8: expected `:`"),

@@ -96,7 +96,7 @@ fn json_that_does_not_fit_into_a_line_is_written_as_base64() {
 #[test]
 fn an_error_names_the_mistake_in_the_line() {
     for (line, why) in [
-        ("", "EOF"),
+        ("", "expected a JSON object"),
         ("{}", "missing field `key`"),
         (r#"{"key":"k"}"#, "`values` (or `value`) is missing"),
         (r#"{"key":"k","values":[]}"#, "`values` is empty"),

@@ -68,6 +68,24 @@ fn a_holder_that_is_paused_past_its_lease_cannot_overwrite_the_work_of_the_next_
 }
 
 #[test]
+fn a_lock_is_kept_until_the_children_of_a_stopped_command_have_ended() {
+    let dev = Dev::start();
+    let child = "trap 'echo cleans; read line <&3; exit' TERM; echo holds; while :; do sleep 1; done";
+    let script = format!("exec 3<&0; ({child}) & wait");
+    let mut command = dev.place.command(&["lock", "core/locks/job", "--for", "600", "--", "sh", "-c", &script]);
+    let mut holder = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(holder.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert_eq!(lines.next().unwrap(), "holds");
+
+    signal("-HUP", holder.id());
+    assert_eq!(lines.next().unwrap(), "cleans");
+    dev.run(&["lock", "core/locks/job", "--wait", "0", "--", "true"]).fails("held", 5);
+    // This closes the standard input, for which the child waits.
+    assert_eq!(holder.wait().unwrap().code(), Some(143));
+    dev.run(&["lock", "core/locks/job", "--wait", "0", "--", "true"]).ok();
+}
+
+#[test]
 fn backups_and_exports_keep_values_and_no_locks() {
     let dev = Dev::start();
     dev.run(&["add", "core/stock/lamp", "4"]).ok();
@@ -112,7 +130,7 @@ fn http_has_the_usual_conditional_requests() {
     let (_, etag, record) = ada("GET", "Accept: */*", "");
     assert_eq!((etag, &record["values"][0]["json"]), (second, &json!(3)));
     assert_eq!(ada("PUT", "If-Match: nonsense", "4").0, 400);
-    assert_eq!(ask(&dev, "PUT", "data/app/names/ada", "If-None-Match: *", "1").0, 400);
+    assert_eq!(ask(&dev, "PUT", "data/app/names/ada", "If-None-Match: *", "1").0, 501);
 
     // A ticket with an old stamp is replaced once. Then all repetitions get the first answer.
     for ticket in ["a:1", "b:2", "c:3", "d:4"] {
@@ -122,6 +140,8 @@ fn http_has_the_usual_conditional_requests() {
     assert_eq!((status, &refusal["code"]), (409, &json!("ticket_refused")));
     let ticket = format!("Shoal-Ticket: {}", refusal["ticket"].as_str().unwrap());
     assert_eq!([0, 1].map(|_| ada("POST", &ticket, r#"{"add":1}"#).2["value"].clone()), [4, 4]);
+
+    assert_eq!(ada("POST", &ticket, r#"{"add":2}"#).2["code"], "ticket_refused", "another write cannot use it");
 
     let batch =
         r#"[{"at":"core/locks/a","acquire":"me","for_s":600},{"at":"core/names/ada","put":5,"if_absent":true}]"#;

@@ -195,10 +195,10 @@ impl AddressedObject {
                     });
                 }
                 Ok(_) => return Err(Problem::senseless()),
-                Err(RequestError::TicketRefused { stamp }) if stamps_left > 0 => write.ticket.stamp = stamp,
-                Err(error @ RequestError::TicketRefused { stamp }) => {
+                Err(RequestError::TicketRefused { ticket }) if stamps_left > 0 => write.ticket = ticket,
+                Err(error @ RequestError::TicketRefused { ticket }) => {
                     return Err(
-                        Problem::from(error).with(json!({ "ticket": format!("{:x}:{}", write.ticket.lane, stamp.0) }))
+                        Problem::from(error).with(json!({ "ticket": format!("{:x}:{}", ticket.lane, ticket.stamp.0) }))
                     );
                 }
                 Err(error) => return Err(error.into()),
@@ -288,6 +288,6 @@ fn holder_of(holder: &RawValue) -> Result<Value, String> {
 pub(super) const FENCE: HeaderName = HeaderName::from_static("shoal-fence");
 /// Header that lets a write be repeated.
 pub(super) const TICKET: HeaderName = HeaderName::from_static("shoal-ticket");
-pub(super) const NOT_CONSISTENT: &str = "conditions, fences, tickets, add, next and locks need a consistent keyspace, created with `\"conflict\": \"refuse\"`";
+pub(super) const NOT_CONSISTENT: &str = "conditions, fences, tickets, add, next and locks need a consistent keyspace, created with `--consistent` or `\"conflict\": \"refuse\"`";
 /// New stamps that the node tries for a write without a ticket. One is enough unless the key is very busy.
 const STAMPS_MAX: u32 = 8;

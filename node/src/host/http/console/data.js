@@ -7,7 +7,7 @@ import { keyPage } from './key.js';
 import { summary } from './values.js';
 
 const PAGE_ROWS = 50;
-const CONFLICTS = { siblings: 'kept as siblings', lww: 'the last one wins', refuse: 'refused' };
+const CONFLICTS = { siblings: 'kept as siblings', lww: 'the last one wins', refuse: 'refused (consistent)' };
 
 const href = (parts) => `#/data/${parts.join('/')}`;
 

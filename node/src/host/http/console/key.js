@@ -21,6 +21,8 @@ export async function keyPage(page, keyspace, parts) {
     const record = await send(`/v1/data/${place}`).then(parse, (error) => (error.code === 'not_found' ? undefined : Promise.reject(error)));
     const key = { ...changes(place, record, isConsistent), attempt, onlyRegisters: isConsistent };
     value.replaceChildren(record ? present(record, key, short(parts.map(readable).join('/'), 200)) : card('This key does not exist', creation(key)));
+    // The dots of a consistent key are ballots, which tell a person nothing.
+    if (isConsistent) return;
     ask(`/v1/explain/${place}`).then(
       (known) => update(origin, explanation(known)),
       (error) => update(origin, card('Where this comes from', remark(sentence(error.message)))),
@@ -60,7 +62,7 @@ function present(record, key, name) {
   return card(
     null,
     all.length > 1 && make('p', { class: 'warn' }, 'Concurrent writes gave this key several types. Delete it, and write the content that shall stay.'),
-    lease && make('p', { class: 'warn' }, `This key is a held lock, with fence ${lease.fence} and a lease of ${lease.seconds} s. A change takes the lock from its holder.`),
+    lease && make('p', { class: 'warn' }, `This key is a held lock, with fence ${lease.fence} and a lease of ${lease.seconds} s. Deleting it takes the lock from its holder. After an edit, the key is no lock until it is deleted.`),
     all.map((content) => view(content, key)),
     make(
       'div',
