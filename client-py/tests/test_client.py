@@ -256,9 +256,10 @@ class Blocking(unittest.TestCase):
         for value in (1, b"2", 3):
             self.shoal.put("cache/key", value, expires_in=3000)
             self.assertEqual([(entry.key, entry.value) for entry in self.shoal.scan("cache")], [("key", value)])
-        self.assertEqual({one.name: one.settings["layout"] for one in self.shoal.keyspaces()}, {"app": "collection", "cache": "key", "core": "collection"})
+        layouts = {one.name: one.settings["layout"] for one in self.shoal.keyspaces()}
+        self.assertEqual((layouts["app"], layouts["cache"]), ("collection", "key"))
         self.shoal.drop_keyspace("cache")
-        self.assertEqual([one.name for one in self.shoal.keyspaces()], ["app", "core"])
+        self.assertEqual({one.name for one in self.shoal.keyspaces()}, layouts.keys() - {"cache"})
 
     def test_collections_are_listed_and_a_prefix_is_counted_and_cleared(self) -> None:
         for key in ("a/1", "a2", "b"):

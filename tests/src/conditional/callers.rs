@@ -106,6 +106,9 @@ impl Callers {
         answer: Result<Answer, RequestError>,
     ) {
         let Some((index, number)) = self.attempts.remove(&attempt) else { return };
+        if answer.is_ok() {
+            self.attempts.retain(|_, (_, other)| *other != number);
+        }
         let caller = &mut self.callers[index];
         let Some(open) = caller.open.as_mut().filter(|open| open.number == number) else {
             // A late answer is as true as any other.
@@ -115,7 +118,6 @@ impl Callers {
         match answer {
             Ok(answer) => {
                 self.calls.end(number, now.0, answer);
-                self.attempts.retain(|_, (_, other)| *other != number);
                 caller.open = None;
                 caller.wake = now + dice.millis((0, self.patience_ms.0));
             }

@@ -154,7 +154,10 @@ impl World {
         let once = matches!(
             call.request,
             PeerRequest::Replica(
-                ReplicaRequest::Mint { .. } | ReplicaRequest::Admit { .. } | ReplicaRequest::Hold { .. }
+                ReplicaRequest::Mint { .. }
+                    | ReplicaRequest::Propose(_)
+                    | ReplicaRequest::Admit { .. }
+                    | ReplicaRequest::Hold { .. }
             )
         );
 
