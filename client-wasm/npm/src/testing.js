@@ -31,7 +31,10 @@ async function replica(node, name) {
     if (line.isCut) throw new ShoalError('offline', 'the sandbox is offline');
     return (line.link = node.connect());
   };
-  const shoal = new Shoal(name, { dial }, { nodes: [], certificate_hashes: [] });
+  const shoal = new Shoal(name, { dial, urls: [] }, { nodes: [], certificate_hashes: [] });
+  shoal.versioned = () => {
+    throw new ShoalError('bad_request', 'the sandbox has no consistent keyspaces');
+  };
   shoal.offline = async () => {
     line.isCut = true;
     line.link?.cut();
