@@ -1,8 +1,8 @@
 //! Checks of conditional writes and locks, by the answers that clients got.
 //!
 //! Shape: `history` draws calls and records their answers, and `checker` decides whether the calls of a key are linearizable.
-//! `callers` send the calls in virtual time. Three worlds use them: `model` (proposers and replicas alone, thousands of histories
-//! a minute), `crate::sim` (whole nodes) and `crate::chaos` (real processes).
+//! `callers` send the calls in virtual time. Three worlds use them: `model` (proposers and replicas alone),
+//! `crate::sim` (whole nodes) and `crate::chaos` (real processes).
 //! Source: docs/design/conditional-writes.md#rules.
 
 pub(crate) mod callers;
