@@ -127,13 +127,21 @@ impl Engine {
 
     /// Returns the session for new operations. Requests a new one if the current one is over.
     pub(super) async fn session(&self, deadline: Instant) -> Result<Arc<SharedSession>, Error> {
-        let current = || locked(&self.session).clone().filter(|session| !session.is_over(&self.clock));
-        if let Some(session) = current() {
-            return Ok(session);
+        match self.live_session() {
+            Some(session) => Ok(session),
+            // Boxed, because every request would otherwise copy the size of this future.
+            None => Box::pin(self.renew_session(deadline)).await,
         }
+    }
+
+    fn live_session(&self) -> Option<Arc<SharedSession>> {
+        locked(&self.session).clone().filter(|session| !session.is_over(&self.clock))
+    }
+
+    async fn renew_session(&self, deadline: Instant) -> Result<Arc<SharedSession>, Error> {
         let renewing = timeout_at(self.clock.host(deadline), self.renewing.lock()).await;
         let _renewing = renewing.map_err(|_| Error::Timeout)?;
-        if let Some(session) = current() {
+        if let Some(session) = self.live_session() {
             return Ok(session);
         }
         let candidates = self.routes.candidates(None);
@@ -189,10 +197,10 @@ impl Engine {
     /// Reconnects to lost nodes in the background. Otherwise a request would have to wait to find out whether
     /// a node is back.
     pub(super) fn revive_lost(self: &Arc<Self>) {
-        let Some(grant) = locked(&self.session).as_ref().map(|session| session.grant()) else { return };
-        if !self.pool.has_due(self.clock.instant()) {
+        if !self.pool.has_due() {
             return;
         }
+        let Some(grant) = locked(&self.session).as_ref().map(|session| session.grant()) else { return };
         for target in self.routes.candidates(None).targets {
             if self.pool.is_lost(&target, grant.actor, self.clock.instant(), &mut locked(&self.rng)) {
                 let engine = Arc::clone(self);

@@ -1,6 +1,6 @@
 //! Keys of any type, the basis of all typed handles.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use shoal_protocol::address::{Address, Place};
@@ -23,23 +23,31 @@ use crate::transport::locked;
 pub struct Key {
     pub(super) client: Client,
     pub(super) info: Arc<KeyspaceInfo>,
-    address: Address,
     pub(super) place: Place,
     pub(super) options: Options,
+    shared: Arc<KeyState>,
+}
+
+/// The part of a key that its clones share.
+#[derive(Debug)]
+struct KeyState {
+    address: Address,
+    partition: OnceLock<Partition>,
     /// Context of the latest read or write.
-    seen: Arc<Mutex<Option<EncodedContext>>>,
+    seen: Mutex<Option<EncodedContext>>,
 }
 
 impl Key {
     pub(super) fn new(client: Client, info: Arc<KeyspaceInfo>, address: Address) -> Self {
         let place = address.place(info.id);
-        Self { client, info, address, place, options: Options::default(), seen: Arc::default() }
+        let shared = Arc::new(KeyState { address, partition: OnceLock::new(), seen: Mutex::default() });
+        Self { client, info, place, options: Options::default(), shared }
     }
 
     /// Returns the address.
     #[must_use]
-    pub const fn address(&self) -> &Address {
-        &self.address
+    pub fn address(&self) -> &Address {
+        &self.shared.address
     }
 
     /// Returns the key as a register.
@@ -92,10 +100,10 @@ impl Key {
         let engine = &self.client.engine;
         let mut options = self.options.clone();
         if options.min_ctx.is_none() {
-            options.min_ctx = locked(&self.seen).clone();
+            options.min_ctx = locked(&self.shared.seen).clone();
         }
         let read = engine.get(self, &options).await?;
-        *locked(&self.seen) = Some(read.got.context.clone());
+        *locked(&self.shared.seen) = Some(read.got.context.clone());
         Ok(Snapshot::new(self.clone(), read, engine.clock.now().wall))
     }
 
@@ -138,7 +146,7 @@ impl Key {
     pub(super) async fn apply(&self, operation: Operation, observed: &Observed) -> Result<Written, Error> {
         let operation = self.timed(operation);
         let written = self.client.engine.apply(self, &operation, observed).await?;
-        *locked(&self.seen) = Some(written.context.clone());
+        *locked(&self.shared.seen) = Some(written.context.clone());
         Ok(written)
     }
 
@@ -150,7 +158,7 @@ impl Key {
 
     /// Returns the partition of the key.
     pub(super) fn partition(&self) -> Option<Partition> {
-        Some(self.place.partition(self.info.spec.class))
+        Some(*self.shared.partition.get_or_init(|| self.place.partition(self.info.spec.class)))
     }
 
     /// Adds the handle's expiry to register values without one.

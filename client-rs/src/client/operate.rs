@@ -2,6 +2,7 @@
 //!
 //! A crowded key refuses a new session. The operation then *falls back*: it is sent again for a node to mint, and its
 //! result says `at_least_once` (docs/design/data-model.md#crowded-keys).
+//! The futures of the less usual ways are boxed, because every request would otherwise copy their size.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +49,7 @@ impl Engine {
     pub(super) async fn get(self: &Arc<Self>, key: &Key, options: &Options) -> Result<Read, Error> {
         let deadline = self.deadline(options.deadline);
         if key.info.spec.is_consistent() && options.r.is_none() {
-            let ClientResponse::Got(got) = self.propose(key, None, deadline).await? else {
+            let ClientResponse::Got(got) = Box::pin(self.propose(key, None, deadline)).await? else {
                 return Err(not_a("object"));
             };
             return Ok(Read { object: decode(&got.object)?, got });
@@ -79,9 +80,9 @@ impl Engine {
 
         let intent = key.intent(operation, observed);
         if self.settings.sessionless {
-            self.let_a_node_mint(key, operate(&intent), deadline).await
+            Box::pin(self.let_a_node_mint(key, operate(&intent), deadline)).await
         } else if operation.binds_counters() {
-            self.apply_in_turn(key, &intent, deadline).await
+            Box::pin(self.apply_in_turn(key, &intent, deadline)).await
         } else {
             self.apply_in_session(key, &intent, deadline).await
         }
@@ -174,7 +175,7 @@ impl Engine {
                 }
 
                 // A refusal of the second form says nothing about an earlier attempt of the bound one.
-                let second = self.let_a_node_mint(key, fallback(intent), deadline).await;
+                let second = Box::pin(self.let_a_node_mint(key, fallback(intent), deadline)).await;
                 second.map_err(|second| if unknown && !second.may_have_happened() { error } else { second })
             }
         }

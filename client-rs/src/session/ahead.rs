@@ -19,10 +19,6 @@ impl Ahead {
         self.0.iter().find(|(known, _)| known == place).map_or(Hlc(0), |(_, date)| *date)
     }
 
-    pub(super) const fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     pub(super) fn note(&mut self, place: &Place, date: Hlc) {
         let date = date.max(self.at(place));
         self.0.retain(|(known, _)| known != place);

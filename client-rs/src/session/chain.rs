@@ -1,7 +1,8 @@
 //! The previous dot of the session on each key.
 //!
-//! Invariant: `prev` is never below the true previous dot. A forgotten key gets `dot - 1`: a gap that a
-//! repair looks into, never a claim to have seen what was not (docs/design/data-model.md#binding).
+//! Shape: keys are known by a hash, so that a session can remember many. Two keys with one hash share their last dot.
+//! Invariant: `prev` is never below the true previous dot. A forgotten key gets `dot - 1`. That leaves a gap in the key's context,
+//! but never claims an event that was not seen (docs/design/data-model.md#binding).
 
 use shoal_protocol::address::Place;
 use shoal_protocol::sorted::SortedMap;
@@ -10,9 +11,14 @@ use shoal_protocol::sorted::SortedMap;
 /// are forgotten.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Chain {
-    by_place: SortedMap<Place, u64>,
+    by_hash: SortedMap<u64, u64>,
+    /// The length of `by_hash`, which would take long to count.
+    count: usize,
     has_forgotten: bool,
 }
+
+/// The hash of every place with its last dot, and whether others were forgotten.
+pub(super) type StoredChain = (Vec<(u64, u64)>, bool);
 
 impl Chain {
     /// Returns `prev` for a new operation `dot` on `place`.
@@ -22,39 +28,50 @@ impl Chain {
     }
 
     pub(super) fn last(&self, place: &Place) -> Option<u64> {
-        self.by_place.get(place).copied()
+        self.by_hash.get(&hash(place)).copied()
     }
 
     /// Sets the last dot on `place`; 0 means that there is none.
     pub(super) fn set(&mut self, place: &Place, dot: u64) {
         if dot == 0 {
-            self.by_place.remove(place);
+            self.count -= usize::from(self.by_hash.remove(&hash(place)).is_some());
             return;
         }
-        self.by_place.insert(place.clone(), dot);
-        if self.by_place.len() > PLACES_MAX {
+        self.count += usize::from(self.by_hash.insert(hash(place), dot).is_none());
+        if self.count > PLACES_MAX {
             // All dots are different, so this removes at least half of the places, and happens rarely.
-            self.by_place.retain(|_, last| *last + PLACES_MAX as u64 / 2 > dot);
-            self.has_forgotten = true;
+            self.by_hash.retain(|_, last| *last + PLACES_MAX as u64 / 2 > dot);
+            (self.count, self.has_forgotten) = (self.by_hash.len(), true);
         }
     }
 
-    /// Returns every place with its last dot, and whether others were forgotten.
-    pub(super) fn into_parts(self) -> (Vec<(Place, u64)>, bool) {
-        (self.by_place.into_iter().collect(), self.has_forgotten)
+    pub(super) fn into_stored(self) -> StoredChain {
+        (self.by_hash.into_iter().collect(), self.has_forgotten)
     }
 
-    pub(super) fn from_parts(places: Vec<(Place, u64)>, has_forgotten: bool) -> Self {
-        let mut chain = Self { has_forgotten, ..Self::default() };
-        for (place, dot) in places {
-            chain.set(&place, dot);
+    pub(super) fn from_stored(stored: StoredChain) -> Self {
+        let (dots, has_forgotten) = stored;
+        let mut by_hash = SortedMap::new();
+        for (hash, dot) in dots {
+            let last = by_hash.or_default(&hash);
+            *last = dot.max(*last);
         }
-        chain
+        Self { count: by_hash.len(), by_hash, has_forgotten }
     }
 }
 
-/// Most places remembered: about 10 MiB with keys of usual length.
-const PLACES_MAX: usize = 1 << 16;
+/// Returns FNV-1a of a place. Stored sessions contain it, so it must never change.
+pub(super) fn hash(place: &Place) -> u64 {
+    let (keyspace, length) = (place.keyspace.0.to_be_bytes(), (place.collection.len() as u64).to_be_bytes());
+    let mut hash = 0xcbf2_9ce4_8422_2325_u64;
+    for part in [&keyspace[..], &length, &place.collection, &place.key] {
+        hash = part.iter().fold(hash, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3));
+    }
+    hash
+}
+
+/// Most places remembered. Each takes 16 bytes in a map that is at least half full.
+const PLACES_MAX: usize = 1 << 19;
 
 #[cfg(test)]
 mod tests {
@@ -78,6 +95,11 @@ mod tests {
         assert_eq!(chain.prev(&place(0), next), next - 1, "forgotten");
         assert_eq!(chain.prev(&place(PLACES_MAX), next), next - 1, "its last dot");
         assert_eq!(chain.prev(&place(PLACES_MAX - 1), next), next - 2);
-        assert_eq!(chain.by_place.len(), PLACES_MAX / 2);
+        assert_eq!(chain.by_hash.len(), PLACES_MAX / 2);
+    }
+
+    #[test]
+    fn the_hash_of_a_place_never_changes() {
+        assert_eq!(hash(&place(7)), 0x46da_2eb9_a644_4f04);
     }
 }

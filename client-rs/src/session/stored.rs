@@ -15,7 +15,7 @@ use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Hlc;
 
 use super::ahead::Ahead;
-use super::chain::Chain;
+use super::chain::{Chain, StoredChain, hash};
 use super::totals::TotalsTable;
 use super::{Open, Session};
 
@@ -25,15 +25,17 @@ pub struct StoredSession {
     grant: SessionGrant,
     last_dot: u64,
     hlc: Hlc,
+    /// The chain as version 0.1.0 stored it. Now it is written as a chain that has forgotten everything.
     places: Vec<(Place, u64)>,
     has_forgotten: bool,
     totals: Vec<((Place, Path), Totals)>,
     /// Operations without a verdict, by dot.
     #[serde(default)]
     open: Vec<(u64, Open)>,
-    /// Left out if empty, so that older programs can read the session.
-    #[serde(default, skip_serializing_if = "Ahead::is_empty")]
+    #[serde(default)]
     ahead: Ahead,
+    #[serde(default)]
+    chain: Option<StoredChain>,
 }
 
 /// The bytes are not a stored session. Use a new session.
@@ -45,16 +47,16 @@ pub struct StoredSessionError {
 
 impl StoredSession {
     pub(super) fn of(session: Session) -> Self {
-        let (places, has_forgotten) = session.chain.into_parts();
         Self {
             grant: session.grant,
             last_dot: session.last_dot,
             hlc: session.hlc,
-            places,
-            has_forgotten,
+            places: Vec::new(),
+            has_forgotten: true,
             totals: session.totals.into_parts(),
             open: session.open.into_iter().collect(),
             ahead: session.ahead,
+            chain: Some(session.chain.into_stored()),
         }
     }
 
@@ -70,11 +72,12 @@ impl StoredSession {
     /// Returns the session. The verdict of open operations is unknown.
     #[must_use]
     pub fn resume(self) -> Session {
+        let old_chain = || (self.places.iter().map(|(place, dot)| (hash(place), *dot)).collect(), self.has_forgotten);
         Session {
             last_dot: self.last_dot,
             hlc: self.hlc,
             ahead: self.ahead,
-            chain: Chain::from_parts(self.places, self.has_forgotten),
+            chain: Chain::from_stored(self.chain.unwrap_or_else(old_chain)),
             totals: TotalsTable::from_parts(self.totals),
             ..Session::new(self.grant)
         }

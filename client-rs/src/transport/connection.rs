@@ -145,7 +145,8 @@ impl Connection {
 
     /// Sends `call` and waits for the answer. Sets `left` once the request may reach the node.
     pub(crate) async fn call(&self, call: &ClientCall, left: &AtomicBool) -> Result<ClientResponse, End> {
-        let body = codec::encode(call);
+        let mut body = BytesMut::with_capacity(USUAL_REQUEST_BYTES);
+        codec::encode_to(call, &mut body);
         let bytes_max = CLIENT_FRAME_BYTES_MAX as usize - FRAME_HEADER_BYTES;
         if body.len() > bytes_max {
             let actual = body.len() as u64;
@@ -220,7 +221,9 @@ struct Ticket<'a> {
 
 impl Drop for Ticket<'_> {
     fn drop(&mut self) {
-        locked(&self.shared.state).waiting.remove(&self.request);
+        if !self.answer.is_terminated() {
+            locked(&self.shared.state).waiting.remove(&self.request);
+        }
     }
 }
 
@@ -292,6 +295,8 @@ async fn next_frame(
 const IN_FLIGHT_KIB_MAX: usize = 64 << 10;
 /// KiB counted for the smallest request, so that at most 16,384 are in flight.
 const REQUEST_KIB_MIN: u32 = 4;
+/// Most requests are shorter, so their buffer need not grow.
+const USUAL_REQUEST_BYTES: usize = 512;
 /// Length of a frame's header without the length field.
 const FRAME_HEADER_BYTES: usize = 9;
 /// Buffer space for one read: a few datagrams of full size.

@@ -86,6 +86,15 @@ impl Pool {
 
     /// Returns a connection of `grant`'s session to the node. Opens one if necessary.
     pub(crate) async fn connection(&self, target: &Target, grant: SessionGrant) -> Result<Arc<Connection>, End> {
+        let live = locked(&self.nodes).get(target.name()).and_then(|node| node.slots.get(&grant.actor)?.live());
+        match live {
+            Some(live) => Ok(live),
+            // Boxed, because every request would otherwise copy the size of this future.
+            None => Box::pin(self.connect(target, grant)).await,
+        }
+    }
+
+    async fn connect(&self, target: &Target, grant: SessionGrant) -> Result<Arc<Connection>, End> {
         let slot = {
             let mut nodes = locked(&self.nodes);
             let slots = &mut nodes.entry(target.name().into()).or_default().slots;
@@ -116,7 +125,7 @@ impl Pool {
         let connection = self.connection(target, grant).await?;
         match connection.call(&call(), left).await {
             Err(End::Answered(RequestError::Unauthenticated { .. })) if self.greeting.tokens.are_renewed() => {
-                self.greeting.tokens.present(Some(connection.token())).await.map_err(End::Answered)?;
+                Box::pin(self.greeting.tokens.present(Some(connection.token()))).await.map_err(End::Answered)?;
                 connection.retire();
                 self.connection(target, grant).await?.call(&call(), left).await
             }
@@ -163,8 +172,8 @@ impl Pool {
     }
 
     /// Returns whether an avoided node may be tried again.
-    pub(crate) fn has_due(&self, now: Instant) -> bool {
-        locked(&self.nodes).values().any(|node| node.breaker.open_until().is_some_and(|until| until <= now))
+    pub(crate) fn has_due(&self) -> bool {
+        locked(&self.nodes).values().filter_map(|node| node.breaker.open_until()).any(|at| at <= self.clock.instant())
     }
 
     /// Returns whether an avoided node may be tried again and has no connection of `actor`. Returns true to
@@ -188,20 +197,20 @@ impl Pool {
             tried.clear();
         }
         let mut nodes = locked(&self.nodes);
-        let left: Vec<usize> = (0..targets.len()).filter(|at| !tried.contains(at)).collect();
-        let admitted = left
-            .iter()
-            .copied()
-            .find(|at| nodes.get_mut(targets[*at].name()).is_none_or(|node| node.breaker.admit(now, rng)));
+        let left = (0..targets.len()).filter(|at| !tried.contains(at));
+        let admitted =
+            left.clone().find(|at| nodes.get_mut(targets[*at].name()).is_none_or(|node| node.breaker.admit(now, rng)));
         let reopens = |at: &usize| nodes.get(targets[*at].name()).and_then(|node| node.breaker.open_until());
-        let at = admitted.or_else(|| left.iter().copied().min_by_key(|at| reopens(at)))?;
+        let at = admitted.or_else(|| left.min_by_key(|at| reopens(at)))?;
         tried.push(at);
         targets.get(at).cloned()
     }
 
     /// Notes that the node answered.
     pub(crate) fn answered(&self, target: &Target) {
-        locked(&self.nodes).entry(target.name().into()).or_default().breaker.succeeded();
+        if let Some(node) = locked(&self.nodes).get_mut(target.name()) {
+            node.breaker.succeeded();
+        }
     }
 
     /// Notes an unsuccessful attempt at the node.
