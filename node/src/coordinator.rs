@@ -42,7 +42,7 @@ mod waiting;
 mod watch;
 mod write;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use shoal_protocol::error::RequestError;
@@ -50,6 +50,7 @@ use shoal_protocol::id::{NodeId, PrincipalId, RequestId, ViewId};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::{Day, Instant};
 use shoal_protocol::watch::WatchAsk;
+use smallvec::SmallVec;
 
 pub(crate) use self::acks::WriteAcks;
 use self::backlog::Backlog;
@@ -72,13 +73,14 @@ use self::unanswered::AbandonedPages;
 pub(crate) use self::validate::{clock_dispute, majorities, names, session_lives};
 use self::waiting::Waiting;
 use crate::budget::{Budget, Hold};
+use crate::table::Table;
 
 /// The requests in flight at this node. `T` is the node's id of a client request.
 #[derive(Debug)]
 pub struct Coordinator<T> {
-    ops: BTreeMap<OpId, RunningOp<T>>,
+    ops: Table<OpId, RunningOp<T>>,
     /// Questions to replicas that are not answered yet.
-    asks: BTreeMap<RequestId, OpenAsk>,
+    asks: Table<RequestId, OpenAsk>,
     /// When to call each operation again: at its deadline, and before that if it has asked for it.
     timers: BTreeSet<(Instant, OpId)>,
     next_id: u64,
@@ -120,8 +122,8 @@ struct RunningOp<T> {
     deadline: Instant,
     /// When the operation wants to be called before its deadline.
     wake: Option<Instant>,
-    /// The ids of its first and last question. Ids between these two can belong to other operations.
-    asked: Option<(RequestId, RequestId)>,
+    /// The ids of its open questions in ascending order, and those of some answered ones.
+    asked: SmallVec<[RequestId; 4]>,
     /// Whether the operation is counted in `lingering_count`.
     lingers: bool,
     /// The memory that the request takes of the client's share.
@@ -147,8 +149,8 @@ impl<T: Copy> Coordinator<T> {
     #[must_use]
     pub fn new(first_id: u64, budget: Budget) -> Self {
         Self {
-            ops: BTreeMap::new(),
-            asks: BTreeMap::new(),
+            ops: Table::default(),
+            asks: Table::default(),
             timers: BTreeSet::new(),
             next_id: first_id,
             hedge: Hedge::new(),
@@ -249,10 +251,9 @@ impl<T: Copy> Coordinator<T> {
         response: PeerResponse,
         out: &mut Vec<Effect<T>>,
     ) {
-        let Some(asked) = self.asks.get(&ask).copied() else { return self.abandoned.answered(ask) };
-        if !matches!(response, PeerResponse::Admitted) {
-            self.asks.remove(&ask);
-        }
+        let is_last = !matches!(response, PeerResponse::Admitted);
+        let asked = if is_last { self.asks.remove(&ask) } else { self.asks.get(&ask).copied() };
+        let Some(asked) = asked else { return self.abandoned.answered(ask) };
         let took = around.now.instant.since(asked.at);
         self.figures.answered(asked.to, &response, took);
         if matches!(response, PeerResponse::State { .. } | PeerResponse::Same) && asked.to != around.me {
@@ -268,7 +269,7 @@ impl<T: Copy> Coordinator<T> {
     pub fn peer_down(&mut self, around: ClusterView<'_>, node: NodeId, out: &mut Vec<Effect<T>>) {
         self.flow.lost(node);
         self.shows.lost(node);
-        let lost: Vec<_> = self.asks.iter().filter(|(_, a)| a.to == node).map(|(id, a)| (*id, a.op)).collect();
+        let lost: Vec<_> = self.asks.select(|_, a| a.to == node).into_iter().map(|(id, a)| (*id, a.op)).collect();
         for (ask, op) in lost {
             self.asks.remove(&ask);
             self.figures.of(node).lost += 1;
@@ -278,8 +279,7 @@ impl<T: Copy> Coordinator<T> {
 
     /// Adapts all operations to a changed view: replicas of new layouts are asked as well.
     pub fn view_changed(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
-        let ids: Vec<OpId> = self.ops.keys().copied().collect();
-        for id in ids {
+        for id in self.ops_of(|_| true) {
             // `step` compares the views itself.
             self.step(around, id, out, |_, _| Step::Pending);
         }
@@ -289,8 +289,7 @@ impl<T: Copy> Coordinator<T> {
     /// client, because their missing acks must be noted for handoff.
     pub fn forget(&mut self, now: Instant, is_gone: impl Fn(T) -> bool) {
         self.backlog.forget(&is_gone);
-        let gone: Vec<OpId> = self.ops.iter().filter(|(_, entry)| is_gone(entry.caller)).map(|(id, _)| *id).collect();
-        for id in gone {
+        for id in self.ops_of(is_gone) {
             match self.ops.get_mut(&id) {
                 Some(RunningOp { op: Op::Write(write), origin, held, .. }) => {
                     *origin = None;
@@ -348,6 +347,11 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
+    /// Returns the operations of the selected client requests, the oldest first.
+    fn ops_of(&self, is_selected: impl Fn(T) -> bool) -> Vec<OpId> {
+        self.ops.select(|_, entry| is_selected(entry.caller)).into_iter().map(|(id, _)| *id).collect()
+    }
+
     fn insert(&mut self, around: ClusterView<'_>, reply: ReplySlot<T>, deadline: Instant, op: Op) -> OpId {
         let ReplySlot { origin, caller, held } = reply;
         self.next_id += 1;
@@ -363,7 +367,7 @@ impl<T: Copy> Coordinator<T> {
             began: around.now.instant,
             deadline,
             wake: None,
-            asked: None,
+            asked: SmallVec::new(),
             lingers: false,
             held,
             op,
@@ -411,7 +415,11 @@ impl<T: Copy> Coordinator<T> {
             if is_awaited {
                 let waits_for_changes = matches!(&request, ReplicaRequest::Watch(ask) if ask.waits_for_changes());
                 self.asks.insert(ask, OpenAsk { op: id, to, at: now, horizon, waits_for_changes });
-                entry.asked = Some((entry.asked.map_or(ask, |(first, _)| first), ask));
+                if entry.asked.len() == entry.asked.capacity() {
+                    entry.asked.retain(|earlier| self.asks.get(earlier).is_some());
+                    entry.asked.reserve(entry.asked.len());
+                }
+                entry.asked.push(ask);
             }
             let partition = entry.op.partition().filter(|_| !matches!(request, ReplicaRequest::Hold { .. }));
             let question = Ask { to, ask, deadline, request, partition, principal, horizon, caller: entry.caller };
@@ -464,7 +472,7 @@ impl<T: Copy> Coordinator<T> {
             self.lingering_count -= usize::from(entry.lingers);
             self.watches_count -= usize::from(entry.op.is_watch());
             entry.held.account().ended(entry.op.is_watch());
-            self.give_up_questions(now, id, &entry);
+            self.give_up_questions(now, &entry);
         }
     }
 }

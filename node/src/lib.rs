@@ -22,6 +22,7 @@ pub mod ring;
 pub mod rules;
 pub mod storage;
 pub mod system;
+mod table;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod transition;

@@ -15,7 +15,7 @@ mod poll;
 mod queue;
 mod rounds;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand_chacha::ChaCha8Rng;
@@ -32,11 +32,12 @@ pub use self::ledger::ReceiptLimits;
 use self::queue::{KeyQueue, ProposerShares, Waiter};
 use self::rounds::Remembered;
 use crate::coordinator::{ClusterView, MissedWrite};
+use crate::table::Table;
 
 /// The requests for which this node proposes. `T` is the node's name for a request.
 #[derive(Debug)]
 pub struct Proposer<T> {
-    queues: BTreeMap<Place, KeyQueue<T>>,
+    queues: Table<Place, Box<KeyQueue<T>>>,
     /// When to look at each queue again.
     timers: BTreeSet<(Instant, Place)>,
     shares: ProposerShares,
@@ -120,7 +121,7 @@ impl<T> Proposer<T> {
     #[must_use]
     pub fn new(first_id: u64, limits: ReceiptLimits, seed: [u8; 32]) -> Self {
         Self {
-            queues: BTreeMap::new(),
+            queues: Table::default(),
             timers: BTreeSet::new(),
             shares: ProposerShares::default(),
             votes: OpenVotes::new(first_id),
@@ -176,8 +177,9 @@ impl<T> Proposer<T> {
 
         let Proposal { place, write, .. } = proposal;
         let waiter = Waiter { from, deadline, principal, bytes, write, was_proposed: false, outcome: None };
-        self.queues.entry(place.clone()).or_insert_with(|| KeyQueue::new(place.clone(), partition)).push(waiter);
-        self.with_queue(at, &place, |_, _, _| {});
+        let mut queue = self.queues.remove(&place).unwrap_or_else(|| Box::new(KeyQueue::new(place.clone(), partition)));
+        queue.push(waiter);
+        self.put_back(place, queue);
     }
 
     fn answered(&mut self, at: &mut Moment<'_, T>, ask: RequestId, response: PeerResponse) {
@@ -204,7 +206,7 @@ impl<T> Proposer<T> {
         }
     }
 
-    /// Runs `step` on the queue of a key. Then it gives the queue its next turn and its timer, or drops it.
+    /// Runs `step` on the queue of a key.
     fn with_queue(
         &mut self,
         at: &mut Moment<'_, T>,
@@ -213,6 +215,11 @@ impl<T> Proposer<T> {
     ) {
         let Some((place, mut queue)) = self.queues.remove_entry(place) else { return };
         step(self, at, &mut queue);
+        self.put_back(place, queue);
+    }
+
+    /// Gives a queue its next turn and its timer, or drops it.
+    fn put_back(&mut self, place: Place, mut queue: Box<KeyQueue<T>>) {
         queue.wait_for_turn(&mut self.shares);
 
         let due = queue.next_deadline();

@@ -44,6 +44,7 @@ mod memtable;
 mod memtables;
 mod progress;
 mod row;
+mod row_map;
 mod rowset;
 mod scan;
 mod stock;
@@ -450,6 +451,7 @@ impl Store {
             return;
         }
         let lww = self.rules.lww.contains(request.range.keyspace);
+        self.memtables.prepare_scan(&request.range);
         let tables = ScanMemtables { memtables: self.memtables.tables(), lww };
         let page = join_page(request, read, &tables, &mut self.cache);
         if !page.damaged.is_empty() {

@@ -10,13 +10,14 @@ use std::collections::BTreeMap;
 
 use shoal_protocol::id::{Lsn, NodeId};
 use shoal_protocol::peer::{Applied, StoreGeneration};
+use shoal_protocol::sorted::SortedMap;
 
 /// The acks of one write, with the store generations that they name.
 #[derive(Debug, Default)]
 pub(crate) struct WriteAcks {
     /// For each node with an ack: the store generation under which it stored the write, and the lsn of the write in
     /// its change feed.
-    given: BTreeMap<NodeId, (StoreGeneration, Lsn)>,
+    given: SortedMap<NodeId, (StoreGeneration, Lsn)>,
     /// Later store generations of other nodes, as named in the acks.
     told: Vec<(NodeId, StoreGeneration)>,
 }
@@ -25,8 +26,7 @@ impl WriteAcks {
     /// Adds an ack of `from`.
     pub(crate) fn take(&mut self, from: NodeId, applied: Applied) {
         let given = (applied.store, applied.lsn);
-        let known = self.given.entry(from).or_insert(given);
-        *known = given.max(*known);
+        self.given.insert(from, self.given.get(&from).map_or(given, |known| given.max(*known)));
         self.told.extend(applied.known);
     }
 

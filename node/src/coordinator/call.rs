@@ -38,7 +38,7 @@ pub(super) struct ReplySlot<T> {
 }
 
 /// Identifies an operation in flight.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OpId(pub(super) u64);
 
 /// A client's request, and what the node knows about the client.

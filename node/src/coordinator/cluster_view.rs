@@ -53,12 +53,15 @@ impl ClusterView<'_> {
     }
 
     /// Sorts replicas into the order in which they are asked: this node first, then the nearest ones, and those that are
-    /// suspected or catching up last. Equal ones keep their order.
+    /// suspected or catching up last. If this node is one of them, it prefers of equal ones the next after its own id, so that the
+    /// questions of one turn share a packet. Otherwise equal ones keep their order.
     /// Source: docs/design/requests.md#nearest-replicas.
     pub(crate) fn sort_by_preference(&self, replicas: &mut [NodeId]) {
+        let is_replica = replicas.contains(&self.me);
         replicas.sort_by_key(|node| {
+            let after_me = is_replica.then(|| node.0.wrapping_sub(self.me.0));
             let doubts = (self.replaced.contains_key(node), self.suspects.contains(node));
-            (doubts, *node != self.me, self.far.get(node), self.in_other_zones.contains(node))
+            (doubts, *node != self.me, self.far.get(node), self.in_other_zones.contains(node), after_me)
         });
     }
 }

@@ -28,9 +28,9 @@ impl Hedge {
         }
         self.next += 1;
         if self.next.is_multiple_of(REFRESH_COUNT) {
-            let mut sorted = self.samples.clone();
-            sorted.sort_unstable();
-            self.delay = sorted[sorted.len() * 95 / 100].clamp(DELAY_MIN, DELAY_MAX);
+            let mut samples = self.samples.clone();
+            let (_, slow, _) = samples.select_nth_unstable(self.samples.len() * 95 / 100);
+            self.delay = (*slow).clamp(DELAY_MIN, DELAY_MAX);
         }
     }
 
@@ -43,8 +43,7 @@ impl Hedge {
 /// Latencies that are kept: enough for a stable 95th percentile, few enough to follow a change within
 /// seconds.
 const SAMPLES_COUNT: usize = 256;
-/// Answers between two computations. Sorting 256 samples every 64 answers takes less than 0.1 µs for each
-/// answer.
+/// Answers between two computations. Each one looks at all samples.
 const REFRESH_COUNT: usize = 64;
 /// The delay before anything was measured. Guess, to be measured by the benchmarks.
 const DELAY_FIRST: Duration = Duration::from_millis(50);

@@ -10,7 +10,6 @@ use shoal_protocol::client::{ClientResponse, Get, Got};
 use shoal_protocol::conditional::{Proposal, order_proposers, proposer_patience};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::NodeId;
-use shoal_protocol::object::Object;
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::sorted::SortedSet;
 use shoal_protocol::time::Day;
@@ -89,9 +88,8 @@ impl Proposing {
             return self.answer(Ok(ClientResponse::Decided(outcome)));
         }
         if let PeerResponse::Current { object } = &response
-            && let Ok(context) = Object::context_in(object)
+            && let Ok(context) = EncodedContext::seal_of(cx.around.context_keys, &self.proposal.place, object)
         {
-            let context = EncodedContext::seal(cx.around.context_keys, &self.proposal.place, &context);
             let got = Got { object: object.clone(), context, replies: self.needed, weak: false, horizon: Day::NONE };
             return self.answer(Ok(ClientResponse::Got(got)));
         }

@@ -8,7 +8,7 @@
 
 use shoal_protocol::error::saturating_u8;
 use shoal_protocol::id::NodeId;
-use shoal_protocol::sorted::SortedSet;
+use smallvec::SmallVec;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum QuorumVerdict {
@@ -23,15 +23,18 @@ pub(crate) enum QuorumVerdict {
 /// The answers to one operation: which replicas can answer, which have answered, and which will not.
 #[derive(Clone, Debug)]
 pub(crate) struct Tally {
-    layouts: Vec<(SortedSet<NodeId>, u8)>,
-    answered: SortedSet<NodeId>,
-    lost: SortedSet<NodeId>,
+    layouts: Vec<(Nodes, u8)>,
+    answered: Nodes,
+    lost: Nodes,
 }
+
+/// A few different nodes, in any order.
+type Nodes = SmallVec<[NodeId; 4]>;
 
 impl Tally {
     /// Creates a tally from the replicas of each layout and the number of answers that it needs.
-    pub(crate) fn new(layouts: Vec<(SortedSet<NodeId>, u8)>) -> Self {
-        Self { layouts, answered: SortedSet::new(), lost: SortedSet::new() }
+    pub(crate) fn new(layouts: Vec<(Nodes, u8)>) -> Self {
+        Self { layouts, answered: Nodes::new(), lost: Nodes::new() }
     }
 
     /// Adds the quorums of further layouts.
@@ -44,7 +47,7 @@ impl Tally {
     /// Counts the replicas that satisfy `is_one` in each layout. Returns `(count, needed)` of the layout in which
     /// `count - needed` is lowest.
     pub(crate) fn reach(&self, is_one: impl Fn(&NodeId) -> bool) -> (u8, u8) {
-        let count = |members: &SortedSet<NodeId>| members.iter().filter(|node| is_one(node)).count();
+        let count = |members: &Nodes| members.iter().filter(|node| is_one(node)).count();
         let reached = self.layouts.iter().map(|(members, needed)| (saturating_u8(count(members)), *needed));
         reached.min_by_key(|(found, needed)| i16::from(*found) - i16::from(*needed)).unwrap_or((0, u8::MAX))
     }
@@ -58,26 +61,28 @@ impl Tally {
 
     /// Counts an answer of `from`. A second answer of the same node changes nothing.
     pub(crate) fn answer(&mut self, from: NodeId) {
-        self.answered.insert(from);
-        self.lost.remove(&from);
+        if !self.answered.contains(&from) {
+            self.answered.push(from);
+        }
+        self.hope(from);
     }
 
     /// Notes that `from` will not answer, because it refused or its connection is lost.
     pub(crate) fn lose(&mut self, from: NodeId) {
-        if !self.answered.contains(&from) {
-            self.lost.insert(from);
+        if !self.answered.contains(&from) && !self.lost.contains(&from) {
+            self.lost.push(from);
         }
     }
 
     /// Notes that `from` can count again, because a stand-in was asked in its place.
     pub(crate) fn hope(&mut self, from: NodeId) {
-        self.lost.remove(&from);
+        self.lost.retain(|node| *node != from);
     }
 
     /// Withdraws the answer of `from`, which then counts as lost.
     pub(crate) fn revoke(&mut self, from: NodeId) {
-        if self.answered.remove(&from) {
-            self.lost.insert(from);
+        if let Some(at) = self.answered.iter().position(|node| *node == from) {
+            self.lost.push(self.answered.swap_remove(at));
         }
     }
 

@@ -27,8 +27,8 @@ use super::{ClusterView, Step, StepContext, VIEW_RETRY, validate};
 pub(crate) struct Read {
     place: Place,
     conflict: Conflict,
-    /// The client has seen this context, and the answer must contain it. It is kept as it was sent, too.
-    min_ctx: Option<(Context, EncodedContext)>,
+    /// The client has seen this context, and the answer must contain it. Its seal was verified.
+    min_ctx: Option<EncodedContext>,
     pub(super) partition: Partition,
     r: Option<u8>,
     /// Whether the request asks for a smaller quorum than the keyspace promises.
@@ -56,23 +56,25 @@ pub(crate) struct Read {
 /// The objects that replicas have shown, merged.
 #[derive(Debug)]
 enum Merged {
-    /// All replicas have shown the same object: its canonical bytes, and its context.
-    Same(Bytes, Context),
+    /// All replicas have shown the same object: its canonical bytes. They are empty before the first answer.
+    Same(Bytes),
     /// Replicas have shown different objects: the merged object, and each shown one with its digest.
     Joined(Box<Object>, Vec<(Digest, Object)>),
 }
 
 impl Merged {
-    fn context(&self) -> &Context {
+    /// Returns whether the object has the events of `seen`, except those of the actors that have ended by `horizon`.
+    fn covers(&self, seen: &EncodedContext, horizon: Day) -> bool {
+        let covers = |context: &Context| seen.claim().is_ok_and(|seen| context.covers_all_after(&seen, horizon));
         match self {
-            Self::Same(_, context) => context,
-            Self::Joined(object, _) => object.context(),
+            Self::Same(bytes) => seen.is_of(bytes) || Object::context_in(bytes).is_ok_and(|context| covers(&context)),
+            Self::Joined(object, _) => covers(object.context()),
         }
     }
 
     fn bytes(&self) -> usize {
         match self {
-            Self::Same(bytes, _) => bytes.len(),
+            Self::Same(bytes) => bytes.len(),
             Self::Joined(object, known) => {
                 object.weight() + known.iter().map(|(_, shown)| shown.weight()).sum::<usize>()
             }
@@ -81,7 +83,7 @@ impl Merged {
 
     fn encode(&self) -> Bytes {
         match self {
-            Self::Same(bytes, _) => bytes.clone(),
+            Self::Same(bytes) => bytes.clone(),
             Self::Joined(object, _) => object.encode(),
         }
     }
@@ -92,10 +94,9 @@ impl Read {
         let info = validate::keyspace(around, get.place.keyspace)?;
         let partition = validate::place(info, &get.place)?;
         let (mut tally, weak) = validate::quorum(around.rings, partition, get.r, |numbers| numbers.r)?;
-        let min_ctx = get.min_ctx.map(|sent| validate::open(around, &get.place, &sent).map(|context| (context, sent)));
-        let min_ctx = min_ctx.transpose()?;
+        get.min_ctx.iter().try_for_each(|seen| validate::sealed(around, &get.place, seen))?;
         // The rows of an expiring keyspace end with their contexts, so no replica may have what the client has seen.
-        let min_ctx = min_ctx.filter(|_| info.spec.ttl_max_s.is_none());
+        let min_ctx = get.min_ctx.filter(|_| info.spec.ttl_max_s.is_none());
 
         let primaries = around.rings.owners(partition);
         let is_catching_up = |node: &&NodeId| around.replaced.contains_key(*node);
@@ -121,7 +122,7 @@ impl Read {
             have: None,
             room_bytes: None,
             horizon: around.calendar.horizon,
-            merged: Merged::Same(Bytes::new(), Context::default()),
+            merged: Merged::Same(Bytes::new()),
             answered: false,
         })
     }
@@ -258,18 +259,17 @@ impl Read {
             self.behind.insert(node);
         }
         self.have = None;
-        self.merged = Merged::Same(Bytes::new(), Context::default());
+        self.merged = Merged::Same(Bytes::new());
         cx.wake_at(cx.around.now.instant + VIEW_RETRY);
     }
 
     /// Merges the object that a replica has shown. Nothing is decoded as long as all objects are equal.
     fn merge(&mut self, shown: Bytes, digest: Digest) -> Result<(), DecodeError> {
         let Some(first) = self.replies.values().next().copied() else {
-            let context = Object::context_in(&shown)?;
-            self.merged = Merged::Same(shown, context);
+            self.merged = Merged::Same(shown);
             return Ok(());
         };
-        if let Merged::Same(bytes, _) = &self.merged
+        if let Merged::Same(bytes) = &self.merged
             && digest != first
         {
             let object = Object::decode_shared(bytes)?;
@@ -333,11 +333,13 @@ impl Read {
 
     fn got(&self, cx: &StepContext<'_>) -> Got {
         // If nothing has changed since the client's last request, its own context saves two hashes.
-        let (keys, context) = (cx.around.context_keys, self.merged.context());
-        let same = self.min_ctx.as_ref().filter(|(seen, sent)| seen == context && sent.has_first_key(keys));
+        let (keys, object) = (cx.around.context_keys, self.merged.encode());
+        let same = self.min_ctx.as_ref().filter(|seen| seen.is_of(&object) && seen.has_first_key(keys));
+        let seal =
+            || EncodedContext::seal_of(keys, &self.place, &object).expect("the object was decoded or encoded before");
         Got {
-            object: self.merged.encode(),
-            context: same.map_or_else(|| EncodedContext::seal(keys, &self.place, context), |(_, sent)| sent.clone()),
+            context: same.map_or_else(seal, EncodedContext::clone),
+            object,
             replies: self.tally.answered_count(),
             weak: self.weak,
             horizon: if self.weak { Day::NONE } else { self.horizon },
@@ -351,7 +353,7 @@ impl Read {
 
     /// Returns whether the merged object has what the client has seen, except for the actors that replicas may forget.
     fn covers_min_ctx(&self) -> bool {
-        self.min_ctx.as_ref().is_none_or(|(min, _)| self.merged.context().covers_all_after(min, self.horizon))
+        self.min_ctx.as_ref().is_none_or(|seen| self.merged.covers(seen, self.horizon))
     }
 
     /// Sends each replica that showed less than the merged object what it lacks.
@@ -430,8 +432,8 @@ impl Read {
     }
 }
 
-/// Returns the replicas in the order in which they are asked. The order of equally good ones differs from key
-/// to key, which spreads the load. Replicas that are catching up are left out.
+/// Returns the replicas in the order in which they are asked. If this node is none of them, the order of equally good ones
+/// differs from key to key, which spreads the load. Replicas that are catching up are left out.
 fn order(around: ClusterView<'_>, place: &Place, mut primaries: Vec<NodeId>) -> Vec<NodeId> {
     let turn = usize::from(place.key.last().copied().unwrap_or(0)) % primaries.len().max(1);
     primaries.rotate_left(turn);

@@ -1,6 +1,8 @@
 //! Golden traces of the coordinator: its questions, the answers and its effects as text, so that a change
 //! shows as a diff.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use shoal_protocol::access::Rights;
 use shoal_protocol::address::{KeyspaceName, Place};

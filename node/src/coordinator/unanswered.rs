@@ -11,7 +11,7 @@ use shoal_protocol::id::RequestId;
 use shoal_protocol::time::Instant;
 
 use super::op::Op;
-use super::{Ask, Coordinator, OpId, RunningOp};
+use super::{Ask, Coordinator, RunningOp};
 use crate::budget::Hold;
 
 /// The pages that replicas still read for scans that were given up, each with the time until which it counts.
@@ -34,13 +34,14 @@ impl AbandonedPages {
 
 impl<T: Copy> Coordinator<T> {
     /// Gives up the open questions of an operation that has ended.
-    pub(super) fn give_up_questions(&mut self, now: Instant, id: OpId, ended: &RunningOp<T>) {
-        let Some((first, last)) = ended.asked.filter(|_| ended.op.asks_outstanding()) else { return };
+    pub(super) fn give_up_questions(&mut self, now: Instant, ended: &RunningOp<T>) {
+        if !ended.op.asks_outstanding() {
+            return;
+        }
         let is_late = ended.deadline <= now && !ended.op.is_watch();
         let is_abandoned = is_late || ended.origin.is_some();
 
-        // Ids in this range can belong to other operations.
-        let open: Vec<_> = self.asks.extract_if(first..=last, |_, asked| asked.op == id).collect();
+        let open: Vec<_> = ended.asked.iter().filter_map(|ask| Some((*ask, self.asks.remove(ask)?))).collect();
         let page_bytes = self.budget.merged_answer_bytes() / open.len().max(1);
         for (ask, asked) in open {
             self.figures.of(asked.to).late += u64::from(is_late);

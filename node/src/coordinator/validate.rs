@@ -123,14 +123,22 @@ pub(crate) fn merges(info: &KeyspaceInfo) -> Result<(), RequestError> {
 
 /// Verifies and decodes a context that a client presents for `place`.
 pub(crate) fn open(around: ClusterView<'_>, place: &Place, context: &EncodedContext) -> Result<Context, RequestError> {
+    sealed(around, place, context)?;
+    context.claim().map_err(context_error)
+}
+
+/// Checks that this cluster has sealed a context for `place`.
+pub(crate) fn sealed(around: ClusterView<'_>, place: &Place, context: &EncodedContext) -> Result<(), RequestError> {
     check_contexts(std::slice::from_ref(context))?;
-    context.open(around.context_keys, place).map_err(|error| {
-        if error == ContextError::Mismatch {
-            RequestError::ContextMismatch
-        } else {
-            RequestError::ContextInvalid { reason: error.to_string() }
-        }
-    })
+    context.verify(around.context_keys, place).map_err(context_error)
+}
+
+fn context_error(error: ContextError) -> RequestError {
+    if error == ContextError::Mismatch {
+        RequestError::ContextMismatch
+    } else {
+        RequestError::ContextInvalid { reason: error.to_string() }
+    }
 }
 
 /// Verifies several contexts, and returns the events that they cover together.

@@ -5,7 +5,6 @@
 //! next line contains their number. So an attacker cannot fill the disk.
 //! Invariant: the lines contain neither tokens nor data.
 
-use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
@@ -23,12 +22,13 @@ use tracing::{info, warn};
 use super::access::Auth;
 use super::rates::{Limiter, ManualClock};
 use crate::node::{ConnectionId, Principal};
+use crate::table::Table;
 
 /// The requests under way that may need a line once they are answered.
 #[derive(Debug)]
 pub(super) struct Audit {
     auth: Auth,
-    under_way: BTreeMap<(ConnectionId, RequestId), AuditedRequest>,
+    under_way: Table<(ConnectionId, RequestId), AuditedRequest>,
     refusals: Family<[(&'static str, &'static str); 1], Counter>,
     /// Limits the lines of each principal separately, so that the refusals of one cannot hide those of
     /// another.
@@ -56,7 +56,7 @@ impl Audit {
         }
         registry.register("refusals", "Refused connections and requests", refusals.clone());
         let lines = RateLimiter::hashmap_with_clock(Quota::per_second(LINES_PER_S), ManualClock::default());
-        Self { auth, under_way: BTreeMap::new(), refusals, lines, untold_count: 0 }
+        Self { auth, under_way: Table::default(), refusals, lines, untold_count: 0 }
     }
 
     pub(super) fn began(&mut self, of: (ConnectionId, RequestId), by: &Arc<Principal>, request: &ClientRequest) {
@@ -102,8 +102,7 @@ impl Audit {
 
     /// Ends the requests of a client that has disconnected. Their changes are logged nevertheless.
     pub(super) fn gone(&mut self, connection: ConnectionId) {
-        let all = (connection, RequestId(0))..=(connection, RequestId(u64::MAX));
-        for (_, AuditedRequest { by, change, name }) in self.under_way.extract_if(all, |_, _| true) {
+        for (_, AuditedRequest { by, change, name }) in self.under_way.extract(|(of, _), _| *of == connection) {
             if let Some(change) = change {
                 let by = logged_name(&by);
                 let request = name.as_deref();

@@ -52,9 +52,18 @@ impl NodeTime {
 #[derive(Debug, Default)]
 pub(super) struct CpuTime {
     last: Duration,
+    refreshed_at: Instant,
 }
 
 impl CpuTime {
+    /// Begins a new lap, unless it has begun one a moment ago. Each reading is a system call.
+    pub(super) fn refresh(&mut self, now: Instant) {
+        if now.since(self.refreshed_at) >= LAP_MIN {
+            self.refreshed_at = now;
+            self.lap();
+        }
+    }
+
     /// Returns the processor time since the last call. The first result means nothing.
     pub(super) fn lap(&mut self) -> Duration {
         let time = clock_gettime(ClockId::ThreadCPUTime);
@@ -63,6 +72,9 @@ impl CpuTime {
         now.saturating_sub(std::mem::replace(&mut self.last, now))
     }
 }
+
+/// A lap can include this much of earlier work.
+const LAP_MIN: Duration = Duration::from_millis(1);
 
 /// Reads the wall clock, which may be wrong; dates and expiry use `NodeTime`. A time before 1970 counts as 1970.
 pub(crate) fn wall_time() -> WallTime {

@@ -145,7 +145,7 @@ impl EventLoop {
             };
 
             let now = self.now();
-            self.cpu.lap();
+            self.cpu.refresh(now.instant);
             match woken {
                 Woken::Control(None) => {
                     self.storage.iter().for_each(StorageThreads::abandon);

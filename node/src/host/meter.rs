@@ -19,6 +19,7 @@ use shoal_protocol::time::Instant;
 use tracing::debug;
 
 use crate::node::ConnectionId;
+use crate::table::Table;
 
 /// Durations by operation and outcome. Clones share them.
 #[derive(Clone, Debug)]
@@ -53,7 +54,7 @@ pub(super) struct Meter {
     times: RequestTimes,
     /// The histograms that were used so far, by operation and outcome. Finding one in `times` hashes both names.
     used: BTreeMap<(&'static str, &'static str), Histogram>,
-    under_way: BTreeMap<(ConnectionId, RequestId), Request>,
+    under_way: Table<(ConnectionId, RequestId), Request>,
 }
 
 #[derive(Debug)]
@@ -65,8 +66,8 @@ struct Request {
 }
 
 impl Meter {
-    pub(super) const fn new(times: RequestTimes) -> Self {
-        Self { times, used: BTreeMap::new(), under_way: BTreeMap::new() }
+    pub(super) fn new(times: RequestTimes) -> Self {
+        Self { times, used: BTreeMap::new(), under_way: Table::default() }
     }
 
     /// Notes that a request has arrived; `id` is its id over HTTP.
@@ -101,8 +102,7 @@ impl Meter {
 
     /// Drops the requests of a client that has disconnected.
     pub(super) fn gone(&mut self, connection: ConnectionId) {
-        let all = (connection, RequestId(0))..=(connection, RequestId(u64::MAX));
-        self.under_way.extract_if(all, |_, _| true).for_each(drop);
+        self.under_way.extract(|(of, _), _| *of == connection);
     }
 }
 

@@ -11,7 +11,7 @@
 //! needs no lock.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
@@ -29,6 +29,7 @@ use tokio::time::timeout;
 use super::limits::LinkLimits;
 use super::load::{Load, RemoteKind};
 use crate::budget::{Account, Hold};
+use crate::table::Table;
 
 /// The writing side of one connection.
 pub(super) struct Outbox {
@@ -55,7 +56,7 @@ struct Inner {
     waiting_bytes: usize,
     /// What this connection takes of its principal's share; `None` before the hello, and for nodes.
     share: Option<BilledMemory>,
-    in_flight: BTreeMap<RequestId, usize>,
+    in_flight: Table<RequestId, usize>,
     in_flight_bytes: usize,
     /// The open request that was accepted although the share had no room.
     beyond_share: Option<RequestId>,
@@ -169,7 +170,7 @@ impl Outbox {
     /// Adds a request of `bytes` to the open ones, if the limits allow it.
     pub(super) fn admit(&self, request: RequestId, bytes: usize) -> Admission {
         let mut inner = self.inner.borrow_mut();
-        if inner.in_flight.contains_key(&request) || inner.beyond_share == Some(request) {
+        if inner.in_flight.get(&request).is_some() || inner.beyond_share == Some(request) {
             return Admission::Duplicate;
         }
 

@@ -4,12 +4,15 @@
 //! holds most. Units: bytes.
 
 use std::collections::BTreeMap;
+use std::hash::Hash;
 
 use shoal_protocol::id::PrincipalId;
 
+use crate::table::Table;
+
 #[derive(Debug)]
 pub(super) struct FairCache<K, V> {
-    entries: BTreeMap<K, OwnedEntry<V>>,
+    entries: Table<K, OwnedEntry<V>>,
     /// The bytes of each principal that has entries, and its keys by age.
     owners: BTreeMap<PrincipalId, (usize, BTreeMap<u64, K>)>,
     inserts_count: u64,
@@ -25,9 +28,9 @@ struct OwnedEntry<V> {
     bytes: usize,
 }
 
-impl<K: Ord + Clone, V> FairCache<K, V> {
-    pub(super) const fn new(bytes_max: usize) -> Self {
-        Self { entries: BTreeMap::new(), owners: BTreeMap::new(), inserts_count: 0, bytes: 0, bytes_max }
+impl<K: Hash + Ord + Clone, V> FairCache<K, V> {
+    pub(super) fn new(bytes_max: usize) -> Self {
+        Self { entries: Table::default(), owners: BTreeMap::new(), inserts_count: 0, bytes: 0, bytes_max }
     }
 
     pub(super) fn get(&self, key: &K) -> Option<&V> {

@@ -35,7 +35,7 @@ pub(super) struct Remembered {
 }
 
 impl Remembered {
-    pub(super) const fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self { epochs: FairCache::new(EPOCHS_BYTES_MAX), leases: FairCache::new(LEASES_BYTES_MAX) }
     }
 

@@ -95,47 +95,47 @@ impl<T> Parked<T> {
 /// Answers that wait for a sync.
 #[derive(Debug)]
 pub(crate) struct Unsynced<T> {
-    by_lsn: BTreeMap<Lsn, Vec<ReplicaEffect<T>>>,
-    count: usize,
+    /// Each answer with the lsn that it waits for, in the order of their arrival.
+    answers: Vec<(Lsn, ReplicaEffect<T>)>,
+    last: Lsn,
 }
 
 impl<T> Default for Unsynced<T> {
     fn default() -> Self {
-        Self { by_lsn: BTreeMap::new(), count: 0 }
+        Self { answers: Vec::new(), last: Lsn::default() }
     }
 }
 
 impl<T> Unsynced<T> {
     pub(crate) fn push(&mut self, lsn: Lsn, answer: ReplicaEffect<T>) {
-        self.count += 1;
-        self.by_lsn.entry(lsn).or_default().push(answer);
+        self.last = self.last.max(lsn);
+        self.answers.push((lsn, answer));
     }
 
     /// Sends every answer whose lsn is synced.
     pub(crate) fn release(&mut self, synced: Lsn, out: &mut Vec<ReplicaEffect<T>>) {
-        while let Some(first) = self.by_lsn.first_entry()
-            && *first.key() <= synced
-        {
-            let answers = first.remove();
-            self.count -= answers.len();
-            out.extend(answers);
+        out.extend(self.answers.extract_if(.., |(lsn, _)| *lsn <= synced).map(|(_, answer)| answer));
+        if self.answers.is_empty() {
+            self.answers.shrink_to(KEPT_COUNT);
         }
     }
 
-    /// Returns the lsn that the last answer waits for.
-    pub(crate) fn last_lsn(&self) -> Lsn {
-        self.by_lsn.last_key_value().map(|(lsn, _)| *lsn).unwrap_or_default()
+    /// Returns the highest lsn that an answer has waited for.
+    pub(crate) const fn last_lsn(&self) -> Lsn {
+        self.last
     }
 
     pub(crate) fn take_all(&mut self) -> impl Iterator<Item = ReplicaEffect<T>> {
-        std::mem::take(self).by_lsn.into_values().flatten()
+        std::mem::take(self).answers.into_iter().map(|(_, answer)| answer)
     }
 
-    pub(crate) fn len(&self) -> usize {
-        self.count
+    pub(crate) const fn len(&self) -> usize {
+        self.answers.len()
     }
 }
 
+/// Most answers for which an empty list keeps memory. Guess: as many as a busy store syncs at once.
+const KEPT_COUNT: usize = 256;
 /// Pause between two searches for expired requests. Guess: short compared with the usual deadlines.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 /// Most requests of one principal that wait for rows: twice as many as a store reads at a time by default.

@@ -5,10 +5,10 @@
 //! key stays in the clock until the hand reaches it, or until most of the clock consists of removed keys; so the
 //! cost of removing is in proportion to what is removed.
 //! Objects are held in canonical bytes, the form that rows, log and readers use; it takes a third of the memory
-//! of a decoded object. A write decodes the object. An object with many small writes stays decoded.
+//! of a decoded object. A write decodes the object, unless one value overwrites another. An object with many small writes stays decoded.
 //! Units: bytes, including a flat cost per slot, updated whenever an object changes its form.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use shoal_protocol::causality::Context;
@@ -18,6 +18,7 @@ use shoal_protocol::object::{Digest, DigestKey, Object};
 use super::Visible;
 use super::key::{Extent, RowKey};
 use super::memtable::DECODED_BYTES;
+use super::row_map::RowMap;
 
 /// One object, as this store has it.
 #[derive(Clone, Debug)]
@@ -71,6 +72,32 @@ impl CachedForms {
         let bytes = self.bytes();
         self.decoded = None;
         bytes
+    }
+
+    /// Joins a delta of an `lww` keyspace without decoding the object, if one value overwrites another.
+    fn overwrite(&mut self, delta: &Object) -> Option<CacheJoin> {
+        let is_light = |bytes: &&Bytes| bytes.len() <= WHOLE_WEIGHT_MAX * delta.weight() + OVERWRITTEN_CONTEXT_BYTES;
+        let (whole, lost) = delta.overwrite(self.encoded.as_ref().filter(is_light)?)?;
+        *self = Self::encoded(whole.clone());
+        Some(CacheJoin { whole: Some(whole), lost })
+    }
+
+    /// Joins a delta into the decoded object, and raises `used_bytes` to its weight.
+    fn merge(&mut self, delta: &Object, is_lww: bool, used_bytes: &mut usize) -> CacheJoin {
+        let was_encoded = self.encoded.is_some();
+        let object = self.change();
+        object.merge_into(delta);
+        let lost = if is_lww { object.prune_lww_by(delta) } else { Context::default() };
+        *used_bytes = object.weight().max(*used_bytes);
+
+        let is_light = object.weight() <= WHOLE_WEIGHT_MAX * delta.weight();
+        // An object that stays decoded must not keep buffers that its weight does not count.
+        if !is_light && was_encoded {
+            object.detach();
+        } else if !is_light {
+            object.detach_from(delta);
+        }
+        CacheJoin { whole: is_light.then(|| self.bytes_alone()), lost }
     }
 
     fn size(&self) -> usize {
@@ -163,7 +190,7 @@ impl CacheSlot {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cache {
-    slots: BTreeMap<RowKey, CacheSlot>,
+    slots: RowMap<CacheSlot>,
     clock: VecDeque<(RowKey, u64)>,
     numbers_count: u64,
     bytes: usize,
@@ -211,23 +238,12 @@ impl Cache {
         let Cached::Object(visible) = &mut slot.cached else { return None };
         let before = visible.held.size();
         self.used_bytes = self.used_bytes.max(before);
-        let was_encoded = visible.held.encoded.is_some();
-        let object = visible.held.change();
-        object.merge_into(delta);
-        let lost = if is_lww { object.prune_lww_by(delta) } else { Context::default() };
-        self.used_bytes = self.used_bytes.max(object.weight());
-        let is_light = object.weight() <= WHOLE_WEIGHT_MAX * delta.weight();
-        // An object that stays decoded must not keep buffers that its weight does not count.
-        if !is_light && was_encoded {
-            object.detach();
-        } else if !is_light {
-            object.detach_from(delta);
-        }
-        let whole = is_light.then(|| visible.held.bytes_alone());
+        let overwritten = if is_lww { visible.held.overwrite(delta) } else { None };
+        let joined = overwritten.unwrap_or_else(|| visible.held.merge(delta, is_lww, &mut self.used_bytes));
         visible.lsn = visible.lsn.max(lsn);
         visible.digest = None;
         self.bytes = self.bytes - before + visible.held.size();
-        Some(CacheJoin { whole, lost })
+        Some(joined)
     }
 
     /// Returns the memory of a key's slot; 0 if the key is not cached.
@@ -257,8 +273,7 @@ impl Cache {
 
     /// Removes everything of `extent`.
     pub(super) fn forget_extent(&mut self, extent: &Extent) {
-        let gone = self.slots.extract_if(extent.bounds(), |_, _| true);
-        self.bytes -= gone.map(|(key, slot)| slot.size(&key)).sum::<usize>();
+        self.bytes -= self.slots.remove_range(&extent.bounds(), |_| true, |key, slot| slot.size(key));
     }
 
     /// Removes outdated entries from the clock when most of it is outdated.
@@ -295,12 +310,14 @@ impl Cache {
 
 /// Outdated clock entries that are not worth a sweep.
 const SWEPT_MIN: usize = 1_000;
-/// Flat cost of a slot in bytes: its place in a tree that is two thirds full, its clock entry, and the
+/// Flat cost of a slot in bytes: its place in a map that is two thirds full, its clock entry, and the
 /// allocator's overhead.
 const SLOT_BYTES: usize = (size_of::<RowKey>() + size_of::<CacheSlot>()) * 3 / 2 + size_of::<(RowKey, u64)>() + 96;
 /// An object up to this many times as heavy as the delta is logged as a whole. Guess: the log grows by it,
 /// but only by this factor.
 const WHOLE_WEIGHT_MAX: usize = 2;
+/// An object that is overwritten may have this many bytes more. Guess: the context of some 80 sessions.
+const OVERWRITTEN_CONTEXT_BYTES: usize = 1 << 10;
 /// An object up to this weight keeps only its bytes once they were needed. Decoding it again takes one or two
 /// µs.
 const ENCODED_WEIGHT_MAX: usize = 4 << 10;

@@ -4,27 +4,27 @@
 //! Shape: an entry holds canonical bytes. They go into a row or a feed unchanged, and take a third of the
 //! memory of the decoded object (docs/decisions/0015). A reader that needs the object decodes it. An entry
 //! with many joins is kept decoded.
-//! Units: `bytes` is the approximate memory of the entries, including allocations and tree slots.
+//! Units: `bytes` is the approximate memory of the entries, including allocations and slots of the map.
 //! Invariants: bytes enter only together with the object that they decode to; the `lsn` of an entry is that
 //! of the last delta joined into it; `last` is the highest lsn seen.
 
 mod order;
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, btree_map};
 use std::ops::Bound;
 
 use shoal_protocol::causality::Context;
-use shoal_protocol::id::Lsn;
+use shoal_protocol::id::{Lsn, Partition};
 use shoal_protocol::object::{Object, merge};
 
 use self::order::Orders;
 use super::key::RowKey;
+use super::row_map::{KeyBounds, RowMap};
 
 /// Joined deltas by object.
 #[derive(Clone, Debug, Default)]
 pub struct Memtable {
-    entries: BTreeMap<RowKey, MemtableEntry>,
+    entries: RowMap<MemtableEntry>,
     orders: Orders,
     bytes: usize,
     last: Lsn,
@@ -79,15 +79,12 @@ impl Memtable {
         self.orders.note(key, lsn);
         let mut entry = MemtableEntry { held: EntryForm::Encoded(whole.into()), joined_count: 1, lsn, heals };
         self.bytes += entry.bytes();
-        match self.entries.entry(key.clone()) {
-            btree_map::Entry::Vacant(vacant) => {
-                self.bytes += key.as_bytes().len();
-                vacant.insert(entry);
-            }
-            btree_map::Entry::Occupied(mut occupied) => {
-                entry.heals |= occupied.get().heals;
-                self.bytes -= occupied.insert(entry).bytes();
-            }
+        if let Some(held) = self.entries.get_mut(key) {
+            entry.heals |= held.heals;
+            self.bytes -= std::mem::replace(held, entry).bytes();
+        } else {
+            self.bytes += key.as_bytes().len();
+            self.entries.insert(key.clone(), entry);
         }
     }
 
@@ -98,8 +95,8 @@ impl Memtable {
 
     fn join_and_drop(&mut self, key: &RowKey, delta: Delta<'_>, lost: Option<&mut Context>) {
         self.last = self.last.max(delta.lsn);
-        match self.entries.entry(key.clone()) {
-            btree_map::Entry::Vacant(vacant) => {
+        match self.entries.get_mut(key) {
+            None => {
                 let removal = lost.and_then(|lost| removal(delta.object.lww_losers(), lost));
                 let bytes = removal
                     .map_or_else(|| delta.bytes.into(), |removal| merge(delta.object, &removal).encode()[..].into());
@@ -110,11 +107,10 @@ impl Memtable {
                     heals: delta.heals,
                 };
                 self.bytes += key.as_bytes().len() + entry.bytes();
-                vacant.insert(entry);
+                self.entries.insert(key.clone(), entry);
                 self.orders.note(key, delta.lsn);
             }
-            btree_map::Entry::Occupied(occupied) => {
-                let entry = occupied.into_mut();
+            Some(entry) => {
                 self.bytes -= entry.bytes();
                 entry.join(delta.object, lost);
                 entry.lsn = entry.lsn.max(delta.lsn);
@@ -128,28 +124,24 @@ impl Memtable {
     /// Removes entries from the end and returns them: at least one, at most `rows_max`, until they have
     /// `bytes_max` bytes.
     pub(super) fn split_end(&mut self, rows_max: usize, bytes_max: usize) -> Self {
-        let mut end = Self { last: self.last, ..Self::default() };
-        let mut first = None;
-        for (key, entry) in self.entries.iter().rev().take(rows_max.max(1)) {
-            first = Some(key);
-            end.bytes += key.as_bytes().len() + entry.bytes();
-            if end.bytes >= bytes_max {
-                break;
-            }
-        }
-        if let Some(first) = first.cloned() {
-            // The cost is in proportion to the smaller part, which is the part split off, unless it is
-            // everything.
-            end.entries = self.entries.split_off(&first);
-            self.bytes -= end.bytes;
-        }
-        end
+        let (entries, bytes) = self.entries.split_end(rows_max, bytes_max, row_bytes);
+        self.bytes -= bytes;
+        Self { entries, bytes, last: self.last, orders: Orders::default() }
     }
 
     /// Removes the entries between two bounds whose newest delta is at or below `through`.
-    pub(super) fn drop_range(&mut self, bounds: (Bound<RowKey>, Bound<RowKey>), through: Lsn) {
-        let dropped = self.entries.extract_if(bounds, |_, entry| entry.lsn <= through);
-        self.bytes -= dropped.map(|(key, entry)| key.as_bytes().len() + entry.bytes()).sum::<usize>();
+    pub(super) fn drop_range(&mut self, bounds: &KeyBounds, through: Lsn) {
+        self.bytes -= self.entries.remove_range(bounds, |entry| entry.lsn <= through, row_bytes);
+    }
+
+    /// Makes `range` quick for these bounds.
+    pub(super) fn prepare_range(&mut self, bounds: &KeyBounds) {
+        self.entries.put_in_order(bounds);
+    }
+
+    /// Returns whether there is any entry of `partition`.
+    pub(super) fn has(&self, partition: Partition) -> bool {
+        self.entries.has(partition)
     }
 
     #[must_use]
@@ -157,9 +149,9 @@ impl Memtable {
         self.entries.get(key)
     }
 
-    /// Iterates over all entries in row order.
+    /// Iterates over all entries in row order. They are sorted now, by the thread that flushes them.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&RowKey, &MemtableEntry)> {
-        self.entries.iter()
+        self.entries.range((Bound::Unbounded, Bound::Unbounded)).collect::<Vec<_>>().into_iter()
     }
 
     /// Iterates over the entries between two bounds, which must be in order.
@@ -184,7 +176,7 @@ impl Memtable {
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.entries.len() == 0
     }
 }
 
@@ -250,6 +242,11 @@ impl MemtableEntry {
     }
 }
 
+/// Returns the approximate memory of an entry with its key.
+fn row_bytes(key: &RowKey, entry: &MemtableEntry) -> usize {
+    key.as_bytes().len() + entry.bytes()
+}
+
 /// Adds `losers` to `lost`. Returns an object that removes all of `lost`, or `None` if there are none.
 fn removal(losers: Context, lost: &mut Context) -> Option<Object> {
     lost.join(&losers);
@@ -263,7 +260,7 @@ fn decoded(bytes: &[u8]) -> Object {
 /// An object that took more deltas than this is kept decoded, because it will probably take others. Guess: it
 /// saves work for the few busy objects, and memory for all others.
 const ENCODED_JOINS_MAX: u8 = 4;
-/// Flat cost of an entry in bytes: a slot of 88 in a tree that is two thirds full, and the allocator's
+/// Flat cost of an entry in bytes: a slot of 88 in a map that is two thirds full, and the allocator's
 /// overhead, less the length of short keys, which is counted separately although they are in the slot.
 const ENTRY_BYTES: usize = 128;
 /// Memory of a decoded object beyond its weight, in bytes: the struct, a tree for its context, and room for

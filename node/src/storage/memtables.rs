@@ -15,7 +15,7 @@ use shoal_protocol::causality::Context;
 use shoal_protocol::id::{Lsn, Partition};
 
 use super::budget::StoreBudget;
-use super::key::{Extent, RowKey, partition_bounds};
+use super::key::{Extent, RowKey, RowRange};
 use super::memtable::{Delta, Memtable, MemtableEntry};
 
 #[derive(Debug)]
@@ -73,9 +73,9 @@ impl Memtables {
 
     /// Removes what is held of `extent` up to an lsn, except for the piece being flushed.
     pub(super) fn drop_range(&mut self, extent: &Extent, through: Lsn) {
-        self.active.drop_range(extent.bounds(), through);
+        self.active.drop_range(&extent.bounds(), through);
         if let Some(frozen) = &mut self.frozen {
-            frozen.rest.drop_range(extent.bounds(), through);
+            frozen.rest.drop_range(&extent.bounds(), through);
         }
     }
 
@@ -85,6 +85,14 @@ impl Memtables {
         self.active.put_in_order(partition);
         if let Some(frozen) = &mut self.frozen {
             frozen.rest.put_in_order(partition);
+        }
+    }
+
+    /// Prepares the memtables for a scan, as `put_in_order` does for readers of changes.
+    pub(super) fn prepare_scan(&mut self, range: &RowRange) {
+        if !range.is_empty() {
+            let (bounds, frozen) = (range.bounds(), self.frozen.as_mut().map(|frozen| &mut frozen.rest));
+            frozen.into_iter().chain([&mut self.active]).for_each(|memtable| memtable.prepare_range(&bounds));
         }
     }
 
@@ -100,12 +108,7 @@ impl Memtables {
 
     /// Returns whether there is any entry of `partition`.
     pub(super) fn holds(&self, partition: Partition) -> bool {
-        let mut tables = self.tables().into_iter().flatten().filter(|memtable| !memtable.is_empty()).peekable();
-        if tables.peek().is_none() {
-            return false;
-        }
-        let bounds = partition_bounds(partition);
-        tables.any(|memtable| memtable.range(bounds.clone()).next().is_some())
+        self.tables().into_iter().flatten().any(|memtable| memtable.has(partition))
     }
 
     /// Returns the highest lsn that is not being flushed yet; `None` if there is none.

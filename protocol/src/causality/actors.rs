@@ -13,7 +13,10 @@ pub(crate) struct ActorTable(Vec<Actor>);
 impl ActorTable {
     /// Creates the table from actors in any order.
     pub(crate) fn new(actors: impl Iterator<Item = Actor>) -> Self {
-        let mut actors = BinaryHeap::from_iter(actors).into_sorted_vec();
+        let mut actors: Vec<Actor> = actors.collect();
+        if !actors.is_sorted() {
+            actors = BinaryHeap::from(actors).into_sorted_vec();
+        }
         actors.dedup();
         Self(actors)
     }
@@ -40,7 +43,7 @@ impl ActorTable {
     pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let count = reader.array()?;
         // The count is not checked yet, so only the usual few actors get their memory in advance.
-        let mut actors = Vec::with_capacity(count.min(4));
+        let mut actors = Vec::with_capacity(count.min(64));
         for _ in 0..count {
             let actor = Actor(reader.uint()?);
             if actors.last().is_some_and(|last| *last >= actor) {

@@ -257,24 +257,30 @@ impl Context {
     /// bounds `[lo, hi, lo, hi, ...]`. The floor follows, if there is one.
     pub(crate) fn write(&self, out: &mut Vec<u8>, actors: &ActorTable) {
         write_array(out, actors.len());
-        for actor in actors.iter() {
-            let dense = self.vector.get(&actor).copied().unwrap_or(0);
-            let gapped = self.early_from(actor, 0);
-            let count = gapped.clone().count();
-            if count == 0 {
-                write_uint(out, dense);
-                continue;
-            }
-            write_array(out, 2 * (count + usize::from(dense > 0)));
-            if dense > 0 {
-                write_uint(out, 0);
-                write_uint(out, dense);
-            }
-            for (end, lo) in gapped {
-                write_uint(out, lo);
-                write_uint(out, end.n);
-            }
+        actors.iter().for_each(|actor| self.write_entry(out, actor));
+        self.write_floor(out);
+    }
+
+    pub(crate) fn write_entry(&self, out: &mut Vec<u8>, actor: Actor) {
+        let dense = self.vector.get(&actor).copied().unwrap_or(0);
+        let gapped = self.early_from(actor, 0);
+        let count = gapped.clone().count();
+        if count == 0 {
+            write_uint(out, dense);
+            return;
         }
+        write_array(out, 2 * (count + usize::from(dense > 0)));
+        if dense > 0 {
+            write_uint(out, 0);
+            write_uint(out, dense);
+        }
+        for (end, lo) in gapped {
+            write_uint(out, lo);
+            write_uint(out, end.n);
+        }
+    }
+
+    pub(crate) fn write_floor(&self, out: &mut Vec<u8>) {
         if !self.floor.is_none() {
             write_uint(out, self.floor.0.into());
         }
@@ -286,14 +292,7 @@ impl Context {
             return Err(DecodeError::not_canonical("one context entry for each actor"));
         }
         for actor in actors.iter() {
-            if reader.kind()? == Kind::Unsigned {
-                let n = reader.uint()?;
-                if n > 0 {
-                    context.vector.insert(actor, n);
-                }
-            } else {
-                context.read_bounds(reader, actor)?;
-            }
+            context.read_entry(reader, actor)?;
         }
         if has_floor {
             context.floor = Day(u16::try_from(reader.uint()?).unwrap_or(0));
@@ -302,6 +301,27 @@ impl Context {
             }
         }
         Ok(context)
+    }
+
+    /// Adds the entry of an actor that this context does not have yet.
+    pub(crate) fn read_entry(&mut self, reader: &mut Reader<'_>, actor: Actor) -> Result<(), DecodeError> {
+        if reader.kind()? != Kind::Unsigned {
+            return self.read_bounds(reader, actor);
+        }
+        let n = reader.uint()?;
+        if n > 0 {
+            self.vector.insert(actor, n);
+        }
+        Ok(())
+    }
+
+    /// Passes over the entry of an actor. Returns whether it has dots.
+    pub(crate) fn skip_entry(reader: &mut Reader<'_>) -> Result<bool, DecodeError> {
+        if reader.kind()? == Kind::Unsigned {
+            return Ok(reader.uint()? > 0);
+        }
+        (0..reader.array()?).try_for_each(|_| reader.uint().map(drop))?;
+        Ok(true)
     }
 
     fn read_bounds(&mut self, reader: &mut Reader<'_>, actor: Actor) -> Result<(), DecodeError> {

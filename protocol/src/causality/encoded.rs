@@ -16,6 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::address::Place;
 use crate::causality::Context;
+use crate::msgpack::{DecodeError, write_array};
+use crate::object::Object;
 
 /// Why a client's context was refused. Nothing changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -50,6 +52,40 @@ impl EncodedContext {
     /// Panics if `keys` is empty. A node has a key once the cluster is formed.
     #[must_use]
     pub fn seal(keys: &ContextKeys, place: &Place, context: &Context) -> Self {
+        Self::seal_with(keys, place, |out| context.write_with_actors(out))
+    }
+
+    /// Seals the context of an object, as `seal` does. `object` must be bytes that `Object::decode` accepts.
+    ///
+    /// # Errors
+    /// The bytes do not begin like an object.
+    ///
+    /// # Panics
+    /// Panics if `keys` is empty.
+    pub fn seal_of(keys: &ContextKeys, place: &Place, object: &[u8]) -> Result<Self, DecodeError> {
+        Ok(match Object::context_bytes_in(object)? {
+            Some(parts) => Self::seal_with(keys, place, |out| {
+                write_array(out, 2 + usize::from(Object::has_floor_in(object)));
+                out.extend_from_slice(parts);
+            }),
+            None => Self::seal(keys, place, &Object::context_in(object)?),
+        })
+    }
+
+    /// Returns true if the content is the context of an object, by comparing bytes. `object` must be bytes that `Object::decode`
+    /// accepts. The result can be false for an object with counters, or with values of forgotten actors.
+    #[must_use]
+    pub fn is_of(&self, object: &[u8]) -> bool {
+        // Both begin with the length of an array, and the object has its version before that.
+        let (Some([count, parts @ ..]), Some(head)) = (self.content(), object.get(2..)) else { return false };
+        !parts.is_empty() && head.starts_with(parts) && (*count == WITH_FLOOR) == Object::has_floor_in(object)
+    }
+
+    fn content(&self) -> Option<&[u8]> {
+        self.0.get(1 + PLACE_HASH_BYTES..self.0.len().saturating_sub(1 + MAC_BYTES))
+    }
+
+    fn seal_with(keys: &ContextKeys, place: &Place, write_context: impl FnOnce(&mut Vec<u8>)) -> Self {
         let key = keys.0.first().expect("a node that answers clients has a context key");
         let mut out = Vec::with_capacity(BUFFER_BYTES);
         let place_hash = key.place_hash(place, &mut out);
@@ -57,7 +93,7 @@ impl EncodedContext {
         out.extend(MAC_LABEL);
         out.push(VERSION);
         out.extend(place_hash);
-        context.write_with_actors(&mut out);
+        write_context(&mut out);
         out.push(key.id);
         let mac: [u8; MAC_BYTES] = key.hash(&out);
         out.extend(mac);
@@ -76,8 +112,7 @@ impl EncodedContext {
     /// # Errors
     /// `Malformed`.
     pub fn claim(&self) -> Result<Context, ContextError> {
-        let ranges = self.0.get(1 + PLACE_HASH_BYTES..self.0.len().saturating_sub(1 + MAC_BYTES));
-        Context::decode(ranges.ok_or(ContextError::Malformed)?).map_err(|_| ContextError::Malformed)
+        Context::decode(self.content().ok_or(ContextError::Malformed)?).map_err(|_| ContextError::Malformed)
     }
 
     /// Returns the context if it was sealed with one of `keys` for `place`.
@@ -85,25 +120,31 @@ impl EncodedContext {
     /// # Errors
     /// See `ContextError`.
     pub fn open(&self, keys: &ContextKeys, place: &Place) -> Result<Context, ContextError> {
+        self.verify(keys, place)?;
+        self.claim()
+    }
+
+    /// Checks that the context was sealed with one of `keys` for `place`.
+    ///
+    /// # Errors
+    /// See `ContextError`.
+    pub fn verify(&self, keys: &ContextKeys, place: &Place) -> Result<(), ContextError> {
         let (signed, mac) = self.0.split_last_chunk::<MAC_BYTES>().ok_or(ContextError::Malformed)?;
         let (&key_id, head) = signed.split_last().ok_or(ContextError::Malformed)?;
         let (&version, head) = head.split_first().ok_or(ContextError::Malformed)?;
-        let (place_hash, ranges) = head.split_first_chunk::<PLACE_HASH_BYTES>().ok_or(ContextError::Malformed)?;
+        let (place_hash, _) = head.split_first_chunk::<PLACE_HASH_BYTES>().ok_or(ContextError::Malformed)?;
         if version != VERSION {
             return Err(ContextError::Malformed);
         }
         let key = keys.0.iter().find(|key| key.id == key_id).ok_or(ContextError::UnknownKey { key_id })?;
-        let mut buffer = Vec::with_capacity(BUFFER_BYTES);
+        let mut buffer = Vec::with_capacity(BUFFER_BYTES + signed.len());
         let is_for_place = key.place_hash(place, &mut buffer) == *place_hash;
         buffer.extend(MAC_LABEL);
         buffer.extend(signed);
         if !constant_time_eq_16(&key.hash(&buffer), mac) {
             return Err(ContextError::Forged);
         }
-        if !is_for_place {
-            return Err(ContextError::Mismatch);
-        }
-        Context::decode(ranges).map_err(|_| ContextError::Malformed)
+        if is_for_place { Ok(()) } else { Err(ContextError::Mismatch) }
     }
 }
 
@@ -159,6 +200,8 @@ impl fmt::Debug for ContextKey {
 pub struct ContextKeys(pub Vec<ContextKey>);
 
 const VERSION: u8 = 1;
+/// The first byte of a context with a floor: an array of three parts.
+const WITH_FLOOR: u8 = 0x93;
 const MAC_LABEL: &[u8] = b"shoal context mac";
 /// Capacity for a short place, and for a labelled context of two actors, which most have.
 const BUFFER_BYTES: usize = 96;

@@ -6,6 +6,7 @@
 //! Invariant: an object has exactly one encoding, and `decode` accepts no other:
 //! `decode(bytes)?.encode() == bytes`.
 
+mod overwriting;
 mod writer;
 
 use std::collections::BinaryHeap;
@@ -123,6 +124,24 @@ impl Object {
     /// The input does not begin like an object.
     pub fn context_in(input: &[u8]) -> Result<Context, DecodeError> {
         Self::read_head(&mut Reader::new(input))
+    }
+
+    /// Returns the bytes of the actors, the ranges and the floor, if these are also the parts of the encoded context: if every actor
+    /// has dots there. `input` must be bytes that `decode` accepts.
+    pub(crate) fn context_bytes_in(input: &[u8]) -> Result<Option<&[u8]>, DecodeError> {
+        let mut reader = Reader::new(input);
+        let (_version, _parts) = (reader.byte()?, reader.array()?);
+        let start = reader.at();
+        (0..reader.array()?).try_for_each(|_| reader.uint().map(drop))?;
+        for _ in 0..reader.array()? {
+            if !Context::skip_entry(&mut reader)? {
+                return Ok(None);
+            }
+        }
+        if Self::has_floor_in(input) {
+            reader.uint()?;
+        }
+        Ok(input.get(start..reader.at()))
     }
 
     /// Reads everything before the body. Skips the checks that `decode` has made when the bytes were accepted.

@@ -11,11 +11,12 @@ use super::{File, Finding};
 const ROOMS: &[(&str, &[&str])] = &[
     ("budget", &[]),
     ("rules", &[]),
+    ("table", &[]),
     ("ring", &["rules"]),
-    ("storage", &["rules"]),
+    ("storage", &["rules", "table"]),
     ("system", &["rules"]),
-    ("coordinator", &["budget", "ring", "rules"]),
-    ("proposer", &["budget", "coordinator", "rules"]),
+    ("coordinator", &["budget", "ring", "rules", "table"]),
+    ("proposer", &["budget", "coordinator", "rules", "table"]),
     ("replica", &["rules", "storage"]),
     ("repair", &["ring", "rules", "storage"]),
     ("leases", &["storage", "system"]),
@@ -57,7 +58,10 @@ const ROOMS: &[(&str, &[&str])] = &[
         ],
     ),
     ("documents", &[]),
-    ("host", &["budget", "documents", "ring", "storage", "system", "coordinator", "replica", "repair", "node"]),
+    (
+        "host",
+        &["budget", "documents", "table", "ring", "storage", "system", "coordinator", "replica", "repair", "node"],
+    ),
     ("testing", &["ring", "storage", "system", "coordinator", "replica", "repair", "node", "host"]),
     ("cli", &["documents", "host"]),
 ];

@@ -168,7 +168,7 @@ fn a_client_that_asks_for_much_at_once_lets_others_wait_for_one_turn_only() {
     scene.now.instant = scene.coordinator.next_deadline().unwrap();
     scene.run(Coordinator::tick);
     assert_eq!(scene.coordinator.in_flight(), waiting);
-    let bobs = scene.coordinator.ops.values().filter(|entry| &**entry.held.account().name() == "bob").count();
+    let bobs = scene.coordinator.ops.select(|_, entry| &**entry.held.account().name() == "bob").len();
     assert_eq!(bobs, 1, "bob's request has started");
 
     let now = scene.now.instant;

@@ -17,6 +17,8 @@ struct Queue<E> {
     effects: Vec<E>,
     reopen: bool,
     stopped: bool,
+    /// Whether the thread waits for work, and was not woken yet.
+    sleeps: bool,
 }
 
 /// The result of `take`.
@@ -33,7 +35,7 @@ pub(super) enum Taken<E> {
 
 impl<E> Default for Inbox<E> {
     fn default() -> Self {
-        let queue = Queue { effects: Vec::new(), reopen: false, stopped: false };
+        let queue = Queue { effects: Vec::new(), reopen: false, stopped: false, sleeps: false };
         Self { queue: Mutex::new(queue), changed: Condvar::new() }
     }
 }
@@ -41,8 +43,15 @@ impl<E> Default for Inbox<E> {
 impl<E> Inbox<E> {
     /// Moves all `effects` into the inbox.
     pub(super) fn push(&self, effects: &mut Vec<E>) {
-        if !effects.is_empty() {
-            locked(&self.queue).effects.append(effects);
+        if effects.is_empty() {
+            return;
+        }
+        let mut queue = locked(&self.queue);
+        queue.effects.append(effects);
+        let sleeps = std::mem::take(&mut queue.sleeps);
+        drop(queue);
+        // Waking is a system call, also if the thread is at work.
+        if sleeps {
             self.changed.notify_one();
         }
     }
@@ -74,7 +83,10 @@ impl<E> Inbox<E> {
 
     /// Waits for work, at most for `idle_after`, and returns it.
     pub(super) fn take(&self, idle_after: Option<Duration>) -> Taken<E> {
-        let nothing = |queue: &mut Queue<E>| queue.effects.is_empty() && !queue.reopen && !queue.stopped;
+        let nothing = |queue: &mut Queue<E>| {
+            queue.sleeps = queue.effects.is_empty() && !queue.reopen && !queue.stopped;
+            queue.sleeps
+        };
         let queue = locked(&self.queue);
         let mut queue = match idle_after {
             None => self.changed.wait_while(queue, nothing).unwrap_or_else(PoisonError::into_inner),
