@@ -67,6 +67,12 @@ class Servers:
         with open(self.directory / f"{name}.log", "ab") as log:
             self.processes[index] = subprocess.Popen(command, cwd=self.directory, stdout=log, stderr=log, stdin=subprocess.DEVNULL)
 
+    def add(self):
+        """Reserves a port for one more node, and returns its index."""
+        self.ports.extend(free_ports(1))
+        self.processes.append(None)
+        return len(self.processes) - 1
+
     def start_all(self):
         for index in range(self.count):
             self.start(index)

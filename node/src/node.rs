@@ -289,6 +289,7 @@ impl Node {
             Input::Tick => self.tick(now, out),
             Input::ClientCall { connection, request, caller, call } => {
                 let tag = ClientTag { connection, request };
+                self.routing.requests_count += 1;
                 if !caller.features.contains(Features::FORGETTING) {
                     self.clients.old_clients.add(connection);
                 }

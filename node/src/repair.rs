@@ -33,6 +33,7 @@ mod stream;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod yielding;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -45,12 +46,13 @@ use shoal_protocol::peer::{PeerRequest, PeerResponse, ReplicaRequest};
 use shoal_protocol::time::Instant;
 
 use self::calls::{CallPurpose, ExchangeId, RepairCall, RepairCalls};
-use self::descent::ExchangeSide;
+use self::descent::{DescentQuestion, ExchangeSide};
 use self::exchange::{Exchange, ExchangeAction, PartitionStates, PartitionVerdict, Plan, Tag};
 use self::heal::{HealStep, Heals};
 use self::rate_limit::RateLimit;
 use self::schedule::Schedule;
 use self::scrub::Scrub;
+use self::yielding::Yielding;
 
 pub use self::handoff::Handoff;
 pub use self::handoff_effect::{
@@ -77,7 +79,8 @@ pub struct Repair {
     calls: RepairCalls,
     alive: BTreeSet<NodeId>,
     budget: RateLimit,
-    /// When questions may be sent again, if the budget is exceeded.
+    yielding: Yielding,
+    /// When questions may be sent again, if the budget is exceeded or clients come first.
     blocked_until: Option<Instant>,
     scrub: Scrub,
     heals: Heals,
@@ -106,6 +109,7 @@ impl Repair {
             calls: RepairCalls::default(),
             alive: BTreeSet::new(),
             budget: RateLimit::new(config.bytes_per_s as u64, config.objects_per_s as u64),
+            yielding: Yielding::default(),
             blocked_until: None,
             scrub: Scrub::new(Duration::from_secs(config.scrub_period_s as u64)),
             heals: Heals::default(),
@@ -151,6 +155,11 @@ impl Repair {
 
         self.expire(out);
         self.go_on(out);
+    }
+
+    /// Takes the number of requests that this node has served for clients since it started. Call it before `handle`.
+    pub fn count_requests(&mut self, now: Instant, count: u64) {
+        self.yielding.count_requests(now, count);
     }
 
     /// Returns when `handle` needs the next `Tick`.
@@ -226,6 +235,7 @@ impl Repair {
 
     fn lose(&mut self, node: NodeId, out: &mut Vec<RepairEffect>) {
         self.alive.remove(&node);
+        self.yielding.lose(node);
         self.schedule.peer_unreachable(node);
         for call in self.calls.take(|call| call.to == node) {
             self.unanswered(&call);
@@ -265,6 +275,10 @@ impl Repair {
         let Some(call) = self.calls.answer(ask) else { return };
         match call.purpose {
             CallPurpose::Compare { with, side, tag } => {
+                // Roots wait for a flush, and objects are asked for many at a time.
+                if !matches!(tag, Tag::Roots | Tag::Descent(_, DescentQuestion::Object(_))) {
+                    self.yielding.stepped(self.now, call.to, self.now.since(call.began));
+                }
                 let Some(exchange) = self.open(with) else { return };
                 let is_page = matches!(response, PeerResponse::Rows { .. });
                 let moved = exchange.answered(side, tag, response);
@@ -294,9 +308,9 @@ impl Repair {
     }
 
     fn ingested(&mut self, ask: RequestId, out: &mut Vec<RepairEffect>) {
-        let Some(RepairCall { purpose: CallPurpose::Ingest { with, partition }, .. }) = self.calls.answer(ask) else {
-            return;
-        };
+        let call = self.calls.answer(ask);
+        let Some(RepairCall { purpose: CallPurpose::Ingest { with, partition }, began, .. }) = call else { return };
+        self.yielding.stepped(self.now, self.me, self.now.since(began));
         let Some(exchange) = self.open(with) else { return };
         exchange.ingested(partition);
         match exchange.position(partition) {
@@ -386,11 +400,13 @@ impl Repair {
         }
 
         let peers: Vec<NodeId> = self.exchanges.keys().copied().collect();
-        self.blocked_until = Some(self.budget.ready_at(now)).filter(|at| *at > now && !peers.is_empty());
+        let ready_at = self.budget.ready_at(now).max(self.yielding.ready_at());
+        self.blocked_until = Some(ready_at).filter(|at| *at > now && !peers.is_empty());
         if self.blocked_until.is_none() {
             for node in peers {
                 let others = self.exchanges.iter().filter(|(other, _)| **other != node);
                 self.states.busy = others.flat_map(|(_, exchange)| exchange.open()).collect();
+                self.states.stride = self.yielding.stride(node);
                 while let Some(exchange) = self.exchanges.get_mut(&node)
                     && let Some(action) = exchange.next(&self.states)
                 {
@@ -435,7 +451,7 @@ impl Repair {
             ExchangeAction::Ingest { partition, rows } => {
                 let purpose = CallPurpose::Ingest { with, partition };
                 // This needs no deadline: either the rows become durable, or the store fails.
-                let ask = self.calls.begin(RepairCall { to: self.me, deadline: NEVER, purpose });
+                let ask = self.calls.begin(RepairCall { to: self.me, began: self.now, deadline: NEVER, purpose });
                 out.push(RepairEffect::Ingest { ask, partition, rows });
             }
         }
@@ -450,8 +466,12 @@ impl Repair {
             }
             HealStep::Write { key, object } => {
                 let deadline = self.now + CALL_MAX;
-                let ask =
-                    self.calls.begin(RepairCall { to: self.me, deadline, purpose: CallPurpose::Heal(key.clone()) });
+                let ask = self.calls.begin(RepairCall {
+                    to: self.me,
+                    began: self.now,
+                    deadline,
+                    purpose: CallPurpose::Heal(key.clone()),
+                });
                 out.push(RepairEffect::Heal { ask, key, object });
             }
         }
@@ -459,7 +479,7 @@ impl Repair {
 
     fn ask(&mut self, to: NodeId, purpose: CallPurpose, request: PeerRequest, out: &mut Vec<RepairEffect>) {
         let deadline = self.now + CALL_MAX;
-        let ask = self.calls.begin(RepairCall { to, deadline, purpose });
+        let ask = self.calls.begin(RepairCall { to, began: self.now, deadline, purpose });
         out.push(RepairEffect::Ask { to, ask, deadline, request });
     }
 }

@@ -281,9 +281,9 @@ fn lanes<D: Disk>(engine: Engine<D>, inboxes: &Arc<Inboxes>) -> (LogLane<D>, Row
     (log, rows.resting(rest(Arc::clone(inboxes))), reads)
 }
 
-/// Creates the function that a flush calls between two chunks. It pauses for as long as writing the chunk
-/// took, so that other work gets half of the disk's time. The fuller the memtables are, the shorter the
-/// pause. If no other work was submitted, there is none.
+/// Creates the function that a flush calls between two chunks. While memory is plentiful, it pauses twice as long as
+/// writing the chunk took. Otherwise the pause is at most as long as that, and the shorter the fuller the memtables are. If no other
+/// work was submitted, there is none.
 fn rest(inboxes: Arc<Inboxes>) -> Rest {
     let mut since = Instant::now();
     let mut foreground_count = 0;
@@ -296,7 +296,8 @@ fn rest(inboxes: Arc<Inboxes>) -> Rest {
         // The duration of a flush's first chunk is unknown, so there is no pause after it.
         let took = if chunk.is_first { Duration::ZERO } else { since.elapsed() };
         let pressure = f32::from_bits(inboxes.pressure.load(Ordering::Relaxed));
-        inboxes.rows.is_stopped_within(took.mul_f32((1.0 - pressure).clamp(0.0, 1.0)));
+        let factor = if pressure > 0.0 { (1.0 - pressure).max(0.0) } else { 2.0 };
+        inboxes.rows.is_stopped_within(took.mul_f32(factor));
         since = Instant::now();
     })
 }

@@ -85,6 +85,7 @@ impl Node {
     /// Passes an input to repair, and adds the effects to the turn's queue.
     pub(super) fn notify_repair(&mut self, turn: &mut Turn<'_>, input: RepairInput) {
         let mut effects = Vec::new();
+        self.repairs.room.count_requests(turn.now.instant, self.routing.requests_count);
         self.repairs.room.handle(turn.now.instant, input, &mut effects);
         turn.work.extend(effects.into_iter().map(Work::Repair));
     }

@@ -67,6 +67,8 @@ pub(super) struct Routing {
     /// The pending write of the record of forgetting.
     pub(super) record_write: Option<PersistTicket>,
     pub(super) lists: PendingLists,
+    /// The requests of clients, and the questions to replicas that were asked for clients.
+    pub(super) requests_count: u64,
     queues: SpareQueues,
 }
 
@@ -136,6 +138,7 @@ impl Node {
     pub(super) fn ask_cell(&mut self, turn: &mut Turn<'_>, question: Question<Asker>) {
         let now = turn.now;
         let (cell, _) = self.cells.of(question.partition);
+        self.routing.requests_count += u64::from(question.principal.is_some());
         self.run_cell(turn, cell, |replica, effects| replica.ask(now, question, effects));
     }
 

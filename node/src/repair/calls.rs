@@ -20,6 +20,7 @@ pub(super) struct RepairCalls {
 #[derive(Debug)]
 pub(super) struct RepairCall {
     pub(super) to: NodeId,
+    pub(super) began: Instant,
     pub(super) deadline: Instant,
     pub(super) purpose: CallPurpose,
 }

@@ -128,8 +128,8 @@ impl Descent {
         descent
     }
 
-    /// Returns the next step, or `None` while answers are missing.
-    pub(super) fn next(&mut self) -> Option<DescentStep> {
+    /// Returns the next step, or `None` while answers are missing. A page has at most `rows_max` rows.
+    pub(super) fn next(&mut self, rows_max: u32) -> Option<DescentStep> {
         let partition = self.partition;
         match &mut self.stage {
             DescentStage::Nodes { level, nodes, pair } => {
@@ -152,7 +152,7 @@ impl Descent {
                 })
             }
             DescentStage::Objects { objects, .. } => objects.next(),
-            DescentStage::Stream(stream) => stream.next(),
+            DescentStage::Stream(stream) => stream.next(rows_max),
             DescentStage::Over { .. } => None,
         }
     }

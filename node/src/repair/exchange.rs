@@ -17,6 +17,7 @@ use super::descent::{AnswerPair, Descent, DescentQuestion, DescentStep, Exchange
 use super::objects::Merging;
 use super::rate_limit::Moved;
 use super::stream::StreamPosition;
+use super::yielding::Stride;
 use crate::rules::Rule;
 use crate::storage::RowKey;
 
@@ -109,6 +110,7 @@ pub(super) struct PartitionStates {
     /// Partitions that are being compared with another peer. They wait, so that the same rows are not copied
     /// twice.
     pub(super) busy: BTreeSet<Partition>,
+    pub(super) stride: Stride,
     pub(super) horizon: Day,
     /// Partitions that are behind the horizon.
     pub(super) behind: BTreeSet<Partition>,
@@ -133,7 +135,7 @@ impl Exchange {
 
     /// Returns the next step, or `None` while answers are missing.
     pub(super) fn next(&mut self, states: &PartitionStates) -> Option<ExchangeAction> {
-        while self.descents.len() < DESCENTS_MAX
+        while self.descents.len() < states.stride.descents_max
             && let Some(at) = self.differing.iter().position(|partition| !states.busy.contains(partition))
             && let Some(partition) = self.differing.remove(at)
         {
@@ -148,7 +150,7 @@ impl Exchange {
         }
 
         for (partition, descent) in &mut self.descents {
-            match descent.next() {
+            match descent.next(states.stride.rows_max) {
                 Some(DescentStep::Ask { side, question, request }) => {
                     return Some(ExchangeAction::Ask { side, tag: Tag::Descent(*partition, question), request });
                 }
@@ -304,8 +306,5 @@ const fn lacks_most(one: &Root, other: &Root) -> bool {
 
 /// A partition with fewer rows is sent object by object, however much of it the peer lacks.
 const FILLED_MIN: u64 = 64;
-/// Descents at a time. Guess: enough that their round trips overlap, and few enough for the memory that their
-/// trees and lists take.
-const DESCENTS_MAX: usize = 8;
 /// Approximate size on the wire.
 const ROOT_BYTES: u64 = 12;

@@ -71,7 +71,7 @@ impl RowStream {
         Some((*self.keyspaces.first()?, self.after.clone()))
     }
 
-    pub(super) fn next(&mut self) -> Option<DescentStep> {
+    pub(super) fn next(&mut self, rows_max: u32) -> Option<DescentStep> {
         let keyspace = *self.keyspaces.first()?;
         match std::mem::replace(&mut self.state, StreamState::Asked) {
             StreamState::Idle => {
@@ -82,7 +82,7 @@ impl RowStream {
                     prefix: Bytes::new(),
                     after: self.after.clone(),
                     reverse: false,
-                    rows_max: ROWS_MAX,
+                    rows_max,
                     bytes_max: BYTES_MAX,
                 };
                 let request = Box::new(PeerRequest::Replica(ReplicaRequest::Scan(scan)));
@@ -153,6 +153,5 @@ impl RowStream {
     }
 }
 
-/// Most rows and bytes in a page. It is written in one transaction, and fits easily into a frame.
-const ROWS_MAX: u32 = 4_096;
+/// Most bytes in a page. It is written in one transaction, and fits easily into a frame.
 const BYTES_MAX: u32 = 1 << 20;
