@@ -1,13 +1,14 @@
-//! `compare-load`: puts and gets on etcd and Redis in a closed loop, as `shoal bench` does them on Shoal.
+//! `compare-load`: puts and gets on etcd, Redis and PostgreSQL in a closed loop, as `shoal bench` does them on Shoal.
 //!
 //! Shape: every key is written once, which is not measured. Then there is a phase for each operation.
-//! Each client sends its next request when the last one was answered. Each phase prints a line of JSON with the
-//! fields of `shoal bench`.
-//! Units: latencies in us. CPU time (us) and bytes written to disks are sums of the given processes, per
-//! operation.
+//! Each client is a task, and sends its next request when the last one was answered. Each phase prints a line of
+//! JSON with the fields of `shoal bench`.
+//! Units: latencies in us. CPU time (us) and bytes written to disks are sums of the given processes and their
+//! children, per operation.
 //! Invariant: a request without success counts as an error, not as an operation.
 
 mod etcd;
+mod postgres;
 mod redis;
 mod usage;
 
@@ -25,12 +26,12 @@ use usage::Usage;
 /// An error outside of the loops, which ends the program.
 type Outcome<T> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-/// Measures puts and gets on etcd or Redis.
+/// Measures puts and gets on etcd, Redis or PostgreSQL.
 #[derive(Clone, Debug, Parser)]
 struct Options {
     #[arg(long, value_enum)]
     system: System,
-    /// Client addresses of the members, such as 127.0.0.1:2379. For Redis, only that of the primary.
+    /// Client addresses of the members, such as 127.0.0.1:2379. For Redis and PostgreSQL, only that of the primary.
     #[arg(long = "endpoint", required = true)]
     endpoints: Vec<String>,
     /// Process ids of the members.
@@ -66,6 +67,8 @@ enum System {
     Etcd,
     /// Each client has its own connection, and waits for a replica after each put.
     Redis,
+    /// Each client has its own connection; the server waits for a standby after each put.
+    Postgres,
 }
 
 /// A client's connection.
@@ -73,6 +76,7 @@ enum System {
 enum Connection {
     Etcd(etcd::Member),
     Redis(redis::Primary),
+    Postgres(postgres::Backend),
 }
 
 /// The operations.
@@ -84,6 +88,8 @@ enum Kind {
     Replace,
     /// A put by revision to any key, repeated until it succeeds. This is how a client of etcd adds to a number.
     Add,
+    /// A read of any key, and then the same as `add`.
+    Update,
 }
 
 /// One client of a phase.
@@ -115,6 +121,7 @@ async fn run(options: Options) -> Outcome<()> {
                 None => Connection::Etcd(etcd::Member::connect(endpoint).await?),
             },
             System::Redis => Connection::Redis(redis::Primary::connect(endpoint).await?),
+            System::Postgres => Connection::Postgres(postgres::Backend::connect(endpoint).await?),
         });
     }
     if !options.filled {
@@ -157,7 +164,8 @@ async fn phase(kind: Kind, connections: &[Connection], options: &Options) -> Out
     let start = Instant::now();
     let end = start + Duration::from_secs_f64(options.seconds);
     for client in 0..options.clients {
-        let client = Client { number: client, connection: connections[client as usize].clone(), revisions: revisions.clone() };
+        let client =
+            Client { number: client, connection: connections[client as usize].clone(), revisions: revisions.clone() };
         let options = options.clone();
         clients.spawn_local(async move { closed_loop(kind, client, &options, end).await });
     }
@@ -196,8 +204,10 @@ async fn closed_loop(kind: Kind, client: Client, options: &Options, end: Instant
     let mut done = Done { latencies: Vec::new(), errors: 0 };
     while Instant::now() < end {
         let n = match kind {
-            Kind::Replace => (dice.next_u32() % (options.keys / options.clients).max(1) * options.clients + client) % options.keys,
-            Kind::Put | Kind::Get | Kind::Add => dice.next_u32() % options.keys,
+            Kind::Replace => {
+                (dice.next_u32() % (options.keys / options.clients).max(1) * options.clients + client) % options.keys
+            }
+            Kind::Put | Kind::Get | Kind::Add | Kind::Update => dice.next_u32() % options.keys,
         };
         let key = key(n);
         let start = Instant::now();
@@ -209,6 +219,7 @@ async fn closed_loop(kind: Kind, client: Client, options: &Options, end: Instant
                 connection.put(key, value.clone()).await
             }
             Kind::Replace | Kind::Add => connection.replace(&key, &mut revisions[n as usize], &value).await,
+            Kind::Update => connection.update(&key, &value).await,
             Kind::Get => connection.get(key).await.map(drop),
         };
         match answer {
@@ -224,12 +235,13 @@ impl Connection {
         match self {
             Self::Etcd(member) => member.put(key, value).await,
             Self::Redis(primary) => primary.put(key, value).await,
+            Self::Postgres(backend) => backend.put(key, value).await,
         }
     }
 
     /// Writes a value by revision, again and again until no other write has come in between.
     async fn replace(&mut self, key: &[u8], revision: &mut i64, value: &[u8]) -> Outcome<()> {
-        let Self::Etcd(member) = self else { return Err("Redis has no revisions".into()) };
+        let Self::Etcd(member) = self else { return Err(NO_REVISIONS.into()) };
         let mut is_written = false;
         while !is_written {
             (is_written, *revision) = member.replace(key.to_vec(), *revision, value.to_vec()).await?;
@@ -237,10 +249,18 @@ impl Connection {
         Ok(())
     }
 
+    /// Reads a key, and writes it by the revision that was read. A refused write returns the new revision.
+    async fn update(&mut self, key: &[u8], value: &[u8]) -> Outcome<()> {
+        let Self::Etcd(member) = self else { return Err(NO_REVISIONS.into()) };
+        let mut revision = member.revision(key.to_vec()).await?;
+        self.replace(key, &mut revision, value).await
+    }
+
     async fn get(&mut self, key: Vec<u8>) -> Outcome<Vec<u8>> {
         match self {
             Self::Etcd(member) => member.value(key).await,
             Self::Redis(primary) => primary.get(key).await,
+            Self::Postgres(backend) => backend.get(key).await,
         }
     }
 }
@@ -252,6 +272,7 @@ impl Kind {
             Self::Get => "get",
             Self::Replace => "replace",
             Self::Add => "add",
+            Self::Update => "update",
         }
     }
 }
@@ -264,3 +285,4 @@ fn key(n: u32) -> Vec<u8> {
 const LATENCY_MICROS_MAX: u64 = 60_000_000;
 /// Number of concurrent requests while the keys are first written.
 const LANES: u32 = 64;
+const NO_REVISIONS: &str = "only etcd has revisions";

@@ -1,4 +1,7 @@
 //! The resources that processes have used, from the same files in /proc as `shoal bench` reads.
+//!
+//! A server counts with its children: PostgreSQL has a process for each connection, and Redis forks to rewrite its
+//! file. Linux adds the counts of a child that has ended to those of its parent.
 
 use std::fs;
 
@@ -17,10 +20,15 @@ pub struct Usage {
 impl Usage {
     pub fn now(servers: &[u32]) -> Outcome<Self> {
         let mut usage = Self { client_ns: cpu_ns("self")?, servers_ns: 0, written: 0 };
-        for pid in servers {
-            usage.servers_ns += cpu_ns(&pid.to_string())?;
-            let counters = fs::read_to_string(format!("/proc/{pid}/io"))?;
-            usage.written += number(counters.lines().find_map(|line| line.strip_prefix("write_bytes:")))?;
+        for pid in servers.iter().map(u32::to_string) {
+            usage.servers_ns += cpu_ns(&pid)? + ended_children_ns(&pid)?;
+            usage.written += written(&pid)?;
+
+            // A child may end at any moment.
+            for child in fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?.split_ascii_whitespace() {
+                usage.servers_ns += cpu_ns(child).unwrap_or(0);
+                usage.written += written(child).unwrap_or(0);
+            }
         }
         Ok(usage)
     }
@@ -28,8 +36,8 @@ impl Usage {
     pub const fn since(self, earlier: Self) -> Self {
         Self {
             client_ns: self.client_ns - earlier.client_ns,
-            servers_ns: self.servers_ns - earlier.servers_ns,
-            written: self.written - earlier.written,
+            servers_ns: self.servers_ns.saturating_sub(earlier.servers_ns),
+            written: self.written.saturating_sub(earlier.written),
         }
     }
 }
@@ -43,6 +51,21 @@ fn cpu_ns(process: &str) -> Outcome<u64> {
     Ok(sum)
 }
 
+/// Returns `cutime` plus `cstime`, which are the fields 16 and 17 in proc_pid_stat(5).
+fn ended_children_ns(process: &str) -> Outcome<u64> {
+    let stat = fs::read_to_string(format!("/proc/{process}/stat"))?;
+    let mut fields = stat.rsplit(')').next().unwrap_or_default().split_ascii_whitespace().skip(13);
+    Ok((number(fields.next())? + number(fields.next())?) * TICK_NS)
+}
+
+fn written(process: &str) -> Outcome<u64> {
+    let counters = fs::read_to_string(format!("/proc/{process}/io"))?;
+    number(counters.lines().find_map(|line| line.strip_prefix("write_bytes:")))
+}
+
 fn number(text: Option<&str>) -> Outcome<u64> {
     Ok(text.ok_or("no number where the system keeps one")?.trim().parse()?)
 }
+
+/// Linux reports times in /proc/PID/stat in hundredths of a second.
+const TICK_NS: u64 = 10_000_000;
