@@ -13,6 +13,7 @@ mod report;
 mod usage;
 
 use std::cell::Cell;
+use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -100,7 +101,7 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     for mix in &args.mixes {
         let mut keys = Vec::new();
         for client in &clients {
-            keys.push(Keys::open(client, *mix, &args).await?);
+            keys.push(Rc::new(Keys::open(client, *mix, &args).await?));
         }
         if !args.filled && !subjects.iter().any(|known: &Workload| known.mix.content() == mix.content()) {
             bar.set_message(format!("{}: writing the keys", mix.name()));
@@ -109,12 +110,14 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         subjects.push(Workload { mix: *mix, keys, measured: Measured::new() });
     }
 
-    let registers_count = Cell::new(u64::from(args.keys));
+    let registers_count = Rc::new(Cell::new(u64::from(args.keys)));
     for round in 0..args.rounds {
         for Workload { mix, keys, measured } in &mut subjects {
             let title = format!("round {} of {}, {}", round + 1, args.rounds, mix.name());
             let before = Usage::now(&nodes.pids, &nodes.clients).await?;
-            let time = Phase::new(*mix, &args, &registers_count, measured).run(keys, &bar, &title).await;
+            let phase = Phase::new(*mix, &args, &registers_count, std::mem::replace(measured, Measured::new()));
+            let time;
+            (*measured, time) = phase.run(keys, &bar, &title).await;
             measured.end_round(time, &Usage::now(&nodes.pids, &nodes.clients).await?.since(&before));
         }
     }
@@ -127,7 +130,7 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
 struct Workload {
     mix: Mix,
     /// The keys for each connection.
-    keys: Vec<Keys>,
+    keys: Vec<Rc<Keys>>,
     measured: Measured,
 }
 

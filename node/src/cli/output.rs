@@ -91,6 +91,17 @@ pub(super) fn note(remark: impl fmt::Display) {
     let _ = writeln!(io::stderr(), "{remark}");
 }
 
+/// Formats a number with a noun whose plural ends in `s`: `1 key`, `2 keys`.
+pub(super) fn plural(count: impl fmt::Display, noun: &str) -> String {
+    plural_as(count, noun, &format!("{noun}s"))
+}
+
+/// Formats a number with the words that agree with it: `1 key holds`, `2 keys hold`.
+pub(super) fn plural_as(count: impl fmt::Display, one: &str, several: &str) -> String {
+    let count = count.to_string();
+    format!("{count} {}", if count == "1" { one } else { several })
+}
+
 /// Shortens a text to at most `chars_max` characters on one line.
 pub(super) fn excerpt(text: &str, chars_max: usize) -> String {
     let line: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(chars_max).collect();
@@ -104,6 +115,11 @@ mod tests {
     #[test]
     fn control_characters_are_escaped() {
         assert_eq!(harmless("a\tb\n\u{1b}[2J\u{9b}1m\r\n"), "a\tb\n\\u{1b}[2J\\u{9b}1m\\r\n");
+    }
+
+    #[test]
+    fn only_one_is_singular() {
+        assert_eq!([0, 1, 2, 11].map(|count| plural(count, "key")), ["0 keys", "1 key", "2 keys", "11 keys"]);
     }
 
     #[test]

@@ -3,56 +3,64 @@
 //! Shape: without a rate, each client starts its next operation after the answer to the last. With a rate,
 //! operations are due at equal intervals, however slow earlier ones are. If no client was free, latency
 //! counts from the due time, so that waiting behind slow operations is measured (Tene, "How NOT to Measure
-//! Latency").
+//! Latency"). Each client is a task of its own, as in `bench/compare/load`.
 
 use std::cell::{Cell, RefCell};
 use std::pin::pin;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use futures_util::future::{join_all, select};
+use futures_util::future::select;
 use indicatif::ProgressBar;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use shoal_client::{Error, value};
 use shoal_protocol::object::{Element, Operation};
+use tokio::task::{JoinSet, LocalSet};
 use tokio::time::{interval, sleep_until};
 
 use super::Args;
 use super::keys::Keys;
 use super::measured::Measured;
 use super::mix::{BenchAction, Mix};
+use crate::cli::output::plural;
 
-pub(super) struct Phase<'a> {
+pub(super) struct Phase {
     mix: Mix,
-    args: &'a Args,
+    args: Args,
     /// Current number of registers; inserts add more.
-    registers_count: &'a Cell<u64>,
-    measured: RefCell<&'a mut Measured>,
+    registers_count: Rc<Cell<u64>>,
+    measured: RefCell<Measured>,
     start: Instant,
     /// Number of operations started.
     begun: Cell<u64>,
 }
 
-impl<'a> Phase<'a> {
-    pub(super) fn new(mix: Mix, args: &'a Args, registers_count: &'a Cell<u64>, measured: &'a mut Measured) -> Self {
+impl Phase {
+    pub(super) fn new(mix: Mix, args: &Args, registers_count: &Rc<Cell<u64>>, mut measured: Measured) -> Self {
         let start = measured.begin_round();
         let measured = RefCell::new(measured);
-        Self { mix, args, registers_count, measured, start, begun: Cell::new(0) }
+        Self { mix, args: args.clone(), registers_count: registers_count.clone(), measured, start, begun: Cell::new(0) }
     }
 
-    /// Runs the phase, with one element of `keys` per connection, and returns its duration.
-    pub(super) async fn run(&self, keys: &[Keys], bar: &ProgressBar, title: &str) -> Duration {
-        let clients = (0..self.args.clients).map(|client| self.client(client, &keys[client as usize % keys.len()]));
-        let clients = join_all(clients.collect::<Vec<_>>());
+    /// Runs the phase, with one element of `keys` per connection, and returns the measurements and its duration.
+    pub(super) async fn run(self, keys: &[Rc<Keys>], bar: &ProgressBar, title: &str) -> (Measured, Duration) {
+        let phase = Rc::new(self);
+        let (tasks, mut clients) = (LocalSet::new(), JoinSet::new());
+        for (number, keys) in (0..phase.args.clients).zip(keys.iter().cycle().cloned()) {
+            let phase = phase.clone();
+            clients.spawn_local_on(async move { phase.client(number, &keys).await }, &tasks);
+        }
+
         let report = async {
             let mut second = interval(Duration::from_secs(1));
             loop {
                 second.tick().await;
-                bar.set_message(format!("{title}: {}", self.last_second()));
+                bar.set_message(format!("{title}: {}", phase.last_second()));
             }
         };
-        select(clients, pin!(report)).await;
-        self.start.elapsed()
+        select(pin!(tasks.run_until(clients.join_all())), pin!(report)).await;
+        (phase.measured.replace(Measured::new()), phase.start.elapsed())
     }
 
     /// Summarises the last complete second.
@@ -61,7 +69,7 @@ impl<'a> Phase<'a> {
         let Some(second) = measured.timeline.iter().rev().nth(1) else { return "...".to_owned() };
         let count = second.latency.len();
         let p99 = second.latency.value_at_quantile(0.99);
-        format!("{count}/s, p99 {:.1} ms, {} errors", p99 as f64 / 1e3, second.errors)
+        format!("{count}/s, p99 {:.1} ms, {}", p99 as f64 / 1e3, plural(second.errors, "error"))
     }
 
     async fn client(&self, number: u32, keys: &Keys) {

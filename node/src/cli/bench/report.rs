@@ -8,14 +8,14 @@ use serde_json::{Map, Value as Json, json};
 use super::measured::{Measured, Second};
 use super::{Args, Workload};
 use crate::cli::failure::Failure;
-use crate::cli::output::{Output, note};
+use crate::cli::output::{Output, note, plural};
 
 pub(super) fn print(args: &Args, pids: &[u32], subjects: &[Workload], out: &mut Output) -> Result<(), Failure> {
     for Workload { mix, measured, .. } in subjects {
         let name = mix.name();
         let reached = per_second(measured);
         if let Some(error) = &measured.last_error {
-            note(format_args!("note: {name}: {} operations failed; last error: {error}", measured.errors));
+            note(format_args!("note: {name}: {} failed; last error: {error}", plural(measured.errors, "operation")));
         }
         if let Some(rate) = args.rate.filter(|rate| reached < 0.99 * f64::from(*rate)) {
             note(format_args!("note: {name}: {reached:.0} operations per second were answered instead of {rate}"));
@@ -26,9 +26,11 @@ pub(super) fn print(args: &Args, pids: &[u32], subjects: &[Workload], out: &mut 
         return subjects.iter().try_for_each(|subject| out.document(&document(args, pids, subject)));
     }
 
-    let Args { clients, connections, keys, value_bytes, rounds, .. } = args;
+    let (rounds, clients) = (plural(args.rounds, "round"), plural(args.clients, "client"));
+    let (connections, keys) = (plural(args.connections, "connection"), plural(args.keys, "key"));
     out.line(format_args!(
-        "{rounds} rounds, {clients} clients over {connections} connection(s) to each node, {keys} keys, {value_bytes} B values",
+        "{rounds}, {clients} over {connections} to each node, {keys}, {} B values",
+        args.value_bytes
     ))?;
     let head = [
         "OP",
