@@ -9,7 +9,7 @@ use serde_json::json;
 use super::connect::Connect;
 use super::data::{RowsArgs, complete};
 use super::failure::Failure;
-use super::output::{Output, note};
+use super::output::{Output, note, plural, plural_as};
 
 /// Delete all keys of a collection or keyspace, or those with a prefix. Prints their number and asks first.
 #[derive(Debug, clap::Args)]
@@ -49,19 +49,20 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
 fn confirm(count: u64) -> Result<(), Failure> {
     let mut answer = String::new();
     if std::io::stdin().is_terminal() {
-        note(format_args!("Delete {count} keys? [y/N]"));
+        note(format_args!("Delete {}? [y/N]", plural(count, "key")));
         std::io::stdin().read_line(&mut answer)?;
     }
     if matches!(answer.trim(), "y" | "Y" | "yes") {
         return Ok(());
     }
-    Err(Failure::usage(format!("{count} keys match; none was deleted")).hint("--yes deletes them without a question"))
+    let matches = plural_as(count, "key matches", "keys match");
+    Err(Failure::usage(format!("{matches}; nothing was deleted")).hint("--yes deletes them without a question"))
 }
 
 fn report(member: &str, count: u64, out: &mut Output) -> Result<(), Failure> {
     if out.is_json() {
         out.document(&json!({ member: count }))
     } else {
-        out.line(format_args!("{} {count} keys", member.replace('_', " ")))
+        out.line(format_args!("{} {}", member.replace('_', " "), plural(count, "key")))
     }
 }

@@ -15,7 +15,7 @@ use shoal_protocol::member::Liveness;
 
 use super::connect::Connect;
 use super::failure::{Failure, NOT_FOUND, NOT_SERVING};
-use super::output::Output;
+use super::output::{Output, plural, plural_as};
 use super::progress;
 use super::transfer::{line, remark};
 use crate::documents::{self, Transfer};
@@ -256,9 +256,9 @@ fn plan(layouts: &Layouts, out: &mut Output) -> Result<(), Failure> {
     out.line("")?;
     for moves in &layouts.moves {
         let class = moves.class;
-        let partitions = moves.partitions;
+        let copies = plural_as(moves.partitions, "partition copy moves", "partition copies move");
         let bytes = moves.bytes.map_or_else(String::new, |bytes| format!(", {}", HumanBytes(bytes)));
-        out.line(format_args!("{class}: {partitions} partition copies move{bytes}"))?;
+        out.line(format_args!("{class}: {copies}{bytes}"))?;
     }
     Ok(())
 }
@@ -271,9 +271,9 @@ fn unusable(layouts: &Layouts, out: &mut Output) -> Result<(), Failure> {
             out.line("")?;
         }
         let name = name(layouts, node.node);
-        let unusable = node.unusable;
+        let more = plural(node.unusable, "more partition");
         out.line(format_args!(
-            "unusable  {name} could hold {unusable} more partitions, but other nodes or zones have no room for their other copies"
+            "unusable  {name} could hold {more}, but other nodes or zones have no room for the other copies"
         ))?;
     }
     Ok(())

@@ -20,7 +20,7 @@ use shoal_protocol::object::{Content, DecodeError, Live, Object, Writer};
 
 use super::connect::{Connect, address};
 use super::failure::Failure;
-use super::output::{Output, excerpt};
+use super::output::{Output, excerpt, plural};
 use super::progress::span;
 use crate::documents::{ExplainedKey, Gone, Range, content, date, role};
 use crate::host::clock::wall_time;
@@ -60,7 +60,7 @@ impl ExplainedKey<'_> {
             out.table(&self.content_table(&live))?;
         }
         if live.len() < live_count {
-            out.line(format_args!("... and {} more pieces", live_count - live.len()))?;
+            out.line(format_args!("... and {}", plural(live_count - live.len(), "more piece")))?;
         }
 
         if !self.gone.is_empty() || !self.hints.is_empty() || !self.owed.is_empty() {

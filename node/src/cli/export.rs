@@ -16,7 +16,7 @@ use shoal_protocol::address::{KeyspaceName, encode_part};
 use super::connect::Connect;
 use super::failure::{Failure, INCOMPLETE};
 use super::keyspace::name;
-use super::output::{Output, note};
+use super::output::{Output, note, plural, plural_as};
 use super::progress;
 use crate::documents::is_weak;
 use crate::host::{private_files, record};
@@ -75,13 +75,14 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         out.document(&json!({ "records": state.records, "bytes": state.bytes, "complete": is_complete }))?;
     }
     out.flush()?;
-    note(format_args!("exported {} records of {}", state.records, args.keyspace));
+    note(format_args!("exported {} of {}", plural(state.records, "record"), args.keyspace));
 
     if is_weak {
         note("note: --r is lower than the keyspace requires; the newest records may be missing");
     }
     if state.conflicts > 0 {
-        note(format_args!("note: {} keys hold values of several types; each type has its own line", state.conflicts));
+        let hold = plural_as(state.conflicts, "key holds", "keys hold");
+        note(format_args!("note: {hold} values of several types; each type has its own line"));
     }
 
     if state.complete {
@@ -135,7 +136,7 @@ async fn copy(
         page.left_out.iter().for_each(|(collection, key)| note_left_out(collection, key));
         state.complete &= page.complete;
         bar.set_position(state.bytes);
-        bar.set_message(format!("{} records", state.records));
+        bar.set_message(plural(state.records, "record"));
         let Some(cursor) = page.cursor else { break };
         state.cursor = cursor.to_string();
         target.page(&state)?;
@@ -193,7 +194,7 @@ impl FileSink {
         let length = file.metadata().map_err(fail)?.len();
         let state = state.filter(|state| state.bytes <= length).unwrap_or_else(|| ExportState::of(keyspace));
         if state.records > 0 {
-            note(format_args!("note: continuing after {} records", state.records));
+            note(format_args!("note: continuing after {}", plural(state.records, "record")));
         }
         file.set_len(state.bytes).map_err(fail)?;
         file.seek(SeekFrom::End(0)).map_err(fail)?;

@@ -10,7 +10,7 @@ use shoal_protocol::healing::{Amount, Compared, Owed, RepairCause, RepairReport,
 
 use super::connect::Connect;
 use super::failure::Failure;
-use super::output::Output;
+use super::output::{Output, plural, plural_as};
 use super::progress::span;
 use super::transfer::line;
 use crate::documents::{self, Names, Transfer};
@@ -73,9 +73,8 @@ fn nothing_owed(views: &[RepairView]) -> String {
         (0, []) => "Nothing is owed: no hints, no missed writes.".to_owned(),
         (0, silent) => format!("It is unknown whether writes are owed: no answer from {}.", silent.join(", ")),
         (writes, _) => {
-            format!(
-                "It is unknown whether writes are owed: {writes} writes wait for a replica. Try again in a few seconds."
-            )
+            let wait = plural_as(writes, "write waits", "writes wait");
+            format!("It is unknown whether writes are owed: {wait} for a replica. Try again in a few seconds.")
         }
     }
 }
@@ -108,8 +107,7 @@ fn owed_table(views: &[RepairView], names: &Names) -> Vec<Vec<String>> {
         let oldest = if hints.keys > 0 { span(*hints_oldest_s) } else { "-".to_owned() };
         let missed = match partitions.len() {
             0 => "-".to_owned(),
-            1 => "in 1 partition".to_owned(),
-            many => format!("in {many} partitions"),
+            count => format!("in {}", plural(count, "partition")),
         };
         vec![names.name(*target), by.to_owned(), missed, counted(*hints), oldest]
     };

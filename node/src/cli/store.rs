@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use shoal_protocol::object::DigestKey;
 
 use super::failure::{DAMAGED, Failure};
-use super::output::Output;
+use super::output::{Output, plural, plural_as};
 use super::progress;
 use crate::host::StartError;
 use crate::host::stopped::{
@@ -99,12 +99,16 @@ fn print(identity: &IdentityReport, inspection: &Inspection, out: &mut Output) -
     out.line(format_args!("store        {}", identity.place))?;
     out.line(format_args!("incarnation  {}", identity.leases.incarnation))?;
     out.line(format_args!("hints        {}", inspection.hints_count))?;
-    out.line(format_args!("rows         {} in {} partitions", inspection.rows_count, inspection.partitions_count))?;
-    out.line(format_args!("digests      {} buckets", inspection.buckets_count))?;
-    let records = inspection.log_records_count;
+    out.line(format_args!(
+        "rows         {} in {}",
+        inspection.rows_count,
+        plural(inspection.partitions_count, "partition")
+    ))?;
+    out.line(format_args!("digests      {}", plural(inspection.buckets_count, "bucket")))?;
+    let records = plural(inspection.log_records_count, "record");
     let after = inspection.at.replay_from.0;
     let mode = log_mode(inspection.log_mode);
-    out.line(format_args!("log          {records} records after lsn {after}, written {mode}"))?;
+    out.line(format_args!("log          {records} after lsn {after}, written {mode}"))?;
     let mut files = vec![vec!["FILE".to_owned(), "BYTES".to_owned(), "STATE".to_owned(), "LSNS".to_owned()]];
     for (name, bytes) in &inspection.files {
         let segment = inspection.segments.iter().find(|segment| segment.name == *name);
@@ -219,9 +223,14 @@ fn print_verdict(
     out.line(format_args!("rows     {} ({} bytes), {damaged} damaged", rows.rows, rows.rows_bytes))?;
     let wrong = rows.digests_wrong.len() + rows.counts_wrong.len();
     let compared = if is_compared { "" } else { "; not compared with the rows, because the digest key is missing" };
-    out.line(format_args!("digests  {} partitions, {wrong} wrong{compared}", rows.partitions))?;
+    out.line(format_args!("digests  {}, {wrong} wrong{compared}", plural(rows.partitions, "partition")))?;
     let feed_wrong = rows.feed_damaged + rows.feed_missing;
-    out.line(format_args!("feed     {} entries, {feed_wrong} damaged or missing", rows.feed_entries))?;
+    let entries = plural_as(rows.feed_entries, "entry", "entries");
+    out.line(format_args!("feed     {entries}, {feed_wrong} damaged or missing"))?;
     let log_wrong = found.log_damage.len() as u64 + found.log_records_wrong;
-    out.line(format_args!("log      {} records, {log_wrong} places damaged", found.log_records_count))
+    out.line(format_args!(
+        "log      {}, {} damaged",
+        plural(found.log_records_count, "record"),
+        plural(log_wrong, "place")
+    ))
 }

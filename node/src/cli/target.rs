@@ -8,7 +8,7 @@ use shoal_protocol::object::{Conflict, ContentType, Operation, TypeTag, Value, V
 
 use super::connect::{Connect, address};
 use super::failure::{Failure, to_write};
-use super::output::{Output, note};
+use super::output::{Output, note, plural};
 use super::value::plain_view;
 use crate::documents::Versioning;
 use crate::host::record::{self, Name, Typed};
@@ -169,10 +169,10 @@ pub(super) fn print_written(address: &Address, written: &Written, out: &mut Outp
         note("note: at_least_once: written without a session, so an earlier attempt may have counted, too");
     }
     if written.fallbacks > 0 {
-        let acks = written.acks;
+        let acks = plural(written.acks, "ack");
         let fallbacks = written.fallbacks;
         note(format_args!(
-            "note: {fallbacks} of {acks} acks came from fallback nodes; reads may miss the write until those deliver it to the replicas"
+            "note: {fallbacks} of {acks} came from fallback nodes; reads may miss the write until those deliver it to the replicas"
         ));
     }
     if !out.is_json() {
@@ -190,7 +190,7 @@ fn print_value(value: &Value, out: &mut Output) -> Result<(), Failure> {
     if !is_line && out.is_terminal() {
         let bytes = value.bytes.len();
         let kind = &value.content_type;
-        return Err(Failure::usage(format!("refusing to print {bytes} bytes of {kind} on a terminal"))
+        return Err(Failure::usage(format!("refusing to print {} of {kind} on a terminal", plural(bytes, "byte")))
             .hint("redirect standard output, or use --json"));
     }
     if out.is_terminal() {

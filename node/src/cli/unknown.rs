@@ -17,7 +17,7 @@ use shoal_protocol::time::Day;
 
 use super::connect::Connect;
 use super::failure::{CONFIG, Failure};
-use super::output::{Output, note};
+use super::output::{Output, note, plural};
 use super::session_file::{short, state_dir};
 use crate::host::clock::wall_time;
 use crate::host::private_files;
@@ -93,7 +93,7 @@ pub(super) async fn repeat(connect: &Connect, out: &mut Output) -> Result<(), Fa
     if out.is_json() {
         out.document(&json!({ "confirmed": confirmed, "unknown": left }))?;
     } else {
-        note(format_args!("{confirmed} writes confirmed, {left} still unknown"));
+        note(format_args!("{} confirmed, {left} still unknown", plural(confirmed, "write")));
     }
     failure.map_or(Ok(()), |failure| Err(failure.hint("run `shoal repeat` again later")))
 }

@@ -17,7 +17,7 @@ use crate::cli::connect::Connect;
 use crate::cli::export::note_left_out;
 use crate::cli::failure::{BACKUP, Failure, INCOMPLETE};
 use crate::cli::keyspace::name;
-use crate::cli::output::{Output, note};
+use crate::cli::output::{Output, note, plural, plural_as};
 use crate::cli::progress;
 use crate::documents::is_weak;
 use crate::host::clock::wall_time;
@@ -71,15 +71,15 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     }
     let conflicts: u64 = manifest.keyspaces().iter().map(|saved| saved.total().conflicts).sum();
     if conflicts > 0 {
-        note(format_args!(
-            "note: {conflicts} keys hold values of several types; a restore can write only one type per key"
-        ));
+        let hold = plural_as(conflicts, "key holds", "keys hold");
+        note(format_args!("note: {hold} values of several types; a restore can write only one type per key"));
     }
     print(&manifest, out)?;
     match manifest.keyspaces().iter().map(|saved| saved.total().left_out).sum() {
         0_u64 => Ok(()),
         count => {
-            Err(Failure::new(INCOMPLETE, format!("the backup lacks {count} objects that are too long to be read"))
+            let objects = plural_as(count, "object that is", "objects that are");
+            Err(Failure::new(INCOMPLETE, format!("the backup lacks {objects} too long to be read"))
                 .hint("all other keys can be restored from it"))
         }
     }
@@ -114,7 +114,7 @@ impl Args {
             return Err(failure.hint("choose another directory, or omit --keyspace to continue this backup"));
         }
         let records: u64 = manifest.keyspaces().iter().map(|saved| saved.total().records).sum();
-        note(format_args!("note: continuing after {records} records"));
+        note(format_args!("note: continuing after {}", plural(records, "record")));
         Ok(manifest)
     }
 

@@ -21,7 +21,7 @@ use crate::cli::connect::Connect;
 use crate::cli::failure::{BACKUP, CONFIG, Failure, IMPORT, INCOMPLETE, NOT_EMPTY};
 use crate::cli::import::{Import, LineCounts};
 use crate::cli::keyspace::name;
-use crate::cli::output::{Output, note};
+use crate::cli::output::{Output, note, plural, plural_as};
 use crate::cli::progress;
 use crate::cli::session_file::state_dir;
 use crate::host::private_files;
@@ -108,7 +108,7 @@ pub(in crate::cli) async fn run(args: Args, connect: &Connect, out: &mut Output)
         if out.is_json() {
             out.document(&json!({ "keyspace": saved.name, "into": into, "records": imported, "failed": failed }))?;
         } else {
-            note(format_args!("restored {imported} records of {} into {into}", saved.name));
+            note(format_args!("restored {} of {} into {into}", plural(imported, "record"), saved.name));
         }
         all = all.and(tally);
     }
@@ -123,7 +123,7 @@ pub(in crate::cli) async fn run(args: Args, connect: &Connect, out: &mut Output)
     if failed == 0 {
         Ok(())
     } else {
-        Err(Failure::new(IMPORT, format!("{failed} of {lines} records were not restored")))
+        Err(Failure::new(IMPORT, format!("{failed} of {} could not be restored", plural(lines, "record"))))
     }
 }
 
@@ -283,7 +283,8 @@ fn print(targets: &[RestoreTarget<'_>], out: &mut Output) -> Result<(), Failure>
 
     let head = ["KEYSPACE", "RECORDS", "INTO", "STATE"].map(str::to_owned).to_vec();
     let rows = targets.iter().map(|RestoreTarget { saved, into, there, differing }| {
-        let differing = differing.map_or_else(String::new, |count| format!(", {count} records differ"));
+        let differing = differing
+            .map_or_else(String::new, |count| format!(", {}", plural_as(count, "record differs", "records differ")));
         let state = format!("{}{differing}", word(*there));
         vec![saved.name.to_string(), saved.total().records.to_string(), into.to_string(), state]
     });

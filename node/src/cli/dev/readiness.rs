@@ -10,6 +10,7 @@ use shoal_protocol::object::Conflict;
 use tokio::time::{Instant, sleep};
 
 use super::super::failure::{Failure, NOT_SERVING};
+use super::super::output::plural;
 use super::POLL_EVERY;
 
 /// Waits until every node serves and reaches all others, then creates the missing keyspaces.
@@ -64,7 +65,8 @@ async fn missing(url: &str, token: &str, nodes_count: usize) -> Result<Option<St
     let client = Client::builder().deadline(ASK_WITHIN).access_token(token).connect(url).await?;
     let status = client.status().await?;
     let alive_count = status.members.iter().filter(|member| member.is_reachable()).count();
-    let alone = || (alive_count < nodes_count).then(|| format!("it reaches {alive_count} of {nodes_count} nodes"));
+    let alone =
+        || (alive_count < nodes_count).then(|| format!("it reaches {alive_count} of {}", plural(nodes_count, "node")));
     Ok(status.serving.err().or_else(alone))
 }
 

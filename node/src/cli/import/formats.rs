@@ -14,6 +14,7 @@ use super::columns::{Columns, ObjectMembers, RowCell, listed};
 use super::decoding::{invalid, pieces};
 use super::lines::{LINE_BYTES_MAX, Lines};
 use super::quotes::CheckedQuotes;
+use crate::cli::output::plural;
 use crate::host::json::compact;
 use crate::host::record::{JsonRecord, reason_of};
 
@@ -186,9 +187,9 @@ fn table(
     Ok(move || {
         let record = |cells: Vec<String>| {
             if cells.len() != names.len() {
-                let (found, wanted) = (cells.len(), names.len());
+                let (found, wanted) = (plural(cells.len(), "column"), names.len());
                 return Err(format!(
-                    "{found} columns, but the header has {wanted}; put quotes around a cell that contains the separator"
+                    "{found}, but the header has {wanted}; put quotes around a cell that contains the separator"
                 ));
             }
             let cells = names.iter().zip(&cells).map(|(name, cell)| (name.as_str(), RowCell::Text(cell)));

@@ -57,7 +57,7 @@ fn a_backup_made_during_writes_can_be_restored_into_a_cluster_of_one() {
     let over = ["restore", backup, "--keyspace", "short", "--into", "copy"];
     other.run(&over).fails("not_empty", 5);
     let plan = other.run(&[&over[..], &["--as-new", "--dry-run"]].concat()).ok();
-    assert!(plan.contains("in use, 1 records differ"), "{plan}");
+    assert!(plan.contains("in use, 1 record differs"), "{plan}");
     other.run(&[&over[..], &["--as-new"]].concat()).ok();
     assert_eq!(other.run(&["get", "copy/for-ever"]).ok(), "1\n");
     assert_eq!(other.run(&["get", "copy/later"]).ok(), "4\n");
