@@ -17,7 +17,9 @@ mod lines;
 mod plan;
 mod preview;
 mod quotes;
+mod survey;
 
+use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -34,7 +36,7 @@ use shoal_protocol::address::KeyspaceName;
 use super::connect::Connect;
 use super::failure::{CONFIG, Failure, IMPORT};
 use super::keyspace::name;
-use super::output::{Output, note};
+use super::output::{Output, note, plural};
 use super::progress;
 use apply::{Applier, LineOutcome, ValidLine};
 use columns::Columns;
@@ -43,6 +45,7 @@ use input::Input;
 use ledger::{ImportProgress, Ledger};
 use lines::Lines;
 use plan::Counters;
+use survey::InputSurvey;
 
 /// Write the rows of a CSV, TSV, JSON or NDJSON file into a keyspace.
 ///
@@ -102,10 +105,15 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     import.collection = args.collection.clone().map(Bytes::from);
     import.is_strict = args.strict;
     if let Some(LineCounts { lines, failed, .. }) = import.resumed() {
-        note(format_args!("note: continuing after {0} {lines}; {failed} {0}s failed so far", input.form.unit));
+        let unit = input.form.unit;
+        note(format_args!("note: continuing after {unit} {lines}; {} failed so far", plural(failed, unit)));
     }
+    import.survey = Some(RefCell::new(InputSurvey::new(&args.columns, input.form, import.resumed().is_none())));
     let tally = import.run(input.lines).await?;
     import.finish()?;
+    if let Some(survey) = &import.survey {
+        survey.borrow().notes().iter().for_each(note);
+    }
     report(&args, &tally, out)
 }
 
@@ -135,9 +143,13 @@ fn report(args: &Args, tally: &LineCounts, out: &mut Output) -> Result<(), Failu
     if out.is_json() {
         out.document(&json!({ "lines": lines, "imported": imported, "failed": failed }))?;
     } else {
-        note(format_args!("imported {imported} records into {}", args.keyspace));
+        note(format_args!("imported {} into {}", plural(imported, "record"), args.keyspace));
     }
-    if failed == 0 { Ok(()) } else { Err(Failure::new(IMPORT, format!("{failed} of {lines} lines were not imported"))) }
+    if failed == 0 {
+        Ok(())
+    } else {
+        Err(Failure::new(IMPORT, format!("{failed} of {} could not be imported", plural(lines, "line"))))
+    }
 }
 
 /// An import into one keyspace.
@@ -151,6 +163,8 @@ pub(super) struct Import<'a> {
     collection: Option<Bytes>,
     is_strict: bool,
     form: LineForm,
+    /// A restore has none.
+    survey: Option<RefCell<InputSurvey>>,
 }
 
 impl<'a> Import<'a> {
@@ -170,6 +184,7 @@ impl<'a> Import<'a> {
             collection: None,
             is_strict: false,
             form: LineForm::RECORDS,
+            survey: None,
         })
     }
 
@@ -260,6 +275,9 @@ impl<'a> Import<'a> {
                     if !chunk.keys.insert(key) {
                         lines.put_back();
                         break;
+                    }
+                    if let Some(survey) = &self.survey {
+                        survey.borrow_mut().add(line.number, &record);
                     }
                     chunk.lines.push(ValidLine { number: line.number, hash, record });
                 }

@@ -71,7 +71,7 @@ fn content_counts_once_even_if_imported_as_a_file_and_as_a_stream() {
     let a = || dev.run(&["counter", "get", "app/n/a"]).ok();
     for _ in 0..2 {
         let done = dev.place.run_with(&["import", "app"], text.as_bytes());
-        assert!(done.err.contains("imported 1 records"), "{done:?}");
+        assert!(done.err.contains("imported 1 record into"), "{done:?}");
         done.ok();
         assert_eq!(a(), "7\n");
     }
@@ -161,7 +161,7 @@ fn invalid_lines_are_reported_by_number_and_valid_ones_are_imported() {
     assert!(said("line 3: ", "error[config]"), "{}", done.err);
     assert!(said("line 4: ", "error[wrong_type]"), "{}", done.err);
     assert!(said("line 5: ", "513 bytes"), "{}", done.err);
-    assert!(done.err.contains("4 of 6 lines were not imported"), "{}", done.err);
+    assert!(done.err.contains("4 of 6 lines could not be imported"), "{}", done.err);
     assert_eq!(dev.run(&["scan", "app/c"]).ok(), "good\t1\ngood too\t1\ntaken\t1\n".replace("good too", "good%20too"));
 
     let strict = dev.run(&["import", "cache", &file, "--strict"]);
