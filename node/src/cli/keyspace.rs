@@ -42,11 +42,11 @@ pub(super) struct CreateArgs {
     /// Name: 1 to 64 of a-z 0-9 _ -
     #[arg(value_parser = name)]
     name: KeyspaceName,
-    /// How concurrent writes to a register are resolved: keep all values as siblings, keep the last one, or let a majority
-    /// decide on each write and refuse those whose condition does not hold.
+    /// How concurrent writes to a register are resolved: keep all values as siblings, keep the last one, or be consistent:
+    /// a majority decides on each write, and refuses those whose condition does not hold.
     #[arg(long, value_enum, required_unless_present = "consistent")]
     conflict: Option<ConflictArg>,
-    /// Create a consistent keyspace, for unique names, locks and stock. The same as `--conflict refuse`.
+    /// Create a consistent keyspace, for unique names, locks and stock. The same as `--conflict consistent`.
     #[arg(long, conflicts_with = "conflict")]
     consistent: bool,
     /// How keys are distributed: all keys of a collection together and in order, or each key separately.
@@ -94,7 +94,8 @@ pub(super) struct SetArgs {
 enum ConflictArg {
     Siblings,
     Lww,
-    Refuse,
+    #[value(alias = "refuse")]
+    Consistent,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -133,7 +134,7 @@ impl CreateArgs {
             conflict: match self.conflict {
                 Some(ConflictArg::Siblings) => Conflict::Siblings,
                 Some(ConflictArg::Lww) => Conflict::Lww,
-                Some(ConflictArg::Refuse) | None => Conflict::Refuse,
+                Some(ConflictArg::Consistent) | None => Conflict::Refuse,
             },
             quorum: self.quorum.mode(),
             ttl_s: self.ttl,
@@ -198,7 +199,7 @@ const fn conflict(info: &KeyspaceInfo) -> &'static str {
     match info.spec.conflict {
         Conflict::Siblings => "siblings",
         Conflict::Lww => "lww",
-        Conflict::Refuse => "refuse",
+        Conflict::Refuse => "consistent",
     }
 }
 

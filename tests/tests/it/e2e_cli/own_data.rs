@@ -33,6 +33,35 @@ fn a_table_is_previewed_and_imported_and_counts_once_in_any_encoding() {
 }
 
 #[test]
+fn an_import_and_its_preview_report_repeated_keys_and_mixed_columns() {
+    let dev = Dev::start_one();
+    let file = dev.place.write("places.csv", "id,zip,size,n\na,10115,1,1\nb,01067,,1\na,80331,2.5,1\n");
+    let import = |more: &[&str]| {
+        let done = dev.run(&[&["import", "cache", &file, "--key", "id"], more].concat());
+        assert_eq!(done.code, Some(0), "{done:?}");
+        done.err
+    };
+    for more in [&["--dry-run"][..], &["--dry-run", "--type", "n=counter"], &[]] {
+        let notes = import(more);
+        assert!(notes.contains("note: 1 record repeats an earlier key, first in line 4"), "{notes}");
+        assert!(notes.contains("column `zip` has mixed types: number (line 2), text (line 3)"), "{notes}");
+        assert!(!notes.contains("`size`"), "an empty cell has no type: {notes}");
+    }
+    assert!(!import(&["--type", "zip=text"]).contains("mixed"));
+}
+
+#[test]
+fn a_consistent_keyspace_is_called_so_except_in_json() {
+    let dev = Dev::start_one();
+    for word in ["consistent", "refuse"] {
+        let created = dev.run(&["keyspace", "create", &word[..3], "--conflict", word]).ok();
+        assert!(created.contains(" consistent "), "{created}");
+    }
+    assert!(!dev.run(&["ls"]).ok().contains("refuse"));
+    assert!(dev.run(&["ls", "--json"]).ok().contains(r#""conflict":"refuse""#));
+}
+
+#[test]
 fn a_broken_array_imports_nothing() {
     let dev = Dev::start_one();
     let rows: String = (0..1_000).map(|n| format!("{{\"id\":{n}}},\n")).collect();
