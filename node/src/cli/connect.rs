@@ -8,12 +8,14 @@
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use shoal_client::Client;
 use shoal_client::url::ClusterUrl;
 use shoal_protocol::address::Address;
+use tokio::time::timeout;
 
 use super::config::{operator_of, operator_of_environment, url_of_environment};
 use super::environment::variable;
@@ -105,7 +107,30 @@ impl Connect {
 
     /// Connects to `url` with a session that ends with this process.
     pub(super) async fn open_at(&self, url: &ClusterUrl) -> Result<Client, Failure> {
-        Ok(self.builder(url)?.connect(&url.to_string()).await?)
+        self.reach(self.builder(url)?, url).await
+    }
+
+    /// Connects until the timeout, because a node may be starting. The address of `--via` may also be a mistake, so the
+    /// user is told early.
+    async fn reach(&self, builder: shoal_client::Builder, url: &ClusterUrl) -> Result<Client, Failure> {
+        let url = url.to_string();
+        let mut connecting = pin!(builder.connect(&url));
+        let Some(via) = &self.via else { return Ok(connecting.await?) };
+        let known = Self { via: None, ..self.clone() }.url().map(|url| url.addresses.join(", "));
+        let check = known.map_or_else(|_| String::new(), |known| format!("; the cluster's URL names {known}"));
+
+        let connected = match timeout(VIA_PATIENCE, &mut connecting).await {
+            Ok(connected) => connected,
+            Err(_) => {
+                note(format_args!("note: no node answers at {via} yet, trying for {:?}{check}", self.timeout));
+                connecting.await
+            }
+        };
+        connected.map_err(|error| match error.code() {
+            "connect" => Failure::from(error)
+                .hint(format_args!("check the host and port of --via, and that the node runs{check}")),
+            _ => error.into(),
+        })
     }
 
     /// Runs `work` in the stored session.
@@ -128,7 +153,7 @@ impl Connect {
             return work(self.open_at(&url).await?).await;
         };
         let client = match file.session() {
-            Some(session) => self.builder(&url)?.session(session).connect(&url.to_string()).await?,
+            Some(session) => self.reach(self.builder(&url)?.session(session), &url).await?,
             None => self.open_at(&url).await?,
         };
         let result = work(client.clone()).await;
@@ -268,6 +293,8 @@ fn no_cluster() -> Failure {
 pub(super) const DEV_DIR_DEFAULT: &str = "shoal-dev";
 /// One day; no request takes longer.
 const SECONDS_MAX: Duration = Duration::from_secs(86_400);
+/// Guess: a node that runs answers sooner, also from another continent.
+const VIA_PATIENCE: Duration = Duration::from_secs(1);
 const SOFTWARE: &str = concat!("shoal/", env!("CARGO_PKG_VERSION"));
 
 #[cfg(test)]
