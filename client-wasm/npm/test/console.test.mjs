@@ -96,6 +96,17 @@ test('siblings are merged field by field, large numbers stay exact, and a later 
   assert.equal(await get('app/people/ada'), '"unseen"');
 });
 
+test('a collection and a key that are named by dots are opened and edited', async (t) => {
+  await cluster.run(['put', 'app/../.', '"dots"']);
+  const page = await tab(t, 'data/app');
+  await follow(page, '..');
+  await follow(page, '.');
+  await press(page, 'Edit');
+  await save(page, '"edited"');
+  await sees(page, 'Saved.');
+  assert.equal(await get('app/../.'), '"edited"');
+});
+
 test('a key is created, edited and deleted with the keyboard alone', async (t) => {
   const page = await tab(t, 'data/cache');
   const { keyboard } = page;

@@ -26,6 +26,8 @@ pub struct Measures {
     pub hottest: Vec<(KeyspaceName, HotCollection)>,
     /// The largest collections on this node, as far as the scrub has found them since the start.
     pub largest: Vec<(KeyspaceName, SizedCollection)>,
+    /// The partitions on this node whose collections `largest` cannot have yet.
+    pub unverified_partitions_count: usize,
     /// The rows on this node of each keyspace that has any, in the order of the names.
     pub keyspaces: BTreeMap<KeyspaceName, RowTally>,
 }
@@ -44,6 +46,7 @@ impl<T: Copy> ReportView<'_, T> {
             requests: self.coordinator.figures().clone(),
             hottest: hottest.collect(),
             largest: largest.take(LARGEST_COUNT).collect(),
+            unverified_partitions_count: self.repair.unverified_count(),
             keyspaces: self.stores.keyspaces.iter().filter_map(|(id, tally)| Some((name(*id)?, *tally))).collect(),
         }
     }

@@ -83,6 +83,11 @@ impl Repair {
         let held = self.scrub.censuses.iter().filter(|(partition, _)| self.held.contains_key(partition));
         held.map(|(_, census)| census)
     }
+
+    /// Returns the number of partitions held here that `censuses` lacks.
+    pub fn unverified_count(&self) -> usize {
+        self.held.len() - self.censuses().count()
+    }
 }
 
 /// Longest wait for a result. Guess: the largest partition takes seconds.

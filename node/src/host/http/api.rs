@@ -24,6 +24,7 @@ mod target;
 mod unsupported;
 mod value;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use axum::Router;
@@ -34,6 +35,7 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, delete, get, post, put};
+use shoal_protocol::address::decode_part;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::object::Operation;
 
@@ -138,12 +140,12 @@ fn table() -> Vec<(&'static str, &'static str, MethodRouter<Arc<Site>>)> {
 }
 
 async fn read(caller: HttpCaller, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
-    if path(&uri).ends_with('/') {
+    if is_collection(&uri) {
         return listing::show(caller, &uri, &headers).await;
     }
     accept::check_no_events(&headers)?;
     let reading: ReadParameters = parameters::read(&uri)?;
-    let target = AddressedObject::find(&caller, path(&uri)).await?;
+    let target = AddressedObject::find(&caller, &path(&uri)).await?;
     let is_consistent = target.info.spec.is_consistent();
     if !is_consistent {
         unsupported::check_unconditional(&headers, true)?;
@@ -165,7 +167,7 @@ async fn read(caller: HttpCaller, uri: Uri, headers: HeaderMap) -> Result<Respon
 /// Replaces the value of a register by the body.
 async fn write(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: Bytes) -> Result<MadeWrite, Problem> {
     let writing: WriteParameters = parameters::read(&uri)?;
-    let target = AddressedObject::find(&caller, path(&uri)).await?;
+    let target = AddressedObject::find(&caller, &path(&uri)).await?;
     let operation = Operation::Replace { value: value::read(&caller, &headers, body).await? };
     let sent = sent_write(&target, &headers, RequestedChange::Operation(operation))?;
     sent.seen.is_said(target.info.spec.conflict)?;
@@ -174,7 +176,7 @@ async fn write(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: Bytes) ->
 
 async fn remove(caller: HttpCaller, uri: Uri, headers: HeaderMap) -> Result<MadeWrite, Problem> {
     let deleting: DeleteParameters = parameters::read(&uri)?;
-    let target = AddressedObject::find(&caller, path(&uri)).await?;
+    let target = AddressedObject::find(&caller, &path(&uri)).await?;
     target
         .write(&caller, &deleting.into(), sent_write(&target, &headers, RequestedChange::Operation(Operation::Delete))?)
         .await
@@ -183,7 +185,7 @@ async fn remove(caller: HttpCaller, uri: Uri, headers: HeaderMap) -> Result<Made
 /// Performs the operation that the body describes in JSON (`operation`), for any data type.
 async fn operate(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: Bytes) -> Result<MadeWrite, Problem> {
     let writing: WriteParameters = parameters::read(&uri)?;
-    let target = AddressedObject::find(&caller, path(&uri)).await?;
+    let target = AddressedObject::find(&caller, &path(&uri)).await?;
     let bytes_count = body.len();
     let parse = move || {
         let mut members = operation::members(&body).map_err(|error| format!("invalid operation: {error}"))?;
@@ -217,9 +219,18 @@ fn sent_write(target: &AddressedObject, headers: &HeaderMap, change: RequestedCh
 }
 
 /// Returns the address in a path. Its parts are still percent-encoded.
-fn path(uri: &Uri) -> &str {
+///
+/// The address may be encoded once more as a whole, so that a browser does not resolve a part `.` or `..`. Only then
+/// does it have no slash between its parts.
+fn path(uri: &Uri) -> Cow<'_, str> {
     let path = uri.path();
-    path.strip_prefix(DATA).or_else(|| path.strip_prefix("/v1/explain/")).unwrap_or_default()
+    let path = path.strip_prefix(DATA).or_else(|| path.strip_prefix("/v1/explain/")).unwrap_or_default();
+    let whole = path.strip_suffix('/').unwrap_or(path);
+    let decoded = (!whole.contains('/')).then(|| String::from_utf8(decode_part(path)).ok()).flatten();
+
+    // The path as it was sent decides whether a collection is meant.
+    let decoded = decoded.filter(|decoded| decoded.ends_with('/') == path.ends_with('/'));
+    decoded.map_or(Cow::Borrowed(path), Cow::Owned)
 }
 
 const JSON: &str = "application/json";
@@ -252,6 +263,20 @@ mod tests {
     /// `/v1/data/{keyspace}/{key}` is served by `/v1/data/{*address}`.
     fn serves(route: &str, path: &str) -> bool {
         route.split_once("{*").map_or(route == path, |(root, _)| path.starts_with(root))
+    }
+
+    #[test]
+    fn an_address_that_is_one_part_is_decoded_once_more() {
+        for (sent, meant) in [
+            ("app%2Fusers%2F..", "app/users/.."),
+            ("app%2F..%2Fa%252Fb", "app/../a%2Fb"),
+            ("app%2F../", "app/../"),
+            ("app/a%2Fb", "app/a%2Fb"),
+            ("app/a%2Fb/", "app/a%2Fb/"),
+            ("app%2Fusers%2F", "app%2Fusers%2F"),
+        ] {
+            assert_eq!(path(&format!("{DATA}{sent}").parse().unwrap()), meant);
+        }
     }
 
     #[test]

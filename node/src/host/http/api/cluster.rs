@@ -61,12 +61,13 @@ pub(super) async fn collections(caller: HttpCaller) -> Result<Json<Value>, Probl
     Ok(Json(json!({
         "hottest": hottest.collect::<Vec<_>>(),
         "largest": largest.collect::<Vec<_>>(),
+        "unverified_partitions": measures.unverified_partitions_count,
         "keyspaces": keyspaces.collect::<Vec<_>>(),
     })))
 }
 
 pub(super) async fn explain(caller: HttpCaller, uri: Uri) -> Result<Response, Problem> {
-    let AddressedObject { address, place, .. } = AddressedObject::find(&caller, path(&uri)).await?;
+    let AddressedObject { address, place, .. } = AddressedObject::find(&caller, &path(&uri)).await?;
     let answer = caller.ask(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::Explain { place })).await?;
     let ClientResponse::Explained(explanation) = answer else { return Err(Problem::senseless()) };
     // A caller that can read the key may lack the right to see the writes that nodes owe each other.

@@ -43,7 +43,8 @@ pub(super) async fn show(caller: HttpCaller, uri: &Uri, headers: &HeaderMap) -> 
         return Err(Problem::request(format!("{CONTEXT}: only a single key can be read as of a context")));
     }
 
-    let mut parts = path(uri).trim_end_matches('/').split('/');
+    let path = path(uri);
+    let mut parts = path.trim_end_matches('/').split('/');
     let (Some(keyspace), collection, None) = (parts.next(), parts.next(), parts.next()) else {
         return Err(Problem::request("KEYSPACE/COLLECTION/ and KEYSPACE/ can be listed"));
     };

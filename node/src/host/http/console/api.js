@@ -52,8 +52,8 @@ export function readable(part) {
   }
 }
 
-// Joins encoded parts. Browsers resolve `.` and `..` in a path, so such a request would reach another key.
+// Joins encoded parts. Browsers resolve `.` and `..` in a path, so an address with such a part is encoded once more.
 export function address(parts) {
-  if (parts.some((part) => /^(\.|%2e){1,2}$/i.test(part))) throw new Error('browsers cannot address the names . and ..; use the command line');
-  return parts.join('/');
+  const hasDots = parts.some((part) => /^(\.|%2e){1,2}$/i.test(part));
+  return hasDots ? encodeURIComponent(parts.join('/')) : parts.join('/');
 }
