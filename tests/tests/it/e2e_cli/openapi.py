@@ -52,8 +52,9 @@ class Description:
             types = schema["type"] if isinstance(schema["type"], list) else [schema["type"]]
             if type(value) not in [TYPES[name] for name in types]:
                 return f"{at} is no {types}"
-        if "const" in schema and value != schema["const"] or "enum" in schema and value not in schema["enum"]:
+        if "enum" in schema and value not in schema["enum"]:
             return f"{at} is not one of its values"
+        assert "const" not in schema, "clients that are generated for C# do not compile with a constant boolean"
         assert "oneOf" not in schema, "clients that are generated for Java and Go cannot read a `oneOf` whose forms are alike"
         if "anyOf" in schema:
             found = [self.wrong(one, value, at) for one in schema["anyOf"]]
