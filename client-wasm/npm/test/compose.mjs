@@ -2,16 +2,25 @@
 // with the URLs of the nodes in $SHOAL_NODES, and in $SHOAL_TOKEN a token with the right to write.
 
 import { rmSync } from 'node:fs';
-import { browser, tab, until } from './cluster.mjs';
+import { browser, connect, until } from './cluster.mjs';
 
 const { SHOAL_NODES, SHOAL_TOKEN: token } = process.env;
 const urls = SHOAL_NODES.split(' ');
 
 const context = await browser();
+
+// The build of the client that the program contains has no empty page, so a health check serves as one.
+async function tab(url, options) {
+  const page = await context.newPage();
+  await page.goto(`${url}/healthz`);
+  await connect(page, options);
+  return page;
+}
+
 try {
   // Pages of different origins share no store, so they see each other's writes only through the cluster. Each page
   // begins with the next node, because it must work when its own node is away.
-  const tabs = await Promise.all(urls.map((url, at) => tab(context, url, { token, nodes: urls[(at + 1) % urls.length] })));
+  const tabs = await Promise.all(urls.map((url, at) => tab(url, { token, nodes: urls[(at + 1) % urls.length] })));
   for (const page of tabs) await page.evaluate(() => list.counter('visits').add(1).acked);
   for (const page of tabs) await until(page, () => list.counter('visits').value, urls.length);
 } finally {
