@@ -14,7 +14,7 @@ import time
 import unittest
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import Any
 
 import httpx
@@ -210,6 +210,30 @@ class Blocking(unittest.TestCase):
             child.start()
             child.join()
         self.assertEqual(self.shoal.get(self.key).value, 4)
+
+    def test_the_writes_of_child_processes_with_a_client_for_asyncio_all_count(self) -> None:
+        shoal = AsyncClient(urls, token=token, timeout=TIMEOUT)
+
+        async def add() -> None:
+            async with shoal:
+                await shoal.apply(self.key, Operation.counter_add(1))
+
+        asyncio.run(add())
+        for _ in range(3):
+            child = multiprocessing.get_context("fork").Process(target=lambda: asyncio.run(add()))
+            child.start()
+            child.join()
+        self.assertEqual(self.shoal.get(self.key).value, 4)
+
+    def test_a_child_process_that_leaves_the_block_does_not_release_the_lock_of_its_parent(self) -> None:
+        with ExitStack() as block:
+            block.enter_context(self.shoal.lock("core/forks/lock", seconds=TIMEOUT))
+            child = multiprocessing.get_context("fork").Process(target=block.close)
+            child.start()
+            child.join()
+            self.assertEqual(child.exitcode, 0)
+            with self.failing("held"), self.connect().lock("core/forks/lock", wait=0):
+                pass
 
     def test_an_unknown_write_can_be_repeated_and_does_not_block_its_key(self) -> None:
         def loses() -> bool:
