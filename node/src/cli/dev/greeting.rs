@@ -73,9 +73,21 @@ fn text(directory: &DevDirectory, info: &DevInfo, out: &mut Output) -> Result<()
     let last = info.nodes.last().map_or("", |node| &node.name);
     out.line(format_args!("  {shoal} dev stop {last}{place}    # also: start, add, remove"))?;
 
+    programs(info, out)?;
+    out.line("\nctrl-C stops the cluster; the data stays.")
+}
+
+/// Prints how programs read the key that the first command has written.
+fn programs(info: &DevInfo, out: &mut Output) -> Result<(), Failure> {
+    let urls: Vec<_> = info.nodes.iter().map(|node| format!("http://{}", node.address)).collect();
+    out.line("\nWith curl:")?;
+    out.line(format_args!("  curl {}/v1/data/app/users/ada", urls.first().map_or("", String::as_str)))?;
+
+    out.line("\nFrom Python:")?;
+    out.line(format_args!("  ada = shoal_client.Client(\"{}\").get(\"app/users/ada\").value", urls.join(",")))?;
+
     out.line("\nFrom Rust:")?;
     out.line(format_args!("  let client = shoal_client::Client::connect(\"{}\").await?;", info.url))?;
     out.line("  let users = client.keyspace(\"app\").await?.collection(\"users\")?;")?;
-    out.line("  let ada: Option<serde_json::Value> = users.register(\"ada\")?.read().await?.value()?;")?;
-    out.line("\nctrl-C stops the cluster; the data stays.")
+    out.line("  let ada: Option<serde_json::Value> = users.register(\"ada\")?.read().await?.value()?;")
 }

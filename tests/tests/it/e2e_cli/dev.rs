@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::Stdio;
 
-use super::program::{Dev, Place, Ports, runs};
+use super::program::{Dev, Place, Ports, runs, signal};
 
 /// Sends a request, and returns the status and the whole answer.
 fn http(address: &str, line: &str, headers: &[&str], body: &str) -> Option<(u16, String)> {
@@ -91,6 +91,56 @@ fn an_order_needs_the_secret_the_right_host_and_a_page_of_this_machine() {
 
     assert_eq!(order(&[&host, &secret, &page], stop), 200);
     assert!(!runs(dev.pids()[0]));
+}
+
+#[test]
+fn an_order_of_more_than_a_kibibyte_is_refused() {
+    let dev = Dev::start_one();
+    let access = dev.greeting["demo"].as_str().unwrap().split_once("#dev=").unwrap().1;
+    let (port, secret) = access.split_once('-').unwrap();
+    let address = format!("127.0.0.1:{port}");
+    let headers = [&format!("Host: {address}")[..], &format!("Authorization: Bearer {secret}")];
+    let order = |bytes: usize| http(&address, "POST /", &headers, &format!("{:bytes$}", r#""list""#)).unwrap().0;
+    assert_eq!([order(1_024), order(1_025)], [200, 413]);
+}
+
+#[test]
+fn the_greeting_has_lines_for_curl_and_python_with_the_address_of_the_node() {
+    let (place, ports) = (Place::new(), Ports::reserve());
+    let mut command = place.command(&["dev", "--nodes", "1", "--port-base", &ports.base.to_string()]);
+    let mut dev = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
+    let lines = BufReader::new(dev.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let greeting = lines.take_while(|line| !line.starts_with("ctrl-C")).collect::<Vec<_>>().join("\n");
+    signal("-INT", dev.id());
+    dev.wait().unwrap();
+
+    let url = format!("http://127.0.0.1:{}", ports.base);
+    assert!(greeting.contains(&format!("curl {url}/v1/data/app/users/ada")), "{greeting}");
+    assert!(greeting.contains(&format!("shoal_client.Client(\"{url}\")")), "{greeting}");
+}
+
+#[test]
+fn a_wrong_port_in_via_is_reported_before_the_timeout_with_the_right_addresses() {
+    let (dev, unused) = (Dev::start_one(), Ports::reserve());
+    let via = format!("127.0.0.1:{}", unused.base);
+    let mut command = dev.place.command(&["--via", &via, "--timeout", "3600", "put", "app/users/ada", "1"]);
+    let mut waiting = command.stderr(Stdio::piped()).spawn().unwrap();
+    let note = BufReader::new(waiting.stderr.take().unwrap()).lines().next().unwrap().unwrap();
+    waiting.kill().unwrap();
+    waiting.wait().unwrap();
+    assert!(note.contains(&format!("no node answers at {via} yet")) && note.contains(dev.address(0)), "{note}");
+
+    let failed = dev.run(&["--via", &via, "--timeout", "0.5", "get", "app/users/ada"]);
+    failed.fails("connect", 4);
+    assert!(failed.err.contains("hint: check the host and port of --via"), "{failed:?}");
+}
+
+#[test]
+fn a_new_node_says_that_its_list_of_the_largest_collections_is_incomplete() {
+    let dev = Dev::start_one();
+    let (_, answer) = http(dev.address(0), "GET /v1/collections", &[], "").unwrap();
+    let answer: serde_json::Value = serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap();
+    assert!(answer["unverified_partitions"].as_u64().unwrap() > 0, "{answer}");
 }
 
 #[test]
