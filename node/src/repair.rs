@@ -42,13 +42,13 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use shoal_protocol::id::{NodeId, Partition, RequestId};
 use shoal_protocol::object::Object;
-use shoal_protocol::peer::{PeerRequest, PeerResponse, ReplicaRequest};
+use shoal_protocol::peer::{PeerRequest, PeerResponse};
 use shoal_protocol::time::Instant;
 
 use self::calls::{CallPurpose, ExchangeId, RepairCall, RepairCalls};
 use self::descent::{DescentQuestion, ExchangeSide};
 use self::exchange::{Exchange, ExchangeAction, PartitionStates, PartitionVerdict, Plan, Tag};
-use self::heal::{HealStep, Heals};
+use self::heal::Heals;
 use self::rate_limit::RateLimit;
 use self::schedule::Schedule;
 use self::scrub::Scrub;
@@ -453,26 +453,6 @@ impl Repair {
                 // This needs no deadline: either the rows become durable, or the store fails.
                 let ask = self.calls.begin(RepairCall { to: self.me, began: self.now, deadline: NEVER, purpose });
                 out.push(RepairEffect::Ingest { ask, partition, rows });
-            }
-        }
-    }
-
-    fn heal(&mut self, step: HealStep, out: &mut Vec<RepairEffect>) {
-        match step {
-            HealStep::Ask { to, key } => {
-                let request =
-                    PeerRequest::Replica(ReplicaRequest::Get { place: key.place(), have: None, bytes_max: None });
-                self.ask(to, CallPurpose::Fetch(key), request, out);
-            }
-            HealStep::Write { key, object } => {
-                let deadline = self.now + CALL_MAX;
-                let ask = self.calls.begin(RepairCall {
-                    to: self.me,
-                    began: self.now,
-                    deadline,
-                    purpose: CallPurpose::Heal(key.clone()),
-                });
-                out.push(RepairEffect::Heal { ask, key, object });
             }
         }
     }

@@ -38,7 +38,7 @@ impl<K: Hash + Ord, V> Table<K, V> {
         self.0.get(key)
     }
 
-    pub(crate) fn get_key_value(&self, key: &K) -> Option<(&K, &V)> {
+    pub(crate) fn entry(&self, key: &K) -> Option<(&K, &V)> {
         self.0.get_key_value(key)
     }
 

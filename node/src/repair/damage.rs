@@ -1,10 +1,14 @@
 //! The reaction to damage. A row that cannot be read is restored from other replicas. If rows have disappeared,
 //! and their keys with them, the whole partition is compared again.
 
+use shoal_protocol::peer::{PeerRequest, ReplicaRequest};
 use std::collections::BTreeSet;
 
 use shoal_protocol::id::{KeyspaceId, Partition};
 
+use super::CALL_MAX;
+use super::calls::{CallPurpose, RepairCall};
+use super::heal::HealStep;
 use super::{HeldData, Repair, RepairEffect};
 use crate::storage::{RowKey, VerifyReport};
 
@@ -47,6 +51,27 @@ impl Repair {
                 equal.remove(&partition);
             }
             self.schedule.hurry(self.now, *node, [partition]);
+        }
+    }
+
+    /// Performs the next step of restoring a row.
+    pub(super) fn heal(&mut self, step: HealStep, out: &mut Vec<RepairEffect>) {
+        match step {
+            HealStep::Ask { to, key } => {
+                let request =
+                    PeerRequest::Replica(ReplicaRequest::Get { place: key.place(), have: None, bytes_max: None });
+                self.ask(to, CallPurpose::Fetch(key), request, out);
+            }
+            HealStep::Write { key, object } => {
+                let deadline = self.now + CALL_MAX;
+                let ask = self.calls.begin(RepairCall {
+                    to: self.me,
+                    began: self.now,
+                    deadline,
+                    purpose: CallPurpose::Heal(key.clone()),
+                });
+                out.push(RepairEffect::Heal { ask, key, object });
+            }
         }
     }
 }

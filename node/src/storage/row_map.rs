@@ -44,12 +44,12 @@ impl<V> RowMap<V> {
     }
 
     pub(super) fn get(&self, key: &RowKey) -> Option<&V> {
-        self.get_key_value(key).map(|(_, value)| value)
+        self.entry(key).map(|(_, value)| value)
     }
 
-    pub(super) fn get_key_value(&self, key: &RowKey) -> Option<(&RowKey, &V)> {
+    pub(super) fn entry(&self, key: &RowKey) -> Option<(&RowKey, &V)> {
         match self.partitions.get(&key.partition())? {
-            PartitionMap::Hashed(table) => table.get_key_value(key),
+            PartitionMap::Hashed(table) => table.entry(key),
             PartitionMap::Ordered(tree) => tree.get_key_value(key),
         }
     }
@@ -192,7 +192,7 @@ impl<V> PartitionMap<V> {
 }
 
 /// Returns the partitions that can have keys between two bounds. A bound need not be a valid key, and can be shorter than a partition.
-fn partitions_between((from, to): &KeyBounds) -> (Bound<Partition>, Bound<Partition>) {
+fn partitions_between(bounds: &KeyBounds) -> (Bound<Partition>, Bound<Partition>) {
     let partition = |bound: &Bound<RowKey>| match bound {
         Bound::Included(key) | Bound::Excluded(key) => {
             let byte = |at: usize| key.as_bytes().get(at).copied().unwrap_or(0);
@@ -200,7 +200,7 @@ fn partitions_between((from, to): &KeyBounds) -> (Bound<Partition>, Bound<Partit
         }
         Bound::Unbounded => Bound::Unbounded,
     };
-    (partition(from), partition(to))
+    (partition(&bounds.0), partition(&bounds.1))
 }
 
 /// Returns whether a partition can have keys before `to`. The range of one partition ends with the prefix of the next one.

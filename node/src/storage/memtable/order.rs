@@ -84,7 +84,7 @@ impl Memtable {
         };
         let from = order.changes.partition_point(|(lsn, _)| *lsn <= after);
         let newest =
-            |(lsn, key): &(Lsn, RowKey)| self.entries.get_key_value(key).filter(|(_, entry)| entry.lsn == *lsn);
+            |(lsn, key): &(Lsn, RowKey)| self.entries.entry(key).filter(|(_, entry)| entry.lsn == *lsn);
         order.changes[from..].iter().filter_map(newest).take(count_max).collect()
     }
 }

@@ -129,7 +129,8 @@ mod tests {
     /// One write: its kind, its session, how many dots it skips, its date, and whether it has read the object.
     type Step = (u8, u16, u64, u64, bool);
 
-    fn delta(object: &Object, n: u64, (kind, session, skipped, date, has_read): Step) -> Object {
+    fn delta(object: &Object, n: u64, step: Step) -> Object {
+        let (kind, session, skipped, date, has_read) = step;
         let operation = match kind {
             0 => Operation::Delete,
             1 => Operation::SetAdd { element: Element::Int(1) },
