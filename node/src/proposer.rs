@@ -66,6 +66,8 @@ pub struct ProposalRequest<T> {
     pub deadline: Instant,
     pub partition: Partition,
     pub principal: PrincipalId,
+    /// Whether the principal is stopped for disk space. Its write is then made only if it deletes a value or renews a lease.
+    pub may_only_remove: bool,
     pub proposal: Proposal,
 }
 
@@ -162,7 +164,7 @@ impl<T> Proposer<T> {
     }
 
     fn enqueue(&mut self, at: &mut Moment<'_, T>, request: ProposalRequest<T>) {
-        let ProposalRequest { from, deadline, partition, principal, proposal } = request;
+        let ProposalRequest { from, deadline, partition, principal, may_only_remove, proposal } = request;
         let bytes = REQUEST_BYTES + proposal.written_bytes();
         if !self.shares.admit(principal, bytes) {
             let overloaded = RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS };
@@ -175,7 +177,9 @@ impl<T> Proposer<T> {
         let deadline = now + left.saturating_sub((left / 10).min(ANSWER_TRAVELS));
 
         let Proposal { place, write, .. } = proposal;
-        let waiter = Waiter { from, deadline, principal, bytes, write, was_proposed: false, outcome: None };
+        let may_only_remove = may_only_remove && write.is_some();
+        let waiter =
+            Waiter { from, deadline, principal, bytes, write, may_only_remove, was_proposed: false, outcome: None };
         self.queues.entry(place.clone()).or_insert_with(|| KeyQueue::new(place.clone(), partition)).push(waiter);
         self.with_queue(at, &place, |_, _, _| {});
     }

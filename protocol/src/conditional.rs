@@ -251,12 +251,10 @@ impl Proposal {
         self.write.as_ref().and_then(|write| write.change.value()).map_or(0, |value| value.bytes.len())
     }
 
-    /// Returns whether the key can take more space afterwards.
+    /// Returns whether the write brings content. Only the proposer knows whether another write would take space.
     #[must_use]
     pub fn brings_content(&self) -> bool {
-        self.write
-            .as_ref()
-            .is_some_and(|write| write.change.value().is_some() || matches!(write.change, Change::Add { .. }))
+        self.write.as_ref().is_some_and(|write| write.change.brings_content())
     }
 }
 
@@ -276,6 +274,15 @@ impl Change {
         match self {
             Self::Put { value, .. } | Self::Acquire { value, .. } => Some(value),
             Self::Delete { .. } | Self::Add { .. } | Self::Renew { .. } | Self::Release { .. } => None,
+        }
+    }
+
+    /// Returns whether the change does more than to delete a value or to keep it.
+    #[must_use]
+    pub const fn brings_content(&self) -> bool {
+        match self {
+            Self::Put { .. } | Self::Acquire { .. } | Self::Add { .. } => true,
+            Self::Delete { .. } | Self::Renew { .. } | Self::Release { .. } => false,
         }
     }
 

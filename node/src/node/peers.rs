@@ -15,7 +15,6 @@ use shoal_protocol::peer::{NodeRequest, PeerCall, PeerHello, PeerRequest, PeerRe
 use shoal_protocol::time::{Instant, Now};
 
 use super::clocks::ClockReport;
-use super::proposer::proposed;
 use super::work::{Turn, refused};
 use super::{Asker, Effect, Node, PeerTag};
 use crate::departure;
@@ -181,7 +180,7 @@ impl Node {
                 self.ask_cell(turn, question(hint_partition(partition), request));
             }
             (Ok(partition), ReplicaRequest::Propose(proposal)) => {
-                self.notify_proposer(turn, proposed(from, deadline, partition, proposal));
+                self.notify_proposer(turn, self.proposed(from, deadline, partition, proposal));
             }
             (Ok(partition), request) => self.serve_partition(turn, question(partition, request)),
         }

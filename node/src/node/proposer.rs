@@ -39,6 +39,12 @@ impl Node {
 
     fn ask_for_vote(&mut self, turn: &mut Turn<'_>, question: VoteQuestion) {
         let VoteQuestion { to, ask, deadline, partition, principal, request } = question;
+        // The other replicas count the state when the question arrives.
+        if let Some(bytes) = request.written_bytes().filter(|_| to == self.config.node) {
+            let left = self.write_space();
+            self.clients.writers.count(principal, bytes, left);
+        }
+
         let principal = Some(principal);
         if to == self.config.node {
             let from = Asker::Proposer { ask, principal };
@@ -49,15 +55,70 @@ impl Node {
             turn.out.push(Effect::Call { to, request, call: PeerCall { principal, ..call } });
         }
     }
+
+    /// Returns the input for a coordinator's request.
+    pub(super) fn proposed(
+        &self,
+        from: Asker,
+        deadline: Instant,
+        partition: Partition,
+        proposal: Proposal,
+    ) -> ProposerInput<Asker> {
+        let principal = from.principal().unwrap_or(PrincipalId(0));
+        let may_only_remove =
+            proposal.write.is_some() && self.clients.writers.may_only_remove(principal, self.write_space());
+        ProposerInput::Proposed(ProposalRequest { from, deadline, partition, principal, may_only_remove, proposal })
+    }
 }
 
-/// Returns the input for a coordinator's request.
-pub(super) fn proposed(
-    from: Asker,
-    deadline: Instant,
-    partition: Partition,
-    proposal: Proposal,
-) -> ProposerInput<Asker> {
-    let principal = from.principal().unwrap_or(PrincipalId(0));
-    ProposerInput::Proposed(ProposalRequest { from, deadline, partition, principal, proposal })
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::address::{KeyspaceName, Place};
+    use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest, KeyspaceRequest, KeyspaceSpec};
+    use shoal_protocol::conditional::{
+        Change, Condition, ConditionalWrite, Outcome, Stamp, Ticket, VERSIONED_BYTES_MAX,
+    };
+    use shoal_protocol::error::RequestError;
+    use shoal_protocol::id::KeyspaceId;
+    use shoal_protocol::object::{Conflict, Value};
+
+    use super::super::rig::{Rig, now, spec};
+    use super::*;
+    use crate::storage::{DiskSpace, StoreDone};
+
+    fn decide(rig: &mut Rig, keyspace: KeyspaceId, key: &'static str, change: Change) -> Result<Outcome, RequestError> {
+        let ticket = Ticket { lane: 1, stamp: Stamp(Stamp::of(now().wall).0 + rig.appended_count) };
+        let place = Place { keyspace, collection: "".into(), key: key.into() };
+        let write = Some(Box::new(ConditionalWrite { change, fence: None, ticket }));
+        let answer =
+            rig.ask(ClientRequest::Data(DataRequest::Propose(Proposal { place, write, is_failover: false })))?;
+        let ClientResponse::Decided(outcome) = answer else { panic!("{answer:?}") };
+        Ok(outcome)
+    }
+
+    #[test]
+    fn refused_writes_count_with_the_stored_value_and_a_stopped_writer_creates_no_row() {
+        let mut rig = Rig::start(1);
+        rig.is_storing = true;
+        let (name, spec) = (KeyspaceName::new("core").unwrap(), KeyspaceSpec { conflict: Conflict::Refuse, ..spec() });
+        let created = rig.ask(ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec }));
+        let Ok(ClientResponse::Keyspace(core)) = created else { panic!("{created:?}") };
+        let delete = |condition| Change::Delete { condition };
+
+        let value = Value::json("1".repeat(VERSIONED_BYTES_MAX));
+        decide(&mut rig, core.id, "long", Change::Put { value, condition: Condition::Always }).unwrap().unwrap();
+        for _ in 0..260 {
+            decide(&mut rig, core.id, "long", delete(Condition::Absent)).unwrap().unwrap_err();
+        }
+
+        rig.stored(0, StoreDone::Space(DiskSpace::Scarce));
+        let appended_count = rig.appended_count;
+        for change in
+            [delete(Condition::Always), delete(Condition::Present), Change::Add { by: 1, least: None, most: None }]
+        {
+            assert_eq!(decide(&mut rig, core.id, "new", change), Err(RequestError::DiskFull));
+        }
+        assert_eq!(rig.appended_count, appended_count);
+        decide(&mut rig, core.id, "long", delete(Condition::Always)).unwrap().unwrap();
+    }
 }

@@ -31,6 +31,10 @@ pub(super) struct Rig {
     pub(super) answers: Vec<Result<ClientResponse, RequestError>>,
     /// Refusals that were sent to other nodes.
     pub(super) refusals: Vec<Refusal>,
+    /// Whether all reads of rows are completed, and log records are synced at once.
+    pub(super) is_storing: bool,
+    /// Log records that were synced.
+    pub(super) appended_count: u64,
 }
 
 impl Rig {
@@ -38,7 +42,14 @@ impl Rig {
         let stores = (0..cells).map(|cell| recovered(cell, 0)).collect();
         let mut effects = Vec::new();
         let node = Node::new(config(), stores, [1; 32], now(), &mut effects).unwrap();
-        let mut rig = Self { node, reads: BTreeSet::new(), answers: Vec::new(), refusals: Vec::new() };
+        let mut rig = Self {
+            node,
+            reads: BTreeSet::new(),
+            answers: Vec::new(),
+            refusals: Vec::new(),
+            is_storing: false,
+            appended_count: 0,
+        };
         rig.perform(effects);
         rig
     }
@@ -63,8 +74,12 @@ impl Rig {
                     assert!(cell.is_home(), "only the home store keeps blobs");
                     self.stored(cell.0, StoreDone::Persisted { ticket });
                 }
+                Effect::Store { cell, effect: StoreEffect::Log(LogEffect::Append(record)) } if self.is_storing => {
+                    self.appended_count += 1;
+                    self.stored(cell.0, StoreDone::Synced { through: record.lsn, log_end: 0 });
+                }
                 Effect::Store { cell, effect: StoreEffect::Reads(ReadEffect::Load { keys }) }
-                    if keys.iter().all(|key| is_hint_partition(key.partition())) =>
+                    if self.is_storing || keys.iter().all(|key| is_hint_partition(key.partition())) =>
                 {
                     let rows = keys.into_iter().map(|key| LoadedRow { key, row: Some(RowRead::Absent) }).collect();
                     self.stored(cell.0, StoreDone::Loaded { rows, at: RowsAt::default() });

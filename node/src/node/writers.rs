@@ -4,14 +4,14 @@
 //! Shape: one sum of bytes for each principal and resource, halved at intervals. It includes the writes that other nodes
 //! coordinate. Writes fill the memory
 //! within seconds and a disk within hours, so the intervals differ. The sums for memory are kept only while
-//! memory is short.
+//! memory is short. A conditional write counts with the whole state that a replica accepts, not with the bytes of its request.
 //! Invariant: a principal that writes little is not refused because of what others write, unless even the
 //! reserve of memory is used up (`FULL_FOR_ALL`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use shoal_protocol::client::ClientRequest;
+use shoal_protocol::client::{ClientRequest, DataRequest};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::PrincipalId;
 use shoal_protocol::peer::{Refusal, ReplicaRequest};
@@ -59,7 +59,8 @@ impl Writers {
         if left.pressure >= FULL_FOR_ALL || (left.pressure >= 1.0 && self.fills_memory(principal)) {
             return Err(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS });
         }
-        self.count(principal, request.written_bytes(), left);
+        let is_proposal = matches!(request, ClientRequest::Data(DataRequest::Propose(_)));
+        self.count(principal, if is_proposal { 0 } else { request.written_bytes() }, left);
         Ok(())
     }
 
@@ -84,8 +85,22 @@ impl Writers {
         if left.pressure >= FULL_FOR_REPLICATED && is_shared && self.fills_memory(principal) {
             return Err(Refusal::Request(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS }));
         }
-        self.count(principal, bytes, left);
+        self.count(principal, if matches!(request, ReplicaRequest::Propose(_)) { 0 } else { bytes }, left);
         Ok(())
+    }
+
+    /// Returns whether a principal may only remove from consistent keyspaces. Unlike other writes, theirs can still grow a row
+    /// a little while the disk is below its reserve.
+    pub(super) fn may_only_remove(&self, principal: PrincipalId, left: WriteSpace) -> bool {
+        left.room >= DiskSpace::Scarce && self.to_disk.of(principal) > SCARCE_BYTES && !self.to_disk.is_small(principal)
+    }
+
+    /// Counts bytes that are written for a principal.
+    pub(super) fn count(&mut self, principal: PrincipalId, bytes: usize, left: WriteSpace) {
+        if left.pressure >= LOOKED_AT_FROM {
+            self.to_memory.add(principal, OPERATION_BYTES + bytes);
+        }
+        self.to_disk.add(principal, OPERATION_BYTES + bytes);
     }
 
     fn decay(&mut self, now: Instant) {
@@ -100,14 +115,7 @@ impl Writers {
 
     /// Returns whether disk space is scarce, and a principal has written much of it.
     fn fills_disk(&self, principal: PrincipalId, left: WriteSpace) -> bool {
-        left.room == DiskSpace::Scarce && self.to_disk.of(principal) > SCARCE_BYTES && !self.to_disk.is_small(principal)
-    }
-
-    fn count(&mut self, principal: PrincipalId, bytes: usize, left: WriteSpace) {
-        if left.pressure >= LOOKED_AT_FROM {
-            self.to_memory.add(principal, OPERATION_BYTES + bytes);
-        }
-        self.to_disk.add(principal, OPERATION_BYTES + bytes);
+        left.room == DiskSpace::Scarce && self.may_only_remove(principal, left)
     }
 }
 
@@ -183,7 +191,7 @@ const RETRY_AFTER_MS: u32 = 50;
 mod tests {
     use bytes::Bytes;
     use shoal_protocol::address::Place;
-    use shoal_protocol::client::{DataRequest, Operate, Write};
+    use shoal_protocol::client::{Operate, Write};
     use shoal_protocol::id::KeyspaceId;
     use shoal_protocol::object::{Operation, Value};
 

@@ -29,6 +29,15 @@ pub(super) struct Draft {
     wall: WallTime,
 }
 
+/// Why a write got no outcome. The state has not changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Unapplied {
+    /// The state does not tell whether the write was applied before, or its stamp is too far ahead.
+    Ticket { fitting: Stamp },
+    /// The write would take space and free none, be it only for its receipt.
+    TakesSpace,
+}
+
 impl Default for ReceiptLimits {
     /// The age is above the time for which clients repeat a write by default.
     fn default() -> Self {
@@ -48,10 +57,23 @@ impl Draft {
     }
 
     /// Applies a write, unless that was done before.
-    ///
-    /// # Errors
-    /// A stamp that fits, if the state does not tell whether that was done or the stamp is too far ahead. Nothing has changed.
-    pub(super) fn apply(&mut self, write: &ConditionalWrite) -> Result<Outcome, Stamp> {
+    pub(super) fn apply(&mut self, write: &ConditionalWrite) -> Result<Outcome, Unapplied> {
+        self.apply_once(write, |draft| Ok(draft.decide(write)))
+    }
+
+    /// Does the same as `apply`, but only if the write deletes a value or renews a lease.
+    pub(super) fn apply_removal(&mut self, write: &ConditionalWrite) -> Result<Outcome, Unapplied> {
+        self.apply_once(write, |draft| {
+            let may_remove = draft.state.value.is_some() && !write.change.brings_content();
+            may_remove.then(|| draft.decide(write)).filter(Result::is_ok).ok_or(Unapplied::TakesSpace)
+        })
+    }
+
+    fn apply_once(
+        &mut self,
+        write: &ConditionalWrite,
+        decide: impl FnOnce(&mut Self) -> Result<Outcome, Unapplied>,
+    ) -> Result<Outcome, Unapplied> {
         let (ticket, digest, ledger) = (write.ticket, write.digest(), &self.state.ledger);
         let earlier = ledger.receipts.iter().position(|receipt| receipt.ticket.lane == ticket.lane);
         let receipt = earlier.map(|at| ledger.receipts[at]).filter(|_| !Rule::ReceiptsAreRead.is_broken());
@@ -63,10 +85,10 @@ impl Draft {
         let fitting = ledger.receipts.last().map_or(ledger.dropped, |last| last.ticket.stamp).next(self.wall);
         let latest = fitting.max(Stamp::of(WallTime(self.wall.0.saturating_add(CLOCK_AHEAD_MS_MAX))));
         if ticket.stamp <= receipt.map_or(dropped, |receipt| receipt.ticket.stamp) || ticket.stamp > latest {
-            return Err(fitting);
+            return Err(Unapplied::Ticket { fitting });
         }
 
-        let outcome = self.decide(write);
+        let outcome = decide(self)?;
         if outcome.is_ok() || !Rule::RefusalsGetReceipts.is_broken() {
             let receipts = &mut self.state.ledger.receipts;
             earlier.into_iter().for_each(|at| _ = receipts.remove(at));
@@ -228,7 +250,7 @@ mod tests {
         assert_eq!((state.ledger.receipts.len(), state.ledger.dropped), (2, Stamp(3)));
 
         let mut next = Draft::new(state, Ballot(20_000), NOW);
-        let refusal = Err(Stamp::of(NOW));
+        let refusal = Err(Unapplied::Ticket { fitting: Stamp::of(NOW) });
         assert_eq!(next.apply(&write(3, 3, add(1, None, None))), refusal);
         assert_eq!(next.apply(&write(9, u64::MAX, add(1, None, None))), refusal);
         assert_eq!(
@@ -236,5 +258,21 @@ mod tests {
             Ok(Ok(Done { version: Version(10_004), number: Some(4) }))
         );
         assert_eq!(next.apply(&write(3, Stamp::of(NOW).0, add(1, None, None))).unwrap().unwrap().number, Some(6));
+    }
+
+    #[test]
+    fn a_stopped_writer_gets_a_receipt_only_for_a_delete_or_a_renewal() {
+        let mut draft = draft();
+        let acquire = Change::Acquire { value: Value::json("1"), lease_ms: 100 };
+        let fence = draft.apply(&write(1, 1, acquire)).unwrap().unwrap().version;
+        let delete = |condition| Change::Delete { condition };
+        let mut is_made = |lane, change| draft.apply_removal(&write(lane, lane, change)).map(|outcome| outcome.is_ok());
+
+        assert_eq!(is_made(2, add(1, None, None)), Err(Unapplied::TakesSpace));
+        assert_eq!(is_made(3, delete(Condition::Absent)), Err(Unapplied::TakesSpace));
+        assert_eq!(is_made(4, Change::Renew { fence }), Ok(true));
+        assert_eq!([5, 5].map(|lane| is_made(lane, delete(Condition::Always))), [Ok(true); 2]);
+        assert_eq!(is_made(6, delete(Condition::Always)), Err(Unapplied::TakesSpace));
+        assert_eq!(draft.state.ledger.receipts.len(), 3);
     }
 }

@@ -55,6 +55,8 @@ pub(super) struct Waiter<T> {
     pub(super) bytes: usize,
     /// `None` for a read.
     pub(super) write: Option<Box<ConditionalWrite>>,
+    /// Whether this is a write of a principal that is stopped for disk space.
+    pub(super) may_only_remove: bool,
     /// Whether a replica may have accepted a state with the outcome of this write.
     pub(super) was_proposed: bool,
     /// The outcome in the state that was proposed last.

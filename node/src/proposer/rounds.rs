@@ -18,7 +18,7 @@ use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::Instant;
 
 use super::fair_cache::FairCache;
-use super::ledger::Draft;
+use super::ledger::{Draft, Unapplied};
 use super::poll::{Poll, RoundPhase};
 use super::queue::{BATCH_COUNT_MAX, KeyQueue, QueueTurn};
 use super::{Moment, Proposer, ProposerEffect, VoteQuestion};
@@ -163,7 +163,7 @@ impl<T> Proposer<T> {
     fn won(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, poll: Poll) {
         let (now, principal) = (at.around.now.instant, principal_of(queue));
         match poll.phase {
-            RoundPhase::Peek => self.prepare(at, queue, poll.newest),
+            RoundPhase::Peek => self.peeked(at, queue, poll.newest),
             RoundPhase::Read if self.remembered.has_lease_ended(now, principal, &queue.place, &poll.newest) => {
                 self.prepare(at, queue, poll.newest);
             }
@@ -175,6 +175,16 @@ impl<T> Proposer<T> {
                 self.keep_epoch(principal, &queue.place, poll);
             }
         }
+    }
+
+    /// Asks for an epoch. A promise for a new key creates its row, so the writes that must take no space end here.
+    fn peeked(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, newest: Versioned) {
+        if newest.ballot == Ballot(0) {
+            for waiter in queue.batch.extract_if(.., |waiter| waiter.may_only_remove) {
+                self.give_up(at, waiter, RequestError::DiskFull);
+            }
+        }
+        if queue.has_writes() { self.prepare(at, queue, newest) } else { queue.end_turn(&mut self.shares) }
     }
 
     fn prepare(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, newest: Versioned) {
@@ -196,8 +206,10 @@ impl<T> Proposer<T> {
         // Requests that have come meanwhile need not wait for another round.
         queue.fill_batch();
         for mut waiter in std::mem::take(&mut queue.batch) {
-            match waiter.write.as_deref().map(|write| draft.apply(write)) {
-                Some(Err(stamp)) => {
+            let apply = if waiter.may_only_remove { Draft::apply_removal } else { Draft::apply };
+            match waiter.write.as_deref().map(|write| apply(&mut draft, write)) {
+                Some(Err(Unapplied::TakesSpace)) => self.give_up(at, waiter, RequestError::DiskFull),
+                Some(Err(Unapplied::Ticket { fitting: stamp })) => {
                     let ticket = Ticket { lane: self.rng.next_u64(), stamp };
                     self.give_up(at, waiter, RequestError::TicketRefused { ticket });
                 }

@@ -130,8 +130,9 @@ impl Model {
         match event {
             Event::Propose { node, attempt, proposal } => {
                 let (deadline, partition) = (self.now + DEADLINE, proposal.place.partition(USUAL.class));
+                let (principal, may_only_remove) = (PrincipalId(0), self.dice.percent(3));
                 let request =
-                    ProposalRequest { from: attempt, deadline, partition, principal: PrincipalId(0), proposal };
+                    ProposalRequest { from: attempt, deadline, partition, principal, may_only_remove, proposal };
                 self.feed(node, ProposerInput::Proposed(request));
             }
             Event::Ask { from, to, ask, ref place, ref question } => {
