@@ -5,7 +5,9 @@
 //! Source: docs/design/conditional-writes.md#tickets.
 //! Invariant: a write without a receipt whose stamp is above `Ledger::dropped` has not been applied to this state.
 
-use shoal_protocol::conditional::{Ballot, Change, Condition, ConditionalWrite, Done, Outcome, Stamp, Unmet, Version};
+use shoal_protocol::conditional::{
+    Ballot, Change, Condition, ConditionalWrite, Done, Outcome, Stamp, Ticket, Unmet, Version,
+};
 use shoal_protocol::object::{ContentType, LeaseTerms, Receipt, Value, Versioned};
 use shoal_protocol::time::{CLOCK_AHEAD_MS_MAX, WallTime};
 
@@ -27,6 +29,7 @@ pub(super) struct Draft {
     /// The last ballot that was used.
     last: Ballot,
     wall: WallTime,
+    limits: ReceiptLimits,
 }
 
 /// Why a write got no outcome. The state has not changed.
@@ -45,10 +48,17 @@ impl Default for ReceiptLimits {
     }
 }
 
+impl ReceiptLimits {
+    /// Returns how many receipts may have stamps of the future. The others still cover a whole round.
+    const fn ahead_count_max(self) -> usize {
+        self.count_max / 4
+    }
+}
+
 impl Draft {
     /// Begins a state that follows `state`. Its versions and its ballot come after `after`.
-    pub(super) const fn new(state: Versioned, after: Ballot, wall: WallTime) -> Self {
-        Self { state, last: after, wall }
+    pub(super) const fn new(state: Versioned, after: Ballot, wall: WallTime, limits: ReceiptLimits) -> Self {
+        Self { state, last: after, wall, limits }
     }
 
     /// Deletes the value of a lease that was not renewed.
@@ -82,10 +92,9 @@ impl Draft {
         }
 
         let dropped = if Rule::DroppedReceiptsCount.is_broken() { Stamp(0) } else { ledger.dropped };
-        let fitting = ledger.receipts.last().map_or(ledger.dropped, |last| last.ticket.stamp).next(self.wall);
-        let latest = fitting.max(Stamp::of(WallTime(self.wall.0.saturating_add(CLOCK_AHEAD_MS_MAX))));
-        if ticket.stamp <= receipt.map_or(dropped, |receipt| receipt.ticket.stamp) || ticket.stamp > latest {
-            return Err(Unapplied::Ticket { fitting });
+        if ticket.stamp <= receipt.map_or(dropped, |receipt| receipt.ticket.stamp) || self.is_too_far_ahead(ticket) {
+            let newest = ledger.receipts.last().map_or(ledger.dropped, |last| last.ticket.stamp);
+            return Err(Unapplied::Ticket { fitting: newest.min(self.present()).next(self.wall) });
         }
 
         let outcome = decide(self)?;
@@ -99,8 +108,8 @@ impl Draft {
     }
 
     /// Drops old receipts, and returns the state with its ballot.
-    pub(super) fn finish(mut self, limits: ReceiptLimits) -> Versioned {
-        let ledger = &mut self.state.ledger;
+    pub(super) fn finish(mut self) -> Versioned {
+        let (ledger, limits) = (&mut self.state.ledger, self.limits);
         let oldest = Stamp::of(WallTime(self.wall.0.saturating_sub(limits.age_ms_max)));
         let aged_count = ledger.receipts.partition_point(|receipt| receipt.ticket.stamp < oldest);
         let kept_count = (ledger.receipts.len() - aged_count).clamp(limits.count_min, limits.count_max);
@@ -111,6 +120,28 @@ impl Draft {
         // A state without a new version needs a ballot, too.
         let is_unused = self.last.0 != ledger.version.0 || self.last == self.state.ballot;
         Versioned { ballot: Ballot(self.last.0 + u64::from(is_unused)), ..self.state }
+    }
+
+    /// Returns whether a stamp is refused because it lies in the future. The receipts with the lowest stamps are dropped first,
+    /// so those of the future must stay few.
+    fn is_too_far_ahead(&self, ticket: Ticket) -> bool {
+        let present = self.present().next(self.wall);
+        let ahead = self.state.ledger.receipts.iter().rev().take_while(|receipt| receipt.ticket.stamp > present);
+        let others = ahead.filter(|receipt| receipt.ticket.lane != ticket.lane);
+        ticket.stamp > present
+            && (ticket.stamp > self.stamp_in(CLOCK_AHEAD_MS_MAX) || others.count() >= self.limits.ahead_count_max())
+    }
+
+    /// Returns the stamp up to which tickets are not of the future. If more receipts than allowed seem to be, this node's
+    /// clock is slow, and the receipts tell the time.
+    fn present(&self) -> Stamp {
+        let ledger = &self.state.ledger;
+        let usual = ledger.receipts.iter().nth_back(self.limits.ahead_count_max());
+        usual.map_or(Stamp(0), |receipt| receipt.ticket.stamp).max(ledger.dropped).max(self.stamp_in(PRESENT_MS))
+    }
+
+    const fn stamp_in(&self, ms: u64) -> Stamp {
+        Stamp::of(WallTime(self.wall.0.saturating_add(ms)))
     }
 
     fn decide(&mut self, write: &ConditionalWrite) -> Outcome {
@@ -181,16 +212,17 @@ impl Draft {
     }
 }
 
+/// Lead of a stamp that still counts as the present, in ms. Guess: far more than that of a synchronized clock.
+const PRESENT_MS: u64 = 500;
+
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::conditional::Ticket;
-
     use super::*;
 
     const NOW: WallTime = WallTime(1_000_000);
 
     fn draft() -> Draft {
-        Draft::new(Versioned::default(), Ballot(10_000), NOW)
+        Draft::new(Versioned::default(), Ballot(10_000), NOW, ReceiptLimits::default())
     }
 
     fn write(lane: u64, stamp: u64, change: Change) -> ConditionalWrite {
@@ -246,10 +278,10 @@ mod tests {
     fn a_ticket_that_is_too_old_or_too_far_ahead_is_told_a_stamp_that_fits() {
         let mut first = draft();
         (1..=5).for_each(|lane| _ = first.apply(&write(lane, lane, add(1, None, None))));
-        let state = first.finish(ReceiptLimits::default());
+        let state = first.finish();
         assert_eq!((state.ledger.receipts.len(), state.ledger.dropped), (2, Stamp(3)));
 
-        let mut next = Draft::new(state, Ballot(20_000), NOW);
+        let mut next = Draft::new(state, Ballot(20_000), NOW, ReceiptLimits::default());
         let refusal = Err(Unapplied::Ticket { fitting: Stamp::of(NOW) });
         assert_eq!(next.apply(&write(3, 3, add(1, None, None))), refusal);
         assert_eq!(next.apply(&write(9, u64::MAX, add(1, None, None))), refusal);
@@ -274,5 +306,36 @@ mod tests {
         assert_eq!([5, 5].map(|lane| is_made(lane, delete(Condition::Always))), [Ok(true); 2]);
         assert_eq!(is_made(6, delete(Condition::Always)), Err(Unapplied::TakesSpace));
         assert_eq!(draft.state.ledger.receipts.len(), 3);
+    }
+
+    #[test]
+    fn stamps_of_the_future_do_not_push_out_the_receipts_of_others() {
+        let mut flooded = draft();
+        let future = Stamp::of(WallTime(NOW.0 + CLOCK_AHEAD_MS_MAX)).0;
+        let taken = (1..1_000).filter(|lane| flooded.apply(&write(*lane, future - 1, add(0, None, None))).is_ok());
+        assert_eq!(taken.count(), 64);
+        assert!(flooded.apply(&write(1, future, add(0, None, None))).is_ok(), "a lane keeps its place");
+
+        let Err(Unapplied::Ticket { fitting }) = flooded.apply(&write(1_000, future, add(0, None, None))) else {
+            panic!()
+        };
+        assert!(fitting.0 <= Stamp::of(WallTime(NOW.0 + PRESENT_MS)).0 + 1);
+        assert!(flooded.apply(&write(1_000, fitting.0, add(0, None, None))).is_ok());
+
+        let honest = write(0, Stamp::of(NOW).0, add(1, None, None));
+        let outcome = flooded.apply(&honest).unwrap();
+        let mut next = Draft::new(flooded.finish(), Ballot(20_000), NOW, ReceiptLimits::default());
+        assert_eq!(next.apply(&honest), Ok(outcome));
+    }
+
+    #[test]
+    fn a_proposer_with_a_slow_clock_names_stamps_whose_receipts_are_kept() {
+        let mut first = draft();
+        (1..1_000).for_each(|lane| _ = first.apply(&write(lane, Stamp::of(NOW).0 + lane, add(0, None, None))));
+        let mut slow = Draft::new(first.finish(), Ballot(20_000), WallTime(0), ReceiptLimits::default());
+
+        let Err(Unapplied::Ticket { fitting }) = slow.apply(&write(0, 1, add(1, None, None))) else { panic!() };
+        assert!(slow.apply(&write(0, fitting.0, add(1, None, None))).is_ok());
+        assert!(slow.finish().ledger.receipts.iter().any(|receipt| receipt.ticket.lane == 0));
     }
 }

@@ -198,7 +198,7 @@ impl<T> Proposer<T> {
     fn propose(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, after: Ballot, state: Versioned) {
         let (now, principal) = (at.around.now, principal_of(queue));
         let has_lease_ended = self.remembered.has_lease_ended(now.instant, principal, &queue.place, &state);
-        let mut draft = Draft::new(state, after, now.wall);
+        let mut draft = Draft::new(state, after, now.wall, self.limits);
         if has_lease_ended {
             draft.end_lease();
         }
@@ -221,7 +221,7 @@ impl<T> Proposer<T> {
             }
         }
 
-        let state = draft.finish(self.limits);
+        let state = draft.finish();
         // The age of a lease begins here.
         self.remembered.has_lease_ended(now.instant, principal, &queue.place, &state);
         self.begin_poll(at, queue, RoundPhase::Accept, state);
