@@ -368,6 +368,13 @@ impl Ballot {
 }
 
 impl Epoch {
+    /// Returns the first epoch of a key that is first written now. Its versions begin at the µs since 1970, and so lie above
+    /// those of an earlier key with the same name. Even with a wrong clock they stay exact as numbers of JavaScript.
+    #[must_use]
+    pub fn first(wall: WallTime) -> Self {
+        Self((Stamp::of(wall).0.min(FIRST_VERSION_MAX) / Ballot::PER_EPOCH).max(1))
+    }
+
     /// Returns the ballot before the first one that is proposed in this epoch.
     #[must_use]
     pub const fn start(self) -> Ballot {
@@ -401,6 +408,8 @@ pub fn proposer_patience(farthest: Distance) -> Duration {
 
 /// Longest value in a consistent keyspace, in bytes. Every write, also a refused one, sends the value to all replicas.
 pub const VERSIONED_BYTES_MAX: usize = 64 << 10;
+/// The greatest version at which a key begins: the year 2223, and 10^15 below 2^53.
+const FIRST_VERSION_MAX: u64 = 8_000_000_000_000_000;
 /// Shortest lease, in ms: a few round trips.
 pub const LEASE_MS_MIN: u32 = 100;
 /// Longest lease, in ms.

@@ -190,7 +190,10 @@ impl<T> Proposer<T> {
     fn prepare(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, newest: Versioned) {
         self.figures.prepares += 1;
         self.remembered.epochs.remove(&queue.place);
-        queue.promised = Epoch(queue.promised.max(newest.ballot.epoch()).0 + 1);
+        queue.promised = match queue.promised.max(newest.ballot.epoch()) {
+            Epoch(0) => Epoch::first(at.around.now.wall),
+            Epoch(latest) => Epoch(latest + 1),
+        };
         self.begin_poll(at, queue, RoundPhase::Prepare(queue.promised), newest);
     }
 

@@ -110,6 +110,12 @@ pub(in crate::cli) async fn run(args: Args, connect: &Connect, out: &mut Output)
         } else {
             note(format_args!("restored {imported} records of {} into {into}", saved.name));
         }
+        if KeyspaceSpec::from(saved.settings).is_consistent() {
+            note(format_args!(
+                "note: the backup has no locks, and its sequences repeat the numbers that were taken since; \
+                 stop earlier holders and advance the sequences before clients use {into}"
+            ));
+        }
         all = all.and(tally);
     }
 

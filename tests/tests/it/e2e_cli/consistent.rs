@@ -86,7 +86,7 @@ fn a_lock_is_kept_until_the_children_of_a_stopped_command_have_ended() {
 }
 
 #[test]
-fn backups_and_exports_keep_values_and_no_locks() {
+fn backups_keep_values_and_no_locks_and_versions_grow_across_a_restore() {
     let dev = Dev::start();
     dev.run(&["add", "core/stock/lamp", "4"]).ok();
     dev.run(&["put", "core/names/gone", "1"]).ok();
@@ -97,10 +97,17 @@ fn backups_and_exports_keep_values_and_no_locks() {
     assert_eq!(exported.matches("lamp").count(), 1);
     assert!(!exported.contains("gone") && !exported.contains("locks"), "{exported}");
 
+    let stock = || version(&dev, "core/stock/lamp").parse::<u64>().unwrap();
+    let lock = ["lock", "core/locks/export", "--for", "600", "--wait", "0", "--", "sh", "-c", "echo $SHOAL_FENCE"];
+    let fence = || dev.run(&lock).ok().trim().parse::<u64>().unwrap();
+    let (old_version, old_fence) = (stock(), fence());
+
     dev.run(&["keyspace", "drop", "core"]).ok();
-    dev.run(&["restore", "saved", "--keyspace", "core"]).ok();
+    let restored = dev.run(&["restore", "saved", "--keyspace", "core"]);
+    assert!(restored.err.contains("advance the sequences"), "{}", restored.err);
+    restored.ok();
+    assert!(stock() > old_version && fence() > old_fence);
     assert_eq!(dev.run(&["add", "core/stock/lamp", "1"]).ok(), "5\n");
-    dev.run(&["lock", "core/locks/export", "--wait", "0", "--", "true"]).ok();
 }
 
 /// Sends a request with one more header. Returns the status, the ETag and the document.
