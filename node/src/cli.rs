@@ -105,6 +105,7 @@ enum Command {
     /// Take numbers of a sequence in a consistent keyspace.
     Next(conditional::NextArgs),
     Lock(lock::Args),
+    Refence(conditional::RefenceArgs),
     /// Registers: one value, or several concurrent ones (siblings).
     #[command(subcommand)]
     Register(typed::RegisterCommand),
@@ -227,6 +228,7 @@ async fn dispatch(connect: Connect, command: Command, out: &mut Output) -> Resul
         Command::Add(args) => conditional::add(args, &connect, out).await,
         Command::Next(args) => conditional::next(args, &connect, out).await,
         Command::Lock(args) => lock::run(args, &connect).await,
+        Command::Refence(args) => conditional::refence(args, &connect, out).await,
         Command::Register(command) => typed::register(command, &connect, out).await,
         Command::Counter(command) => typed::counter(command, &connect, out).await,
         Command::Set(command) => typed::set(command, &connect, out).await,

@@ -82,6 +82,12 @@ pub enum Change {
         /// The lease's fencing token.
         fence: Version,
     },
+    /// Keep the value, and replace a wrong fencing token of the key by that of this write, which may be lower. If the key
+    /// has another token than `wrong`, the write is checked as usual. So a late one lowers nothing.
+    Refence {
+        /// The token that the key names in its refusals.
+        wrong: Version,
+    },
 }
 
 /// What must be true of a key for a write.
@@ -259,6 +265,19 @@ impl Proposal {
 }
 
 impl ConditionalWrite {
+    /// Checks what needs no stored data.
+    ///
+    /// # Errors
+    /// As for `Change::check`. `BadRequest`: a `Refence` has no token.
+    pub fn check(&self) -> Result<(), RequestError> {
+        if matches!(self.change, Change::Refence { .. }) && self.fence.is_none() {
+            return Err(RequestError::BadRequest {
+                reason: "`refence` needs the right fencing token as `fence`".into(),
+            });
+        }
+        self.change.check()
+    }
+
     /// Returns a hash that tells this write from another one with the same ticket.
     #[must_use]
     pub fn digest(&self) -> u32 {
@@ -273,7 +292,11 @@ impl Change {
     pub const fn value(&self) -> Option<&Value> {
         match self {
             Self::Put { value, .. } | Self::Acquire { value, .. } => Some(value),
-            Self::Delete { .. } | Self::Add { .. } | Self::Renew { .. } | Self::Release { .. } => None,
+            Self::Delete { .. }
+            | Self::Add { .. }
+            | Self::Renew { .. }
+            | Self::Release { .. }
+            | Self::Refence { .. } => None,
         }
     }
 
@@ -281,7 +304,7 @@ impl Change {
     #[must_use]
     pub const fn brings_content(&self) -> bool {
         match self {
-            Self::Put { .. } | Self::Acquire { .. } | Self::Add { .. } => true,
+            Self::Put { .. } | Self::Acquire { .. } | Self::Add { .. } | Self::Refence { .. } => true,
             Self::Delete { .. } | Self::Renew { .. } | Self::Release { .. } => false,
         }
     }

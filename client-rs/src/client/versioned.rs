@@ -171,6 +171,14 @@ impl Versioned {
         Ok(end - i64::from(count)..end)
     }
 
+    /// Replaces the fencing token `wrong`, with which the key was written by mistake, by the token of `fenced`. The value stays.
+    ///
+    /// # Errors
+    /// `fenced`: the key has another token, which is greater. `bad_request`: `fenced` was not called.
+    pub async fn refence(&self, wrong: Version) -> Result<(), Error> {
+        self.apply(Change::Refence { wrong }).await.map(drop)
+    }
+
     /// Applies any change.
     ///
     /// # Errors

@@ -1,4 +1,4 @@
-//! Writes to consistent keyspaces: the conditions of `put` and `del`, and the commands `add` and `next`.
+//! Writes to consistent keyspaces: the conditions of `put` and `del`, and the commands `add`, `next` and `refence`.
 
 use std::ops::Bound;
 
@@ -55,6 +55,23 @@ pub(super) struct NextArgs {
     /// How many consecutive numbers to take.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     count: u32,
+}
+
+/// Replace a wrong fencing token of a key in a consistent keyspace.
+///
+/// A key that was written with too great a token refuses all holders of its lock. Run this command under that lock, with
+/// `--fence $SHOAL_FENCE`. The value stays, and earlier holders are still refused.
+#[derive(Debug, clap::Args)]
+pub(super) struct RefenceArgs {
+    /// KEYSPACE/COLLECTION/KEY or KEYSPACE/KEY
+    #[arg(value_parser = address)]
+    address: Address,
+    /// The token that the key names in its refusals.
+    #[arg(long, value_name = "TOKEN")]
+    wrong: u64,
+    /// The token of the lock's current holder.
+    #[arg(long, value_name = "TOKEN")]
+    fence: u64,
 }
 
 impl ConditionArgs {
@@ -123,4 +140,9 @@ pub(super) async fn next(args: NextArgs, connect: &Connect, out: &mut Output) ->
     } else {
         out.line(block.start)
     }
+}
+
+pub(super) async fn refence(args: RefenceArgs, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+    let key = versioned(&connect.open().await?, &args.address).await?.fenced(Version(args.fence));
+    apply(&key, Change::Refence { wrong: Version(args.wrong) }, out).await
 }

@@ -42,7 +42,7 @@ impl Proposing {
             return Err(RequestError::BadRequest { reason });
         }
         let partition = validate::place(info, &proposal.place)?;
-        proposal.write.iter().try_for_each(|write| write.change.check())?;
+        proposal.write.iter().try_for_each(|write| write.check())?;
 
         // The holders of the newest layout come first, in the order that clients use.
         let mut candidates = around.rings.owners(partition);

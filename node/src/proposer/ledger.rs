@@ -146,7 +146,8 @@ impl Draft {
 
     fn decide(&mut self, write: &ConditionalWrite) -> Outcome {
         let greatest = self.state.ledger.fence;
-        if write.fence.is_some_and(|fence| fence < greatest) {
+        let is_wrong = write.change == Change::Refence { wrong: greatest };
+        if write.fence.is_some_and(|fence| fence < greatest) && !is_wrong {
             return Err(Unmet::Fenced { fence: greatest });
         }
 
@@ -182,6 +183,7 @@ impl Draft {
             }
             Change::Renew { fence } => own_lease(fence).map(|lease| self.write(self.state.value.clone(), Some(lease))),
             Change::Release { fence } => own_lease(fence).map(|_| self.write(None, None)),
+            Change::Refence { .. } => Ok(self.write(self.state.value.clone(), lease)),
         }
     }
 

@@ -124,6 +124,7 @@ impl State {
         };
 
         match *change {
+            Change::Refence { wrong } if wrong == self.greatest_fence => None,
             _ if fence.is_some_and(|fence| fence < self.greatest_fence) => {
                 Some(Unmet::Fenced { fence: self.greatest_fence })
             }
@@ -132,7 +133,7 @@ impl State {
                 Some(Unmet::TooLittle { number })
             }
             Change::Add { by, most: Some(most), .. } if by > 0 && number + by > most => Some(Unmet::TooMuch { number }),
-            Change::Add { .. } => None,
+            Change::Add { .. } | Change::Refence { .. } => None,
             Change::Acquire { lease_ms, .. } => {
                 self.lease.map(|(fence, _)| Unmet::Held { fence: fence.least, lease_ms }).or(check(Condition::Absent))
             }
@@ -150,6 +151,7 @@ impl State {
             Change::Delete { .. } | Change::Release { .. } => (None, None),
             Change::Add { by, .. } => (Some(self.number.unwrap_or(0) + by), None),
             Change::Acquire { value, .. } => (Some(number_in(value)), Some((version, lease_end))),
+            Change::Refence { .. } => (self.number, self.lease),
             Change::Renew { .. } => (self.number, self.lease.map(|(fence, until)| (fence, until.max(lease_end)))),
         };
         let next = Self { number, version, lease, greatest_fence: call.fence.unwrap_or(self.greatest_fence) };

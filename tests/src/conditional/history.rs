@@ -61,6 +61,8 @@ impl Calls {
         };
         let is_fenced = purpose == Purpose::Register && dice.percent(20);
         let fence = is_fenced.then(|| Version(self.keys[key].len() as u64 + dice.below(20)));
+        let wrong = self.keys[key].iter().rev().find_map(|call| call.fence).filter(|_| is_fenced && dice.percent(20));
+        let change = wrong.map_or(change, |wrong| Change::Refence { wrong });
         self.push(key, Call { began: now, change: Some(change), fence, answer: None })
     }
 

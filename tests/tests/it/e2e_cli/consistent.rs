@@ -68,6 +68,23 @@ fn a_holder_that_is_paused_past_its_lease_cannot_overwrite_the_work_of_the_next_
 }
 
 #[test]
+fn a_wrong_fencing_token_is_replaced_and_earlier_holders_stay_refused() {
+    let dev = Dev::start();
+    let (key, wrong) = ("core/reports/today", u64::MAX.to_string());
+    dev.run(&["put", key, "1", "--fence", &wrong]).ok();
+    dev.run(&["put", key, "2", "--fence", "7"]).fails("fenced", 5);
+    let without_token = ask(&dev, "POST", &format!("data/{key}"), "Accept: */*", &format!(r#"{{"refence":{wrong}}}"#));
+    assert_eq!(without_token.0, 400);
+
+    dev.run(&["refence", key, "--wrong", &wrong, "--fence", "7"]).ok();
+    assert_eq!(dev.run(&["get", key]).ok(), "1\n");
+    dev.run(&["refence", key, "--wrong", &wrong, "--fence", "6"]).fails("fenced", 5);
+    dev.run(&["put", key, "2", "--fence", "6"]).fails("fenced", 5);
+    dev.run(&["put", key, "2", "--fence", "7"]).ok();
+    assert_eq!(ask(&dev, "POST", &format!("data/{key}"), "Shoal-Fence: 5", r#"{"refence":7}"#).0, 200);
+}
+
+#[test]
 fn a_lock_is_kept_until_the_children_of_a_stopped_command_have_ended() {
     let dev = Dev::start();
     let child = "trap 'echo cleans; read line <&3; exit' TERM; echo holds; while :; do sleep 1; done";

@@ -126,6 +126,8 @@ impl RequestedChange {
             Self::Conditional(Change::Renew { fence })
         } else if let Some(fence) = take(&mut members, "release")? {
             Self::Conditional(Change::Release { fence })
+        } else if let Some(wrong) = take(&mut members, "refence")? {
+            Self::Conditional(Change::Refence { wrong })
         } else {
             return operation::read(members).map(Self::Operation);
         };
@@ -146,7 +148,7 @@ impl RequestedChange {
             (Self::Operation(Operation::Replace { value }), _) => Ok(Change::Put { value, condition: or_always }),
             (Self::Operation(Operation::Delete), _) => Ok(Change::Delete { condition: or_always }),
             (Self::Operation(_), _) => Err(Problem::request(
-                "a consistent keyspace has only the operations put, delete, add, next, acquire, renew and release, without `path`",
+                "a consistent keyspace has only the operations put, delete, add, next, acquire, renew, release and refence, without `path`",
             )),
             (Self::Conditional(change), None) => Ok(change),
             (Self::Next(count), None) => Ok(Change::Add { by: count.get().into(), least: None, most: None }),

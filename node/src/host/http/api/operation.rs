@@ -198,7 +198,7 @@ mod tests {
             let choices = schemas[schema]["x-exactly-one-of"].as_array().unwrap().iter();
             let described = choices.map(|choice| choice.as_str().unwrap());
             // `conditional.rs` reads the operations of consistent keyspaces.
-            let others = ["get", "add", "next", "acquire", "renew", "release"];
+            let others = ["get", "add", "next", "acquire", "renew", "release", "refence"];
             assert_eq!(described.filter(|name| !others.contains(name)).collect::<Vec<_>>(), names(), "{schema}");
             for name in names() {
                 assert!(schemas[schema]["properties"].get(name).is_some(), "{schema} lacks `{name}`");
