@@ -29,6 +29,7 @@ mod operator;
 mod pauses;
 mod peers;
 mod proposer;
+mod refilling;
 mod repair;
 #[cfg(test)]
 mod rig;

@@ -316,6 +316,14 @@ pub enum NodeRequest {
     /// Drain the receiver: it must hand over its hints, and refuse client requests until it is restarted.
     /// Answer: `Members`.
     Drain,
+    /// Read a row of a consistent keyspace for a store that has lost rows of its partition. Answer: as for `Get`. The receiver
+    /// refuses with `NotSynced` until it has noted the loss durably. Its later votes then make the sender's earlier ones void.
+    Refill {
+        /// The key.
+        place: Place,
+        /// The sender's store, with its refill count after the loss.
+        store: StoreGeneration,
+    },
 }
 
 /// Why a delta is applied. Metrics count each cause separately.

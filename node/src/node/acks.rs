@@ -27,22 +27,25 @@ impl Node {
     pub(super) fn applied(&self, partition: Partition, lsn: Lsn) -> Applied {
         // The ack of a hint names the holders of the partition that the hint belongs to.
         let partition = data_partition(partition);
-        let incarnation = self.cells.incarnation();
-        let me = self.config.node;
-        let generation = self.cluster.system.store_generation().map_or(0, |store| store.generation);
-        let refill = self.cells.home().refill_count(me, partition, incarnation);
         let known =
             self.co_owners(partition).filter_map(|node| Some((node, self.later_store_generation(node, partition)?)));
         let CellId(cell) = CellPlace::of(partition, self.cells.count());
-        let store = StoreGeneration { generation, incarnation, refill };
-        Applied { store, cell, lsn, known: known.collect() }
+        Applied { store: self.own_store_generation(partition), cell, lsn, known: known.collect() }
+    }
+
+    pub(super) fn own_store_generation(&self, partition: Partition) -> StoreGeneration {
+        let incarnation = self.cells.incarnation();
+        let generation = self.cluster.system.store_generation().map_or(0, |store| store.generation);
+        let refill = self.cells.home().refill_count(self.config.node, partition, incarnation);
+        StoreGeneration { generation, incarnation, refill }
     }
 
     /// Returns the newest store generation of another holder, or `None` if it still has its first one.
     fn later_store_generation(&self, node: NodeId, partition: Partition) -> Option<StoreGeneration> {
         let newest = self.cluster.system.store_generation_of(node)?;
-        let refill = self.cells.home().refill_count(node, partition, newest.incarnation);
-        let store = StoreGeneration { refill, ..newest };
+        // A store that comes back from a copy has a new generation, and may have forgotten its refill counts.
+        let is_newest = |noted: &StoreGeneration| StoreGeneration { refill: newest.refill, ..*noted } == newest;
+        let store = self.cells.home().noted_store_generation(node, partition).filter(is_newest).unwrap_or(newest);
         (store.generation > 0 || store.refill.0 > 0).then_some(store)
     }
 

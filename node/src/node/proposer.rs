@@ -73,16 +73,16 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::address::{KeyspaceName, Place};
-    use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest, KeyspaceRequest, KeyspaceSpec};
+    use shoal_protocol::address::Place;
+    use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest};
     use shoal_protocol::conditional::{
         Change, Condition, ConditionalWrite, Outcome, Stamp, Ticket, VERSIONED_BYTES_MAX,
     };
     use shoal_protocol::error::RequestError;
     use shoal_protocol::id::KeyspaceId;
-    use shoal_protocol::object::{Conflict, Value};
+    use shoal_protocol::object::Value;
 
-    use super::super::rig::{Rig, now, spec};
+    use super::super::rig::{Rig, now};
     use super::*;
     use crate::storage::{DiskSpace, StoreDone};
 
@@ -100,15 +100,13 @@ mod tests {
     fn refused_writes_count_with_the_stored_value_and_a_stopped_writer_creates_no_row() {
         let mut rig = Rig::start(1);
         rig.is_storing = true;
-        let (name, spec) = (KeyspaceName::new("core").unwrap(), KeyspaceSpec { conflict: Conflict::Refuse, ..spec() });
-        let created = rig.ask(ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec }));
-        let Ok(ClientResponse::Keyspace(core)) = created else { panic!("{created:?}") };
+        let core = rig.consistent_keyspace();
         let delete = |condition| Change::Delete { condition };
 
         let value = Value::json("1".repeat(VERSIONED_BYTES_MAX));
-        decide(&mut rig, core.id, "long", Change::Put { value, condition: Condition::Always }).unwrap().unwrap();
+        decide(&mut rig, core, "long", Change::Put { value, condition: Condition::Always }).unwrap().unwrap();
         for _ in 0..260 {
-            decide(&mut rig, core.id, "long", delete(Condition::Absent)).unwrap().unwrap_err();
+            decide(&mut rig, core, "long", delete(Condition::Absent)).unwrap().unwrap_err();
         }
 
         rig.stored(0, StoreDone::Space(DiskSpace::Scarce));
@@ -116,9 +114,9 @@ mod tests {
         for change in
             [delete(Condition::Always), delete(Condition::Present), Change::Add { by: 1, least: None, most: None }]
         {
-            assert_eq!(decide(&mut rig, core.id, "new", change), Err(RequestError::DiskFull));
+            assert_eq!(decide(&mut rig, core, "new", change), Err(RequestError::DiskFull));
         }
         assert_eq!(rig.appended_count, appended_count);
-        decide(&mut rig, core.id, "long", delete(Condition::Always)).unwrap().unwrap();
+        decide(&mut rig, core, "long", delete(Condition::Always)).unwrap().unwrap();
     }
 }

@@ -300,7 +300,7 @@ impl Node {
                 self.ask_own(turn, ask, deadline, request);
             }
             RepairEffect::Ask { to, ask, deadline, request } => {
-                let call = self.without_view(deadline.since(turn.now.instant), request);
+                let call = self.without_view(deadline.since(turn.now.instant), self.naming_loss(request));
                 let request = CallId { owner: Owner::Repair, number: ask.0 }.into();
                 turn.out.push(Effect::Call { to, request, call });
             }

@@ -64,7 +64,7 @@ impl Rig {
         self.handle(Input::Stored { cell: CellId(cell), done });
     }
 
-    fn perform(&mut self, effects: Vec<Effect>) {
+    pub(super) fn perform(&mut self, effects: Vec<Effect>) {
         for effect in effects {
             match effect {
                 Effect::Store { cell, effect: StoreEffect::Log(LogEffect::Lease(leases)) } => {
@@ -135,7 +135,15 @@ impl Rig {
     }
 
     pub(super) fn keyspace_named(&mut self, name: KeyspaceName) -> KeyspaceId {
-        match self.ask(ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec: spec() })) {
+        self.create(name, spec())
+    }
+
+    pub(super) fn consistent_keyspace(&mut self) -> KeyspaceId {
+        self.create(KeyspaceName::new("core").unwrap(), KeyspaceSpec { conflict: Conflict::Refuse, ..spec() })
+    }
+
+    fn create(&mut self, name: KeyspaceName, spec: KeyspaceSpec) -> KeyspaceId {
+        match self.ask(ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec })) {
             Ok(ClientResponse::Keyspace(info)) => info.id,
             other => panic!("{other:?}"),
         }

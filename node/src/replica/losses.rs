@@ -18,6 +18,12 @@ impl<T: Clone> Replica<T> {
         self.refills.count(node, partition, incarnation)
     }
 
+    /// Returns the latest store generation of a node that is noted durably for a partition.
+    #[must_use]
+    pub fn noted_store_generation(&self, node: NodeId, partition: Partition) -> Option<StoreGeneration> {
+        self.refills.latest(node, partition)
+    }
+
     /// Notes the store generation under which a node holds a partition, if it is later than the known one. Must be
     /// called when this node loses rows of a partition, and when another node reports that it did.
     pub fn note_store_generation(&mut self, node: NodeId, partition: Partition, store: StoreGeneration) {

@@ -95,6 +95,11 @@ impl Refills {
         noted.filter(|store| store.incarnation == incarnation).map_or_else(RefillCount::default, |c| c.refill)
     }
 
+    /// Returns the latest store generation of a node that is noted durably for a partition.
+    pub(crate) fn latest(&self, node: NodeId, partition: Partition) -> Option<StoreGeneration> {
+        self.durable.get(&(node, partition)).copied()
+    }
+
     /// Notes a store generation if it is later than the known one. Returns whether the counts must be written.
     pub(crate) fn note(&mut self, node: NodeId, partition: Partition, store: StoreGeneration) -> bool {
         let is_later = self.noted.get(&(node, partition)).is_none_or(|known| *known < store);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use shoal_client::session::{Intent, Session};
 use shoal_node::forgetting::ForgettingConfig;
-use shoal_protocol::address::KeyspaceName;
+use shoal_protocol::address::{KeyspaceName, Place};
 use shoal_protocol::client::{
     ClientRequest, ClientResponse, ClusterRequest, DataRequest, Get, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec,
     Operate, QuorumMode,
@@ -17,6 +17,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::healing::ForgettingReport;
 use shoal_protocol::id::{Class, KeyspaceId, NodeId};
 use shoal_protocol::object::{Conflict, Object, Operation};
+use shoal_protocol::peer::{PeerRequest, PeerResponse};
 use shoal_protocol::time::Instant;
 
 use super::Sim;
@@ -158,6 +159,19 @@ impl Stage {
         let answer = self.answer(node, &ClientRequest::Data(DataRequest::Propose(proposal)))?;
         let ClientResponse::Decided(outcome) = answer else { panic!("{answer:?} to a conditional write") };
         Ok(outcome)
+    }
+
+    /// Sends a request to a node in the name of another one, and returns the answer.
+    pub fn ask_as(&mut self, from: usize, to: usize, request: PeerRequest) -> PeerResponse {
+        let probe = self.0.world.probe_as(self.id(from), to, request);
+        self.pause(1);
+        self.0.world.probed(probe).expect("the node answers")
+    }
+
+    /// Returns the place of the key with this number.
+    #[must_use]
+    pub fn place(keyspace: KeyspaceId, key: u32) -> Place {
+        place(keyspace, key)
     }
 
     /// Asks node 0 once to remove a node that is down.

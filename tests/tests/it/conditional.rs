@@ -7,7 +7,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use shoal_node::rules::Rule;
-use shoal_protocol::conditional::Change;
+use shoal_protocol::conditional::{Ballot, Change, VoteAsk};
+use shoal_protocol::id::RefillCount;
+use shoal_protocol::peer::{NodeRequest, PeerRequest, PeerResponse, Refusal, ReplicaRequest, StoreGeneration};
 use shoal_tests::conditional::model;
 use shoal_tests::sim::faults::Act;
 use shoal_tests::sim::stage::{CONSISTENT, Stage};
@@ -84,4 +86,25 @@ fn a_node_with_an_empty_disk_makes_no_majority_with_a_node_that_has_missed_a_wri
     stage.act(Act::Return(0));
     stage.rest();
     assert_eq!(stage.decide(1, core, 0, INCREMENT).unwrap().unwrap().number, Some(2));
+}
+
+#[test]
+fn a_vote_from_before_a_loss_is_void_once_another_replica_has_given_the_row_back() {
+    let mut stage = Stage::new(3);
+    let core = stage.create_as("core", CONSISTENT);
+    stage.decide(0, core, 0, INCREMENT).unwrap().unwrap();
+    let place = Stage::place(core, 0);
+    let read = ReplicaRequest::Vote { place: place.clone(), ask: VoteAsk::Read { have: Ballot(0) } };
+    let PeerResponse::Voted(voted) = stage.ask_as(0, 1, PeerRequest::Replica(read)) else { panic!("no vote") };
+
+    // Node 1 itself knows of no loss, so each of its votes is like one that was under way.
+    let store = StoreGeneration { refill: RefillCount(1), ..voted.applied.store };
+    let refill = PeerRequest::Node(NodeRequest::Refill { place, store });
+    assert_eq!(stage.ask_as(1, 0, refill.clone()), PeerResponse::Refused(Refusal::NotSynced));
+    assert!(matches!(stage.ask_as(1, 0, refill), PeerResponse::State { .. }));
+
+    [Act::Lose(0), Act::Return(0)].into_iter().for_each(|act| stage.act(act));
+    stage.rest();
+    stage.act(Act::Lose(2));
+    assert!(stage.decide(0, core, 0, INCREMENT).is_err(), "also after a restart of node 0");
 }

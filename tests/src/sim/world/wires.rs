@@ -24,13 +24,18 @@ use crate::sim::mutant::Mutant;
 impl World {
     /// Asks a node's replica for an object, without a coordinator.
     pub fn probe(&mut self, node: usize, place: &Place) -> RequestId {
+        let get = ReplicaRequest::Get { place: place.clone(), have: None, bytes_max: None };
+        self.probe_as(NodeId(0), node, PeerRequest::Replica(get))
+    }
+
+    /// Sends any request to a node, in the name of another one.
+    pub fn probe_as(&mut self, from: NodeId, node: usize, ask: PeerRequest) -> RequestId {
         self.probes_count += 1;
         let request = RequestId(self.probes_count);
         if let Some(process) = &self.hosts[node].process {
             let view = Some(process.node.hello().view);
-            let ask = PeerRequest::Replica(ReplicaRequest::Get { place: place.clone(), have: None, bytes_max: None });
             let call = PeerCall::new(Duration::from_secs(10), view, ask);
-            self.feed(node, Input::PeerCall { link: PROBE, from: NodeId(0), request, call });
+            self.feed(node, Input::PeerCall { link: PROBE, from, request, call });
         }
         request
     }
