@@ -3,8 +3,9 @@
 //! Invariant: the lock is released only after the command has ended. If the lease is lost, the command is ended. But this process
 //! can stand still or be killed, so only the fencing token protects what the command writes.
 
+mod family;
+
 use std::ffi::OsString;
-use std::io::IsTerminal;
 use std::path::Path;
 use std::pin::pin;
 use std::process::ExitStatus;
@@ -15,6 +16,7 @@ use shoal_protocol::address::Address;
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
+use self::family::{Family, Force};
 use super::conditional::versioned;
 use super::connect::{Connect, address, seconds};
 use super::failure::Failure;
@@ -98,22 +100,16 @@ async fn run_command(words: &[OsString], lease: &Lease) -> Result<ExitStatus, Fa
     let mut stop_ordered = endings()?;
     let mut command = Command::new(&words[0]);
     command.args(&words[1..]).env(FENCE_VARIABLE, lease.fence().to_string());
-    // In a group of its own, the command can be ended with its children, but could not read from a terminal.
-    let has_group = !std::io::stdin().is_terminal();
-    #[cfg(unix)]
-    if has_group {
-        command.process_group(0);
-    }
-    let mut child = command.spawn().map_err(|error| Failure::file(Path::new(&words[0]), &error))?;
-    let id = child.id();
+    let (mut child, family) =
+        Family::spawn(&mut command).map_err(|error| Failure::file(Path::new(&words[0]), &error))?;
 
     let (mut lost, mut is_stopping) = (pin!(lease.lost()), false);
     loop {
         tokio::select! {
             status = child.wait() => if is_stopping { break } else { return Ok(status?) },
-            () = stop_ordered() => is_stopping |= stop(&mut child, id, has_group, Some(Force::Ask)),
+            () = stop_ordered() => is_stopping |= family.stop(&mut child, Some(Force::Ask)),
             () = &mut lost => {
-                stop(&mut child, id, has_group, Some(Force::Ask));
+                family.stop(&mut child, Some(Force::Ask));
                 break;
             }
         }
@@ -121,44 +117,20 @@ async fn run_command(words: &[OsString], lease: &Lease) -> Result<ExitStatus, Fa
 
     // The children of the command may still be cleaning up.
     let patience = if lease.is_held() { CLEAN_UP_WITHIN } else { KILL_AFTER };
-    let all_ended = async {
-        let _ = child.wait().await;
-        while stop(&mut child, id, has_group, None) {
-            sleep(LOOK_EVERY).await;
-        }
-    };
-    if timeout(patience, all_ended).await.is_err() {
-        stop(&mut child, id, has_group, Some(Force::Kill));
+    if timeout(patience, end_all(family, &mut child, None)).await.is_err() {
+        // A process can start another one between being found and being killed.
+        let _ = timeout(KILL_AFTER, end_all(family, &mut child, Some(Force::Kill))).await;
     }
     Ok(child.wait().await?)
 }
 
-/// SIGTERM or SIGKILL.
-#[derive(Clone, Copy)]
-enum Force {
-    Ask,
-    Kill,
-}
-
-/// Sends a signal, if one is given, to the command or to its group. Returns whether a process was there.
-#[cfg(unix)]
-fn stop(child: &mut Child, group: Option<u32>, has_group: bool, force: Option<Force>) -> bool {
-    use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group};
-
-    let Some(pid) = if has_group { group } else { child.id() }.and_then(|id| Pid::from_raw(id.cast_signed())) else {
-        return false;
-    };
-    let signal = match force {
-        Some(Force::Ask) => Signal::TERM,
-        Some(Force::Kill) => Signal::KILL,
-        None => return !has_group || test_kill_process_group(pid).is_ok(),
-    };
-    if has_group { kill_process_group(pid, signal) } else { kill_process(pid, signal) }.is_ok()
-}
-
-#[cfg(not(unix))]
-fn stop(child: &mut Child, _group: Option<u32>, _has_group: bool, force: Option<Force>) -> bool {
-    force.is_some() && child.start_kill().is_ok()
+/// Waits until the command and its children have ended, and repeats a signal meanwhile.
+async fn end_all(family: Family, child: &mut Child, force: Option<Force>) {
+    family.stop(child, force);
+    let _ = child.wait().await;
+    while family.stop(child, force) {
+        sleep(LOOK_EVERY).await;
+    }
 }
 
 /// Returns the exit code as a shell reports it.

@@ -103,6 +103,22 @@ fn a_lock_is_kept_until_the_children_of_a_stopped_command_have_ended() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn the_children_of_a_command_at_a_terminal_end_when_the_lock_is_lost() {
+    let dev = Dev::start();
+    let terminal = std::fs::File::options().read(true).write(true).open("/dev/ptmx").unwrap();
+    let script = "test -t 0 || exit; sh -c 'trap \"\" TERM; echo $$; exec sleep 600' & wait";
+    let mut command = dev.place.command(&["lock", "core/locks/job", "--for", "5", "--", "sh", "-c", script]);
+    let mut holder = command.stdin(terminal).stdout(Stdio::piped()).spawn().unwrap();
+    let child = BufReader::new(holder.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+
+    dev.run(&["del", "core/locks/job"]).ok();
+    assert_eq!(holder.wait().unwrap().code(), Some(5));
+    let stat = std::fs::read_to_string(format!("/proc/{child}/stat"));
+    assert!(!stat.as_ref().is_ok_and(|stat| !stat.contains(") Z")), "{stat:?}");
+}
+
+#[test]
 fn backups_keep_values_and_no_locks_and_versions_grow_across_a_restore() {
     let dev = Dev::start();
     dev.run(&["add", "core/stock/lamp", "4"]).ok();
