@@ -28,7 +28,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use indicatif::ProgressBar;
 use serde_json::json;
-use shoal_client::{Client, Keyspace, KeyspaceLayout};
+use shoal_client::{Client, Condition, Keyspace, KeyspaceLayout};
 use shoal_protocol::address::KeyspaceName;
 
 use super::connect::Connect;
@@ -36,7 +36,7 @@ use super::failure::{CONFIG, Failure, IMPORT};
 use super::keyspace::name;
 use super::output::{Output, note};
 use super::progress;
-use apply::{Applier, LineOutcome, ValidLine};
+use apply::{Applier, LineEffect, LineOutcome, ValidLine};
 use columns::Columns;
 use formats::{InputFormat, LineForm};
 use input::Input;
@@ -69,6 +69,9 @@ pub(super) struct Args {
     /// Write nothing: check the whole input, and print its first records.
     #[arg(long)]
     dry_run: bool,
+    /// Write only keys that are absent, and skip the others. Needs a consistent keyspace.
+    #[arg(long)]
+    if_absent: bool,
     /// Stop at the first line that cannot be imported. Some of the following lines may already have been
     /// imported.
     #[arg(long)]
@@ -85,6 +88,7 @@ pub(super) struct Args {
 pub(super) struct LineCounts {
     pub(super) lines: u64,
     pub(super) imported: u64,
+    pub(super) skipped: u64,
     pub(super) failed: u64,
 }
 
@@ -92,6 +96,12 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     let client = connect.open().await?;
     let keyspace = client.keyspace(args.keyspace.as_str()).await?;
     check_collection(&args, &keyspace)?;
+    if args.if_absent && !keyspace.info().spec.is_consistent() {
+        return Err(Failure::usage(format!(
+            "--if-absent needs a consistent keyspace, and `{}` is not one",
+            args.keyspace
+        )));
+    }
     if args.dry_run {
         return preview::run(&args, &keyspace, out);
     }
@@ -101,6 +111,7 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     import.bar = progress::bytes(input.length);
     import.collection = args.collection.clone().map(Bytes::from);
     import.is_strict = args.strict;
+    import.applier.condition = if args.if_absent { Condition::Absent } else { Condition::Always };
     if let Some(LineCounts { lines, failed, .. }) = import.resumed() {
         note(format_args!("note: continuing after {0} {lines}; {failed} {0}s failed so far", input.form.unit));
     }
@@ -131,9 +142,14 @@ fn scope(connect: &Connect, keyspace: &Keyspace) -> Result<String, Failure> {
 }
 
 fn report(args: &Args, tally: &LineCounts, out: &mut Output) -> Result<(), Failure> {
-    let LineCounts { lines, imported, failed } = *tally;
+    let LineCounts { lines, imported, skipped, failed } = *tally;
     if out.is_json() {
-        out.document(&json!({ "lines": lines, "imported": imported, "failed": failed }))?;
+        out.document(&json!({ "lines": lines, "imported": imported, "skipped": skipped, "failed": failed }))?;
+    } else if args.if_absent {
+        note(format_args!(
+            "imported {imported} records into {}, and skipped {skipped} whose keys exist",
+            args.keyspace
+        ));
     } else {
         note(format_args!("imported {imported} records into {}", args.keyspace));
     }
@@ -280,7 +296,8 @@ impl<'a> Import<'a> {
             outcomes.map_err(|failure| failure.hint("nothing is lost; run the same command again to continue"))?;
         for (line, outcome) in outcomes {
             match outcome {
-                Ok(()) => tally.imported += 1,
+                Ok(LineEffect::Imported) => tally.imported += 1,
+                Ok(LineEffect::Skipped) => tally.skipped += 1,
                 Err(reason) => {
                     tally.failed += 1;
                     self.bar.suspend(|| note(format_args!("{}{} {line}: {reason}", self.source, self.form.unit)));
@@ -292,6 +309,7 @@ impl<'a> Import<'a> {
         }
         tally.lines = progress.line;
         progress.imported = tally.imported;
+        progress.skipped = tally.skipped;
         progress.failed = tally.failed;
         self.bar.set_position(progress.offset);
         self.applier.ledger().advance(&progress)
@@ -304,14 +322,15 @@ impl LineCounts {
         Self {
             lines: self.lines + other.lines,
             imported: self.imported + other.imported,
+            skipped: self.skipped + other.skipped,
             failed: self.failed + other.failed,
         }
     }
 }
 
 impl From<ImportProgress> for LineCounts {
-    fn from(ImportProgress { line, imported, failed, .. }: ImportProgress) -> Self {
-        Self { lines: line, imported, failed }
+    fn from(ImportProgress { line, imported, skipped, failed, .. }: ImportProgress) -> Self {
+        Self { lines: line, imported, skipped, failed }
     }
 }
 

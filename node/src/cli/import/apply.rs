@@ -13,7 +13,7 @@ use shoal_client::session::{BindError, Intent, Observed, Session, Verdict};
 use shoal_client::{Batch, BatchAnswer, BoundOperation, Client, Error, Key, Keyspace, Snapshot, StoredSession};
 use shoal_protocol::address::Place;
 use shoal_protocol::client::SessionGrant;
-use shoal_protocol::conditional::Condition;
+use shoal_protocol::conditional::{Condition, Unmet};
 use shoal_protocol::object::{Conflict, Operation, View};
 use shoal_protocol::time::{Instant, Now};
 use tokio::sync::Mutex;
@@ -35,7 +35,15 @@ pub(super) struct ValidLine {
 }
 
 /// The number of a line, and the reason if it was not imported.
-pub(super) type LineOutcome = (u64, Result<(), String>);
+pub(super) type LineOutcome = (u64, Result<LineEffect, String>);
+
+/// What a valid line has led to.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum LineEffect {
+    Imported,
+    /// Its key was to be absent, and was not.
+    Skipped,
+}
 
 /// Applies chunks, several concurrently.
 pub(super) struct Applier<'a> {
@@ -43,6 +51,8 @@ pub(super) struct Applier<'a> {
     client: Client,
     keyspace: Keyspace,
     pub(super) counters: Counters,
+    /// The condition of writes to a consistent keyspace.
+    pub(super) condition: Condition,
     ledger: RefCell<Ledger>,
     /// The session for counter operations; nothing else uses it.
     counting: RefCell<Option<Session>>,
@@ -59,7 +69,7 @@ struct PendingLine {
 
 /// The result of one attempt at a line.
 enum Tried {
-    Done,
+    Done(LineEffect),
     /// The line itself is wrong; retrying would not help.
     Bad(String),
     /// A later attempt may succeed.
@@ -73,6 +83,7 @@ impl<'a> Applier<'a> {
             client,
             keyspace,
             counters: Counters::Add,
+            condition: Condition::Always,
             ledger: RefCell::new(ledger),
             counting: RefCell::new(None),
             renewing: Mutex::default(),
@@ -100,7 +111,7 @@ impl<'a> Applier<'a> {
             let mut reason = None;
             for (open, tried) in open.into_iter().zip(tried) {
                 match tried {
-                    Tried::Done => outcomes.push((open.line.number, Ok(()))),
+                    Tried::Done(effect) => outcomes.push((open.line.number, Ok(effect))),
                     Tried::Bad(why) => outcomes.push((open.line.number, Err(why))),
                     Tried::Again(error) => {
                         reason = Some(error);
@@ -164,7 +175,7 @@ impl<'a> Applier<'a> {
     async fn attempt(&self, lines: &[PendingLine]) -> Result<Vec<Tried>, Failure> {
         let conflict = self.keyspace.info().spec.conflict;
         if conflict == Conflict::Refuse {
-            return join_all(lines.iter().map(put_versioned)).await.into_iter().collect();
+            return join_all(lines.iter().map(|open| put_versioned(open, self.condition))).await.into_iter().collect();
         }
 
         let mut tried: Vec<Option<Tried>> = lines.iter().map(|_| None).collect();
@@ -196,7 +207,7 @@ impl<'a> Applier<'a> {
             note_error(&mut tried[at], answer.err())?;
         }
         self.count(lines, counts, &mut tried).await?;
-        Ok(tried.into_iter().map(|tried| tried.unwrap_or(Tried::Done)).collect())
+        Ok(tried.into_iter().map(|tried| tried.unwrap_or(Tried::Done(LineEffect::Imported))).collect())
     }
 
     /// Reads the keys of lines that depend on the current data.
@@ -311,15 +322,19 @@ impl PendingLine {
 }
 
 /// Writes the value of a line into a consistent keyspace.
-async fn put_versioned(open: &PendingLine) -> Result<Tried, Failure> {
+async fn put_versioned(open: &PendingLine, condition: Condition) -> Result<Tried, Failure> {
     let value = if let View::Register { values } = &open.line.record.view { &values[..] } else { &[] };
     let [value] = value else {
         return Ok(Tried::Bad("a consistent keyspace takes only records with one plain value".into()));
     };
 
+    let error = open.key.versioned().put_value(value.clone(), condition).await.err();
+    if matches!(error, Some(Error::Unmet(Unmet::Exists { .. }))) {
+        return Ok(Tried::Done(LineEffect::Skipped));
+    }
     let mut tried = None;
-    note_error(&mut tried, open.key.versioned().put_value(value.clone(), Condition::Always).await.err())?;
-    Ok(tried.unwrap_or(Tried::Done))
+    note_error(&mut tried, error)?;
+    Ok(tried.unwrap_or(Tried::Done(LineEffect::Imported)))
 }
 
 fn add(batch: &mut Batch, key: &Key, snapshot: Option<&Snapshot>, operation: Operation) {

@@ -33,6 +33,9 @@ pub(super) struct ImportProgress {
     pub(super) failed: u64,
     /// The blake3 hash of all bytes before the position.
     pub(super) prefix: [u8; 32],
+    /// Number of lines whose keys were to be absent, and were not.
+    #[serde(default)]
+    pub(super) skipped: u64,
 }
 
 /// Identifies a counter operation by the line's number and hash, and its index within the line.

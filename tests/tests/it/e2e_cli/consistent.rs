@@ -143,6 +143,21 @@ fn backups_keep_values_and_no_locks_and_versions_grow_across_a_restore() {
     assert_eq!(dev.run(&["add", "core/stock/lamp", "1"]).ok(), "5\n");
 }
 
+#[test]
+fn an_import_can_leave_existing_keys_alone() {
+    let dev = Dev::start();
+    dev.run(&["put", "core/names/ada", "0"]).ok();
+    let lines =
+        [("ada", 1), ("bob", 2), ("bob", 3)].map(|(key, value)| json!({ "key": key, "value": { "json": value } }));
+    let file = dev.place.write("names.ndjson", &lines.map(|line| format!("{line}\n")).concat());
+    let import = |keyspace| dev.run(&["import", keyspace, &file, "--collection", "names", "--if-absent", "--json"]);
+
+    let counts: Value = serde_json::from_str(&import("core").ok()).unwrap();
+    assert_eq!(counts, json!({ "lines": 3, "imported": 1, "skipped": 2, "failed": 0 }));
+    assert_eq!(["core/names/ada", "core/names/bob"].map(|key| dev.run(&["get", key]).ok()), ["0\n", "2\n"]);
+    import("app").fails("usage", 2);
+}
+
 /// Sends a request with one more header. Returns the status, the ETag and the document.
 fn ask(dev: &Dev, method: &str, path: &str, header: &str, body: &str) -> (u16, String, Value) {
     let mut stream = TcpStream::connect(dev.address(0)).unwrap();
