@@ -36,10 +36,10 @@ impl Keys {
             Failure::usage(format!("`{}` {wrong}", args.keyspace))
                 .hint("`shoal keyspace create NAME --conflict lww` creates a suitable one")
         };
-        if matches!(mix, Mix::Replace | Mix::Add) && !spec.is_consistent() {
+        if matches!(mix, Mix::Replace | Mix::Add | Mix::Update) && !spec.is_consistent() {
             return Err(Failure::usage(format!("`{}` is not a consistent keyspace", args.keyspace)));
-        } else if spec.is_consistent() && !matches!(mix, Mix::Replace | Mix::Add | Mix::Get | Mix::C) {
-            return Err(other("is consistent, and takes only the mixes replace, add, get and c"));
+        } else if spec.is_consistent() && !matches!(mix, Mix::Replace | Mix::Add | Mix::Update | Mix::Get | Mix::C) {
+            return Err(other("is consistent, and takes only the mixes replace, add, update, get and c"));
         } else if spec.conflict == Conflict::Siblings {
             return Err(other("keeps siblings, where a put is a read and a write"));
         }

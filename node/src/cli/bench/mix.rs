@@ -35,6 +35,9 @@ pub(super) enum Mix {
     Replace,
     /// Only additions to numbers. Needs a consistent keyspace.
     Add,
+    /// Only increments of numbers by a get and a put by version, repeated until no other write comes in between. Needs a
+    /// consistent keyspace; with `--keys 1` all clients contend.
+    Update,
 }
 
 /// The type of the values of a mix.
@@ -61,6 +64,7 @@ pub(super) enum BenchAction {
     SetAdd,
     Replace,
     Add,
+    Update,
 }
 
 /// How often each key is used.
@@ -93,6 +97,7 @@ impl Mix {
             Self::Set => &[(BenchAction::SetAdd, 100)],
             Self::Replace => &[(BenchAction::Replace, 100)],
             Self::Add => &[(BenchAction::Add, 100)],
+            Self::Update => &[(BenchAction::Update, 100)],
         }
     }
 
@@ -112,7 +117,7 @@ impl Mix {
             Self::Put | Self::Get | Self::A | Self::B | Self::C | Self::D | Self::E | Self::F | Self::Replace => {
                 Content::Register
             }
-            Self::Add => Content::Number,
+            Self::Add | Self::Update => Content::Number,
             Self::Counter => Content::Counter,
             Self::Set => Content::Set,
         }
@@ -121,7 +126,9 @@ impl Mix {
     /// Returns the distribution of the keys, unless an option overrides it.
     pub(super) const fn distribution(self) -> Distribution {
         match self {
-            Self::Put | Self::Get | Self::Counter | Self::Set | Self::Replace | Self::Add => Distribution::Uniform,
+            Self::Put | Self::Get | Self::Counter | Self::Set | Self::Replace | Self::Add | Self::Update => {
+                Distribution::Uniform
+            }
             Self::A | Self::B | Self::C | Self::E | Self::F => Distribution::Zipf,
             Self::D => Distribution::Latest,
         }
@@ -140,6 +147,7 @@ impl BenchAction {
             Self::SetAdd => "set add",
             Self::Replace => "replace",
             Self::Add => "add",
+            Self::Update => "update",
         }
     }
 }

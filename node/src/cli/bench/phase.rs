@@ -119,9 +119,11 @@ impl<'a> Phase<'a> {
             BenchAction::Get | BenchAction::Put | BenchAction::Scan | BenchAction::Modify => {
                 distribution.choose(self.registers_count.get(), rng)
             }
-            BenchAction::CounterAdd | BenchAction::SetAdd | BenchAction::Replace | BenchAction::Add => {
-                distribution.choose(self.args.keys.into(), rng)
-            }
+            BenchAction::CounterAdd
+            | BenchAction::SetAdd
+            | BenchAction::Replace
+            | BenchAction::Add
+            | BenchAction::Update => distribution.choose(self.args.keys.into(), rng),
         };
 
         if let (BenchAction::Scan, Some(collection)) = (action, keys.collection(number)) {
@@ -137,6 +139,9 @@ impl<'a> Phase<'a> {
         let operation = match action {
             BenchAction::Get | BenchAction::Scan | BenchAction::Replace => return Ok(()),
             BenchAction::Add => return key.versioned().add(1, ..).await.map(drop),
+            BenchAction::Update => {
+                return key.versioned().update(|number: Option<i64>| number.unwrap_or(0) + 1).await.map(drop);
+            }
             BenchAction::Put | BenchAction::Insert | BenchAction::Modify => {
                 if let Some(front) = bytes.first_chunk_mut() {
                     *front = rng.next_u64().to_be_bytes();

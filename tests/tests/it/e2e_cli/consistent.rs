@@ -158,6 +158,15 @@ fn an_import_can_leave_existing_keys_alone() {
     import("app").fails("usage", 2);
 }
 
+#[test]
+fn each_update_of_a_benchmark_counts_once() {
+    let dev = Dev::start();
+    let mix =
+        ["--mix", "update", "--keys", "1", "--clients", "4", "--rounds", "1", "--count", "20", "--seconds", "600"];
+    dev.run(&[&["bench", "--keyspace", "core"], &mix[..]].concat()).ok();
+    assert_eq!(dev.run(&["get", "core/bench-0/bench-number-00000000"]).ok(), "20\n");
+}
+
 /// Sends a request with one more header. Returns the status, the ETag and the document.
 fn ask(dev: &Dev, method: &str, path: &str, header: &str, body: &str) -> (u16, String, Value) {
     let mut stream = TcpStream::connect(dev.address(0)).unwrap();
