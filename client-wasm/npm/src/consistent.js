@@ -122,6 +122,22 @@ export class Versioned {
     }
   }
 
+  // The JSON API has no watches, and a subscription would copy the whole collection into the replica. So this reads.
+  async *watch({ seconds = 1, signal } = {}) {
+    for (let shown; !signal?.aborted; await sleep(seconds * 1000, signal)) {
+      try {
+        const state = await this.read();
+        if (state.version !== shown && !signal?.aborted) {
+          shown = state.version;
+          yield state;
+        }
+      } catch (error) {
+        if (error.code === 'closed') return;
+        if (!error.retryable) throw error;
+      }
+    }
+  }
+
   async #put(value, condition) {
     if (value === undefined || ArrayBuffer.isView(value)) throw new ShoalError('value', 'a versioned key takes JSON values');
     return (await this.apply({ put: value, ...condition })).version;
@@ -209,6 +225,7 @@ function sleep(ms, signal) {
   return new Promise((resolve) => {
     const end = () => (clearTimeout(timer), signal?.removeEventListener('abort', end), resolve());
     const timer = setTimeout(end, Math.max(ms, 0));
-    signal?.addEventListener('abort', end);
+    if (signal?.aborted) end();
+    else signal?.addEventListener('abort', end);
   });
 }

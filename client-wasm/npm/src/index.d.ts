@@ -139,7 +139,13 @@ export interface CollectionSize {
  */
 export interface Versioned<T = unknown> {
   /** Reads the newest value. `version` is `null` if the key is absent; `fence` is the token of a lock that is held. */
-  read(): Promise<{ value: T | undefined; version: number | null; fence: number | null }>;
+  read(): Promise<VersionedState<T>>;
+  /**
+   * Yields the state as `read` returns it, and then each one with a new version. It reads the key every `seconds` (by default 1),
+   * so it may skip states, but never the last one. It waits while the client is offline, and ends when `signal` is aborted or the
+   * client is closed.
+   */
+  watch(options?: { seconds?: number; signal?: AbortSignal }): AsyncGenerator<VersionedState<T>, void>;
   /** Writes the value if the key is absent, and returns its version. */
   create(value: T): Promise<number>;
   /** Writes the value if the key still has the version that `read` returned, and returns the new one. */
@@ -156,6 +162,12 @@ export interface Versioned<T = unknown> {
   next(count?: number): Promise<number>;
   /** Returns the key with writes that carry a fencing token. It refuses them once it was written with a greater one. */
   fenced(fence: number): Versioned<T>;
+}
+
+export interface VersionedState<T> {
+  value: T | undefined;
+  version: number | null;
+  fence: number | null;
 }
 
 export interface LockOptions {

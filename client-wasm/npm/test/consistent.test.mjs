@@ -43,6 +43,30 @@ test('concurrent updates and additions all count, also if answers are lost', asy
   assert.deepEqual([await stock.next(10), await stock.next()], [1, 11]);
 });
 
+test('a watch shows each new version once, and ends with its signal or its client', async () => {
+  const [key, stop] = [shoal.versioned('core/names/watched'), new AbortController()];
+  const states = key.watch({ seconds: 0.01, signal: stop.signal });
+  const next = async () => (await states.next()).value;
+  assert.equal((await next()).version, null);
+
+  const version = await key.create('ada');
+  assert.ok(Number.isSafeInteger(version));
+  assert.deepEqual(await next(), { value: 'ada', version, fence: null });
+  const deleted = next();
+  await assert.rejects(key.create('bob'), { code: 'exists' });
+  await key.delete();
+  assert.equal((await deleted).version, null);
+  stop.abort();
+  assert.ok((await states.next()).done);
+
+  const other = await connect({ nodes: cluster.url(1) });
+  const others = other.versioned('core/names/watched').watch({ seconds: 0.01 });
+  await others.next();
+  await other.close();
+  assert.ok((await others.next()).done);
+  await assert.rejects(shoal.versioned('nowhere/names/a').watch().next(), { code: 'unknown_keyspace' });
+});
+
 test('a lock has one holder, and its token fences the earlier one', async () => {
   const first = await shoal.lock('core/locks/a', { seconds: 600, holder: 'first' });
   await assert.rejects(shoal.lock('core/locks/a', { wait: false }), { code: 'held' });

@@ -48,6 +48,7 @@ export async function example(): Promise<number> {
   console.log(anything, notes.length, useShoal(note)?.title, shoal.outbox.rejected[0]?.value);
   const lease = await shoal.lock('core/locks/a', { seconds: 30 });
   await shoal.versioned<string[]>('core/lists/a').fenced(lease.fence).update((items = []) => [...items, 'a']);
+  for await (const { value } of shoal.versioned<number>('core/stock/a').watch({ signal: lease.signal })) value?.toFixed();
   await shoal.logout({ force: true });
   return rows.length;
 }
