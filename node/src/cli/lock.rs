@@ -16,7 +16,7 @@ use shoal_protocol::address::Address;
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
-use self::family::{Family, Force};
+use self::family::{Force, ProcessFamily};
 use super::conditional::versioned;
 use super::connect::{Connect, address, seconds};
 use super::failure::Failure;
@@ -101,7 +101,7 @@ async fn run_command(words: &[OsString], lease: &Lease) -> Result<ExitStatus, Fa
     let mut command = Command::new(&words[0]);
     command.args(&words[1..]).env(FENCE_VARIABLE, lease.fence().to_string());
     let (mut child, family) =
-        Family::spawn(&mut command).map_err(|error| Failure::file(Path::new(&words[0]), &error))?;
+        ProcessFamily::spawn(&mut command).map_err(|error| Failure::file(Path::new(&words[0]), &error))?;
 
     let (mut lost, mut is_stopping) = (pin!(lease.lost()), false);
     loop {
@@ -125,7 +125,7 @@ async fn run_command(words: &[OsString], lease: &Lease) -> Result<ExitStatus, Fa
 }
 
 /// Waits until the command and its children have ended, and repeats a signal meanwhile.
-async fn end_all(family: Family, child: &mut Child, force: Option<Force>) {
+async fn end_all(family: ProcessFamily, child: &mut Child, force: Option<Force>) {
     family.stop(child, force);
     let _ = child.wait().await;
     while family.stop(child, force) {

@@ -139,7 +139,14 @@ impl Node {
                 self.route(turn);
                 response
             }
-            NodeRequest::Refill { place, store } => return self.refill_asked(now, peer, place, store, out),
+            NodeRequest::Refill { place, store } => {
+                if self.admits(now, peer, None, out) {
+                    let mut turn = self.begin_turn(now, out);
+                    self.refill_asked(&mut turn, peer, place, store);
+                    self.route(turn);
+                }
+                return;
+            }
             NodeRequest::Members => self.members_report(),
             NodeRequest::Report => self.repair_report(now.instant),
             NodeRequest::Drain => {
@@ -151,7 +158,7 @@ impl Node {
     }
 
     /// Checks whether the replicas may answer a peer now. If not, refuses its request.
-    pub(super) fn admits(&mut self, now: Now, peer: PeerTag, view: Option<ViewId>, out: &mut Vec<Effect>) -> bool {
+    fn admits(&mut self, now: Now, peer: PeerTag, view: Option<ViewId>, out: &mut Vec<Effect>) -> bool {
         let refused = |why: Refusal| peer.answer(PeerResponse::Refused(why));
         if view.is_some_and(|view| view != self.cluster.system.view()) {
             out.push(refused(Refusal::UnknownView));

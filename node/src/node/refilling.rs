@@ -9,10 +9,9 @@ use std::time::Duration;
 
 use shoal_protocol::address::Place;
 use shoal_protocol::peer::{NodeRequest, PeerRequest, Refusal, ReplicaRequest, StoreGeneration};
-use shoal_protocol::time::Now;
 
 use super::work::{Turn, refused};
-use super::{Asker, Effect, Node, PeerTag};
+use super::{Asker, Node, PeerTag};
 use crate::storage::CellId;
 
 impl Node {
@@ -31,28 +30,15 @@ impl Node {
     }
 
     /// Answers `NodeRequest::Refill`.
-    pub(super) fn refill_asked(
-        &mut self,
-        now: Now,
-        peer: PeerTag,
-        place: Place,
-        store: StoreGeneration,
-        out: &mut Vec<Effect>,
-    ) {
-        if !self.admits(now, peer, None, out) {
-            return;
-        }
-
+    pub(super) fn refill_asked(&mut self, turn: &mut Turn<'_>, peer: PeerTag, place: Place, store: StoreGeneration) {
         let asker = Asker::Peer { link: peer.link, request: peer.request, principal: None, is_repair: true };
-        let mut turn = self.begin_turn(now, out);
-        match self.note_loss(&mut turn, peer, &place, store) {
+        match self.note_loss(turn, peer, &place, store) {
             Ok(()) => {
-                let get = ReplicaRequest::Get { place, have: None, bytes_max: None };
-                self.serve(&mut turn, asker, now.instant + ANSWER_WITHIN, get);
+                let deadline = turn.now.instant + ANSWER_WITHIN;
+                self.serve(turn, asker, deadline, ReplicaRequest::Get { place, have: None, bytes_max: None });
             }
             Err(why) => turn.work.push_back(refused(asker, why)),
         }
-        self.route(turn);
     }
 
     /// Notes the loss of another store. Fails until that is durable; repair asks again after a pause.

@@ -11,7 +11,7 @@ use tokio::process::{Child, Command};
 
 /// The way to all processes of a command.
 #[derive(Clone, Copy)]
-pub(super) struct Family {
+pub(super) struct ProcessFamily {
     /// The command's own process group, if it has one.
     #[cfg_attr(not(unix), expect(dead_code))]
     group: Option<u32>,
@@ -24,7 +24,7 @@ pub(super) enum Force {
     Kill,
 }
 
-impl Family {
+impl ProcessFamily {
     pub(super) fn spawn(command: &mut Command) -> io::Result<(Child, Self)> {
         let has_group = !io::stdin().is_terminal();
         #[cfg(unix)]
