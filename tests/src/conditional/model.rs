@@ -190,6 +190,13 @@ impl Model {
                 let (to, row) = (self.dice.index(NODES_COUNT), self.nodes[node].rows[place].clone().into());
                 self.send(Event::Copy { to, place: place.clone(), row });
             }
+            // A copy is most dangerous between a promise and the accept that follows it.
+            if matches!(question, VoteAsk::Prepare { .. }) && self.dice.percent(50) {
+                let rows = self.nodes.iter().filter_map(|other| other.rows.get(place)).cloned().collect::<Vec<_>>();
+                for row in rows {
+                    self.send(Event::Copy { to: node, place: place.clone(), row: row.into() });
+                }
+            }
         }
         let stores = self.nodes[node].losses.map(|generation| StoreGeneration {
             generation,
