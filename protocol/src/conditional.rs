@@ -82,6 +82,12 @@ pub enum Change {
         /// The lease's fencing token.
         fence: Version,
     },
+    /// Keep the value, and replace a wrong fencing token of the key by that of this write, which may be lower. If the key
+    /// has another token than `wrong`, the write is checked as usual. So a late one lowers nothing.
+    Refence {
+        /// The token that the key names in its refusals.
+        wrong: Version,
+    },
 }
 
 /// What must be true of a key for a write.
@@ -251,16 +257,27 @@ impl Proposal {
         self.write.as_ref().and_then(|write| write.change.value()).map_or(0, |value| value.bytes.len())
     }
 
-    /// Returns whether the key can take more space afterwards.
+    /// Returns whether the write brings content. Only the proposer knows whether another write would take space.
     #[must_use]
     pub fn brings_content(&self) -> bool {
-        self.write
-            .as_ref()
-            .is_some_and(|write| write.change.value().is_some() || matches!(write.change, Change::Add { .. }))
+        self.write.as_ref().is_some_and(|write| write.change.brings_content())
     }
 }
 
 impl ConditionalWrite {
+    /// Checks what needs no stored data.
+    ///
+    /// # Errors
+    /// As for `Change::check`. `BadRequest`: a `Refence` has no token.
+    pub fn check(&self) -> Result<(), RequestError> {
+        if matches!(self.change, Change::Refence { .. }) && self.fence.is_none() {
+            return Err(RequestError::BadRequest {
+                reason: "`refence` needs the right fencing token as `fence`".into(),
+            });
+        }
+        self.change.check()
+    }
+
     /// Returns a hash that tells this write from another one with the same ticket.
     #[must_use]
     pub fn digest(&self) -> u32 {
@@ -275,7 +292,20 @@ impl Change {
     pub const fn value(&self) -> Option<&Value> {
         match self {
             Self::Put { value, .. } | Self::Acquire { value, .. } => Some(value),
-            Self::Delete { .. } | Self::Add { .. } | Self::Renew { .. } | Self::Release { .. } => None,
+            Self::Delete { .. }
+            | Self::Add { .. }
+            | Self::Renew { .. }
+            | Self::Release { .. }
+            | Self::Refence { .. } => None,
+        }
+    }
+
+    /// Returns whether the change does more than to delete a value or to keep it.
+    #[must_use]
+    pub const fn brings_content(&self) -> bool {
+        match self {
+            Self::Put { .. } | Self::Acquire { .. } | Self::Add { .. } | Self::Refence { .. } => true,
+            Self::Delete { .. } | Self::Renew { .. } | Self::Release { .. } => false,
         }
     }
 
@@ -361,6 +391,13 @@ impl Ballot {
 }
 
 impl Epoch {
+    /// Returns the first epoch of a key that is first written now. Its versions begin at the µs since 1970, and so lie above
+    /// those of an earlier key with the same name. Even with a wrong clock they stay exact as numbers of JavaScript.
+    #[must_use]
+    pub fn first(wall: WallTime) -> Self {
+        Self((Stamp::of(wall).0.min(FIRST_VERSION_MAX) / Ballot::PER_EPOCH).max(1))
+    }
+
     /// Returns the ballot before the first one that is proposed in this epoch.
     #[must_use]
     pub const fn start(self) -> Ballot {
@@ -394,6 +431,8 @@ pub fn proposer_patience(farthest: Distance) -> Duration {
 
 /// Longest value in a consistent keyspace, in bytes. Every write, also a refused one, sends the value to all replicas.
 pub const VERSIONED_BYTES_MAX: usize = 64 << 10;
+/// The greatest version at which a key begins: the year 2223, and 10^15 below 2^53.
+const FIRST_VERSION_MAX: u64 = 8_000_000_000_000_000;
 /// Shortest lease, in ms: a few round trips.
 pub const LEASE_MS_MIN: u32 = 100;
 /// Longest lease, in ms.

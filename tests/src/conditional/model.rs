@@ -130,8 +130,9 @@ impl Model {
         match event {
             Event::Propose { node, attempt, proposal } => {
                 let (deadline, partition) = (self.now + DEADLINE, proposal.place.partition(USUAL.class));
+                let (principal, may_only_remove) = (PrincipalId(0), self.dice.percent(3));
                 let request =
-                    ProposalRequest { from: attempt, deadline, partition, principal: PrincipalId(0), proposal };
+                    ProposalRequest { from: attempt, deadline, partition, principal, may_only_remove, proposal };
                 self.feed(node, ProposerInput::Proposed(request));
             }
             Event::Ask { from, to, ask, ref place, ref question } => {
@@ -188,6 +189,13 @@ impl Model {
             if self.dice.percent(30) {
                 let (to, row) = (self.dice.index(NODES_COUNT), self.nodes[node].rows[place].clone().into());
                 self.send(Event::Copy { to, place: place.clone(), row });
+            }
+            // A copy is most dangerous between a promise and the accept that follows it.
+            if matches!(question, VoteAsk::Prepare { .. }) && self.dice.percent(50) {
+                let rows = self.nodes.iter().filter_map(|other| other.rows.get(place)).cloned().collect::<Vec<_>>();
+                for row in rows {
+                    self.send(Event::Copy { to: node, place: place.clone(), row: row.into() });
+                }
             }
         }
         let stores = self.nodes[node].losses.map(|generation| StoreGeneration {

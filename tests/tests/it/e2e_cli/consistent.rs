@@ -68,6 +68,23 @@ fn a_holder_that_is_paused_past_its_lease_cannot_overwrite_the_work_of_the_next_
 }
 
 #[test]
+fn a_wrong_fencing_token_is_replaced_and_earlier_holders_stay_refused() {
+    let dev = Dev::start();
+    let (key, wrong) = ("core/reports/today", u64::MAX.to_string());
+    dev.run(&["put", key, "1", "--fence", &wrong]).ok();
+    dev.run(&["put", key, "2", "--fence", "7"]).fails("fenced", 5);
+    let without_token = ask(&dev, "POST", &format!("data/{key}"), "Accept: */*", &format!(r#"{{"refence":{wrong}}}"#));
+    assert_eq!(without_token.0, 400);
+
+    dev.run(&["refence", key, "--wrong", &wrong, "--fence", "7"]).ok();
+    assert_eq!(dev.run(&["get", key]).ok(), "1\n");
+    dev.run(&["refence", key, "--wrong", &wrong, "--fence", "6"]).fails("fenced", 5);
+    dev.run(&["put", key, "2", "--fence", "6"]).fails("fenced", 5);
+    dev.run(&["put", key, "2", "--fence", "7"]).ok();
+    assert_eq!(ask(&dev, "POST", &format!("data/{key}"), "Shoal-Fence: 5", r#"{"refence":7}"#).0, 200);
+}
+
+#[test]
 fn a_lock_is_kept_until_the_children_of_a_stopped_command_have_ended() {
     let dev = Dev::start();
     let child = "trap 'echo cleans; read line <&3; exit' TERM; echo holds; while :; do sleep 1; done";
@@ -86,7 +103,23 @@ fn a_lock_is_kept_until_the_children_of_a_stopped_command_have_ended() {
 }
 
 #[test]
-fn backups_and_exports_keep_values_and_no_locks() {
+#[cfg(target_os = "linux")]
+fn the_children_of_a_command_at_a_terminal_end_when_the_lock_is_lost() {
+    let dev = Dev::start();
+    let terminal = std::fs::File::options().read(true).write(true).open("/dev/ptmx").unwrap();
+    let script = "test -t 0 || exit; sh -c 'trap \"\" TERM; echo $$; exec sleep 600' & wait";
+    let mut command = dev.place.command(&["lock", "core/locks/job", "--for", "5", "--", "sh", "-c", script]);
+    let mut holder = command.stdin(terminal).stdout(Stdio::piped()).spawn().unwrap();
+    let child = BufReader::new(holder.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+
+    dev.run(&["del", "core/locks/job"]).ok();
+    assert_eq!(holder.wait().unwrap().code(), Some(5));
+    let stat = std::fs::read_to_string(format!("/proc/{child}/stat"));
+    assert!(!stat.as_ref().is_ok_and(|stat| !stat.contains(") Z")), "{stat:?}");
+}
+
+#[test]
+fn backups_keep_values_and_no_locks_and_versions_grow_across_a_restore() {
     let dev = Dev::start();
     dev.run(&["add", "core/stock/lamp", "4"]).ok();
     dev.run(&["put", "core/names/gone", "1"]).ok();
@@ -97,10 +130,41 @@ fn backups_and_exports_keep_values_and_no_locks() {
     assert_eq!(exported.matches("lamp").count(), 1);
     assert!(!exported.contains("gone") && !exported.contains("locks"), "{exported}");
 
+    let stock = || version(&dev, "core/stock/lamp").parse::<u64>().unwrap();
+    let lock = ["lock", "core/locks/export", "--for", "600", "--wait", "0", "--", "sh", "-c", "echo $SHOAL_FENCE"];
+    let fence = || dev.run(&lock).ok().trim().parse::<u64>().unwrap();
+    let (old_version, old_fence) = (stock(), fence());
+
     dev.run(&["keyspace", "drop", "core"]).ok();
-    dev.run(&["restore", "saved", "--keyspace", "core"]).ok();
+    let restored = dev.run(&["restore", "saved", "--keyspace", "core"]);
+    assert!(restored.err.contains("advance the sequences"), "{}", restored.err);
+    restored.ok();
+    assert!(stock() > old_version && fence() > old_fence);
     assert_eq!(dev.run(&["add", "core/stock/lamp", "1"]).ok(), "5\n");
-    dev.run(&["lock", "core/locks/export", "--wait", "0", "--", "true"]).ok();
+}
+
+#[test]
+fn an_import_can_leave_existing_keys_alone() {
+    let dev = Dev::start();
+    dev.run(&["put", "core/names/ada", "0"]).ok();
+    let lines =
+        [("ada", 1), ("bob", 2), ("bob", 3)].map(|(key, value)| json!({ "key": key, "value": { "json": value } }));
+    let file = dev.place.write("names.ndjson", &lines.map(|line| format!("{line}\n")).concat());
+    let import = |keyspace| dev.run(&["import", keyspace, &file, "--collection", "names", "--if-absent", "--json"]);
+
+    let counts: Value = serde_json::from_str(&import("core").ok()).unwrap();
+    assert_eq!(counts, json!({ "lines": 3, "imported": 1, "skipped": 2, "failed": 0 }));
+    assert_eq!(["core/names/ada", "core/names/bob"].map(|key| dev.run(&["get", key]).ok()), ["0\n", "2\n"]);
+    import("app").fails("usage", 2);
+}
+
+#[test]
+fn each_update_of_a_benchmark_counts_once() {
+    let dev = Dev::start();
+    let mix =
+        ["--mix", "update", "--keys", "1", "--clients", "4", "--rounds", "1", "--count", "20", "--seconds", "600"];
+    dev.run(&[&["bench", "--keyspace", "core"], &mix[..]].concat()).ok();
+    assert_eq!(dev.run(&["get", "core/bench-0/bench-number-00000000"]).ok(), "20\n");
 }
 
 /// Sends a request with one more header. Returns the status, the ETag and the document.
