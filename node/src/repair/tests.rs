@@ -8,6 +8,7 @@ use shoal_protocol::address::Place;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, Lsn, RefillCount};
 use shoal_protocol::object::{Digest, DigestKey, Element, Mint, Operation, bind, merge};
+use shoal_protocol::peer::ReplicaRequest;
 use shoal_protocol::peer::{Applied, Refusal, StoreGeneration};
 use shoal_protocol::repair::{RepairAsk, bucket_of};
 use shoal_protocol::time::Hlc;

@@ -35,9 +35,7 @@ fn of_equally_near_replicas_a_read_asks_the_one_in_its_own_zone() {
 fn reads_of_all_keys_ask_the_same_one_of_equal_replicas() {
     for key in ["a", "b", "c", "d"] {
         let mut scene = Scene::new();
-        let DataRequest::Get(mut read) = get(None) else { unreachable!("it is a read") };
-        read.place.key = key.into();
-        scene.start(DataRequest::Get(read));
+        scene.start(BatchItem::Get(Get { place: Place { key: key.into(), ..place() }, r: None, min_ctx: None }));
         scene.answer(1, scene.state(&put(1)));
         assert_eq!(scene.asks.last().map(|(_, node)| *node), Some(NodeId(2)), "{key}");
     }

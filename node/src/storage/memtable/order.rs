@@ -83,8 +83,7 @@ impl Memtable {
             return changed;
         };
         let from = order.changes.partition_point(|(lsn, _)| *lsn <= after);
-        let newest =
-            |(lsn, key): &(Lsn, RowKey)| self.entries.entry(key).filter(|(_, entry)| entry.lsn == *lsn);
+        let newest = |(lsn, key): &(Lsn, RowKey)| self.entries.entry(key).filter(|(_, entry)| entry.lsn == *lsn);
         order.changes[from..].iter().filter_map(newest).take(count_max).collect()
     }
 }
