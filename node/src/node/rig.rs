@@ -33,6 +33,8 @@ pub(super) struct Rig {
     pub(super) refusals: Vec<Refusal>,
     /// Whether all reads of rows are completed, and log records are synced at once.
     pub(super) is_storing: bool,
+    /// The time of the next input. It passes only while a client waits for its answer.
+    now: Now,
     /// Log records that were synced.
     pub(super) appended_count: u64,
 }
@@ -48,6 +50,7 @@ impl Rig {
             answers: Vec::new(),
             refusals: Vec::new(),
             is_storing: false,
+            now: now(),
             appended_count: 0,
         };
         rig.perform(effects);
@@ -56,7 +59,7 @@ impl Rig {
 
     pub(super) fn handle(&mut self, input: Input) {
         let mut effects = Vec::new();
-        self.node.handle(now(), input, &mut effects);
+        self.node.handle(self.now, input, &mut effects);
         self.perform(effects);
     }
 
@@ -127,6 +130,11 @@ impl Rig {
         let connection = ConnectionId(1);
         let request = RequestId(1);
         self.handle(Input::ClientCall { connection, request, caller, call });
+        // Requests for long rows wait for their turn.
+        while self.is_storing && self.answers.is_empty() {
+            self.now.instant = self.now.instant + Duration::from_millis(1);
+            self.handle(Input::Tick);
+        }
         self.answers.pop().expect("it answers at once")
     }
 
