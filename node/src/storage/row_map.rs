@@ -247,7 +247,7 @@ mod tests {
         fn the_map_behaves_like_a_tree(steps in prop::collection::vec((0..12u8, 0..40usize), 0..120)) {
             let (mut map, mut tree) = (RowMap::default(), BTreeMap::new());
             for (kind, number) in steps {
-                let keyspace = (number % 3 > 0).then_some(KeyspaceId(number as u64 % 3 - 1));
+                let keyspace = (number as u64 % 3).checked_sub(1).map(KeyspaceId);
                 let bounds = Extent { partition: partition(number as u8), keyspace }.bounds();
                 match kind {
                     0 => prop_assert_eq!(map.remove(&key(number)), tree.remove(&key(number))),

@@ -343,7 +343,7 @@ mod tests {
             let lines = converted(&text, &[("n", ColumnType::Number)]).unwrap();
             assert!(lines[2].starts_with(r#"{"key":"a""#), "{lines:?}");
             assert!(lines[4].starts_with("!column `n`: `x` is not a number"), "{lines:?}");
-            assert!(lines[5].starts_with("!1 columns, but the header has 3"), "{lines:?}");
+            assert!(lines[5].starts_with("!1 column, but the header has 3"), "{lines:?}");
             assert!(lines[6].starts_with("!column `id`: a key must"), "{lines:?}");
         }
     }

@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn newer_values_of_any_session_overwrite_and_an_older_one_does_not() {
-        assert_eq!(play(&[(9, 2, 1, 5, false), (9, 1, 1, 6, false), (9, 2, 1, 7, true), (9, 3, 1, 1, false)]), 3);
+        assert_eq!(play(&[(9, 2, 1, 5, false), (9, 1, 1, 6, false), (9, 2, 1, 7, false), (9, 3, 1, 1, false)]), 3);
     }
 
     proptest! {
