@@ -119,7 +119,7 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         let unit = input.form.unit;
         note(format_args!("note: continuing after {unit} {lines}; {} failed so far", plural(failed, unit)));
     }
-    import.survey = Some(RefCell::new(InputSurvey::new(&args.columns, input.form, import.resumed().is_none())));
+    import.survey = Some(RefCell::new(InputSurvey::new(&args, input.form, import.resumed().is_none())));
     let tally = import.run(input.lines).await?;
     import.finish()?;
     if let Some(survey) = &import.survey {

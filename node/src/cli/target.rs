@@ -166,7 +166,9 @@ pub(super) fn print_written(address: &Address, written: &Written, out: &mut Outp
         note("note: --w is lower than the keyspace requires; the write is lost if the few nodes that have it fail");
     }
     if written.at_least_once {
-        note("note: at_least_once: written without a session, so an earlier attempt may have counted, too");
+        note(
+            "note: at_least_once: the key is crowded or the write had no session, so an earlier attempt may have counted, too",
+        );
     }
     if written.fallbacks > 0 {
         let acks = plural(written.acks, "ack");

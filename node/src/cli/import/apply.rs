@@ -321,11 +321,20 @@ impl PendingLine {
     }
 }
 
+/// Returns the value of a record, or the reason why a consistent keyspace does not take it.
+pub(super) fn versioned_value(record: &JsonRecord) -> Result<&shoal_client::Value, String> {
+    let values = if let View::Register { values } = &record.view { &values[..] } else { &[] };
+    match values {
+        [value] if value.expires_at.is_none() => Ok(value),
+        _ => Err("a consistent keyspace takes only records with one plain value that does not expire".into()),
+    }
+}
+
 /// Writes the value of a line into a consistent keyspace.
 async fn put_versioned(open: &PendingLine, condition: Condition) -> Result<Tried, Failure> {
-    let value = if let View::Register { values } = &open.line.record.view { &values[..] } else { &[] };
-    let [value] = value else {
-        return Ok(Tried::Bad("a consistent keyspace takes only records with one plain value".into()));
+    let value = match versioned_value(&open.line.record) {
+        Ok(value) => value,
+        Err(reason) => return Ok(Tried::Bad(reason)),
     };
 
     let error = open.key.versioned().put_value(value.clone(), condition).await.err();

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use shoal_client::Keyspace;
 
 use super::Args;
+use super::apply::versioned_value;
 use super::input::Input;
 use super::lines::Lines;
 use super::survey::InputSurvey;
@@ -18,7 +19,7 @@ pub(super) fn run(args: &Args, keyspace: &Keyspace, out: &mut Output) -> Result<
     let Input { lines, form, .. } = Input::stream(args)?;
     let mut lines = Lines::new(lines);
     let (mut valid, mut failed) = (0_usize, 0_usize);
-    let mut survey = InputSurvey::new(&args.columns, form, true);
+    let mut survey = InputSurvey::new(args, form, true);
     while let Some(line) = lines.next().map_err(|failure| Failure::new(INPUT, failure.message()))? {
         match line.text.and_then(|text| (form.parse)(&text)).and_then(|record| placed(record, args, keyspace)) {
             Ok(record) => {
@@ -40,7 +41,8 @@ pub(super) fn run(args: &Args, keyspace: &Keyspace, out: &mut Output) -> Result<
 
     out.flush()?;
     survey.notes().iter().for_each(note);
-    note(format_args!("would import {} into {}; nothing was written", plural(valid, "record"), args.keyspace));
+    let bound = if args.if_absent { "at most " } else { "" };
+    note(format_args!("would import {bound}{} into {}; nothing was written", plural(valid, "record"), args.keyspace));
     if failed == 0 {
         Ok(())
     } else {
@@ -48,8 +50,11 @@ pub(super) fn run(args: &Args, keyspace: &Keyspace, out: &mut Output) -> Result<
     }
 }
 
-/// Returns a record with its collection, if its address is valid in the keyspace.
+/// Returns a record with its collection, if its address and its kind are valid in the keyspace.
 fn placed(record: JsonRecord, args: &Args, keyspace: &Keyspace) -> Result<JsonRecord, String> {
+    if keyspace.info().spec.is_consistent() {
+        versioned_value(&record)?;
+    }
     let collection = record.collection.clone().or_else(|| args.collection.clone().map(Bytes::from));
     let key = match &collection {
         Some(name) => keyspace.collection(name.clone()).and_then(|collection| collection.key(record.key.clone())),

@@ -8,7 +8,7 @@ use shoal_protocol::object::View;
 
 use super::columns::{Columns, ObjectMembers};
 use super::formats::LineForm;
-use super::hash;
+use super::{Args, hash};
 use crate::cli::output::{excerpt, plural_as};
 use crate::host::record::JsonRecord;
 
@@ -16,6 +16,8 @@ use crate::host::record::JsonRecord;
 pub(super) struct InputSurvey {
     columns: Columns,
     unit: &'static str,
+    /// What becomes of a record that repeats a key.
+    effect: &'static str,
     /// The hashes of the addresses.
     keys: BTreeSet<[u8; 16]>,
     /// Whether `keys` has all earlier keys of the input.
@@ -28,9 +30,10 @@ pub(super) struct InputSurvey {
 
 impl InputSurvey {
     /// Starts a survey, at the beginning of the input or where an interrupted import continues.
-    pub(super) fn new(columns: &Columns, form: LineForm, is_at_beginning: bool) -> Self {
+    pub(super) fn new(args: &Args, form: LineForm, is_at_beginning: bool) -> Self {
         Self {
-            columns: columns.clone(),
+            columns: args.columns.clone(),
+            effect: if args.if_absent { "such a record is skipped" } else { EFFECT },
             unit: form.unit,
             keys: BTreeSet::new(),
             has_all_keys: is_at_beginning,
@@ -90,7 +93,7 @@ impl InputSurvey {
         let repeated = self.first_repeated_line.map(|line| {
             let bound = if self.has_all_keys { "" } else { "at least " };
             let repeat = plural_as(self.repeated_count, "record repeats", "records repeat");
-            format!("note: {bound}{repeat} an earlier key, first in {unit} {line}; {EFFECT}")
+            format!("note: {bound}{repeat} an earlier key, first in {unit} {line}; {}", self.effect)
         });
         let mixed = self.types.iter().filter(|(_, kinds)| kinds.len() > 1).map(|(name, kinds)| {
             let kinds: Vec<_> = kinds.iter().map(|(kind, line)| format!("{kind} ({unit} {line})")).collect();

@@ -159,6 +159,14 @@ fn an_import_can_leave_existing_keys_alone() {
 }
 
 #[test]
+fn a_preview_refuses_the_records_that_a_consistent_keyspace_refuses() {
+    let dev = Dev::start();
+    let file = dev.place.write("counter.ndjson", r#"{"collection":"u","key":"c","type":"counter","value":5}"#);
+    dev.run(&["import", "app", &file, "--dry-run"]).ok();
+    dev.run(&["import", "core", &file, "--dry-run"]).fails("import", 1);
+}
+
+#[test]
 fn each_update_of_a_benchmark_counts_once() {
     let dev = Dev::start();
     let mix =
