@@ -94,7 +94,9 @@ fn a_stopping_node_is_not_ready_and_ends_at_once_after_a_second_signal() {
     assert!(service.is_told("GET /readyz", "", "").starts_with("HTTP/1.1 200"));
     signal("-TERM", service.node.id());
     assert_eq!(service.hears(), "STOPPING=1");
-    let answer = service.is_told("GET /readyz", "", "");
+    // The supervisor is told before the node's thread is.
+    let mut answers = std::iter::repeat_with(|| service.is_told("GET /readyz", "", ""));
+    let answer = answers.find(|answer| !answer.starts_with("HTTP/1.1 200")).unwrap();
     assert!(answer.starts_with("HTTP/1.1 503") && answer.ends_with("the node is stopping\n"), "{answer}");
     signal("-TERM", service.node.id());
     assert_eq!(service.node.wait().unwrap().code(), Some(1));
