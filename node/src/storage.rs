@@ -360,6 +360,10 @@ impl Store {
             StoreDone::Swept(swept) => self.swept(*swept, out, events),
             StoreDone::Persisted { ticket } => events.push(StoreEvent::Persisted { ticket }),
             StoreDone::Space(room) => {
+                // Only a flush shows how much space the memtables need.
+                if (self.room, room) == (DiskSpace::Enough, DiskSpace::Scarce) {
+                    self.flush_all(out);
+                }
                 self.room = room;
                 events.push(StoreEvent::Room);
             }

@@ -269,11 +269,13 @@ impl Cache {
     /// Removes `keys`, which changed in the rows.
     pub(super) fn forget<'a>(&mut self, keys: impl Iterator<Item = &'a RowKey>) {
         keys.for_each(|key| self.remove(key));
+        self.sweep();
     }
 
     /// Removes everything of `extent`.
     pub(super) fn forget_extent(&mut self, extent: &Extent) {
         self.bytes -= self.slots.remove_range(&extent.bounds(), |_| true, |key, slot| slot.size(key));
+        self.sweep();
     }
 
     /// Removes outdated entries from the clock when most of it is outdated.
@@ -281,6 +283,7 @@ impl Cache {
         if self.clock.len() > 2 * self.slots.len() + SWEPT_MIN {
             let slots = &self.slots;
             self.clock.retain(|(key, number)| slots.get(key).is_some_and(|slot| slot.number == *number));
+            self.clock.shrink_to(2 * self.clock.len() + SWEPT_MIN);
         }
     }
 
@@ -348,5 +351,18 @@ mod tests {
         assert_eq!(cache.bytes(), encoded + object.weight() + DECODED_BYTES);
         cache.shrink_to(encoded);
         assert_eq!(cache.bytes(), 0);
+    }
+
+    #[test]
+    fn a_cache_whose_rows_have_ended_frees_its_clock() {
+        let key = |number: usize| {
+            let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: number.to_string().into() };
+            RowKey::new(Partition { class: Class { n: 3, r: 0, w: 0 }, index: 1 }, &place)
+        };
+        let keys: Vec<_> = (0..20 * SWEPT_MIN).map(key).collect();
+        let mut cache = Cache::default();
+        keys.iter().for_each(|key| cache.insert(key.clone(), Cached::Damaged));
+        cache.forget(keys.iter());
+        assert!(cache.clock.capacity() <= SWEPT_MIN, "{}", cache.clock.capacity());
     }
 }

@@ -13,5 +13,6 @@ mod failure;
 mod log;
 mod order;
 mod rig;
+mod space;
 mod thread;
 mod watching;

@@ -75,6 +75,9 @@ pub(super) struct LogWork<D: Disk> {
     pub(super) burst_at: u64,
     /// How often the lane was idle since then.
     pub(super) idle_count: u32,
+    /// Whether the log has given back all space since then. It does so only once, because a trickle of writes would
+    /// otherwise create a segment after each flush.
+    pub(super) is_shrunk: bool,
 }
 
 impl<D: Disk> LogLane<D> {
@@ -103,15 +106,15 @@ impl<D: Disk> Lane for LogLane<D> {
     }
 
     /// Writes an empty group after the last one, so that damage in it cannot be mistaken for a torn write.
-    /// Also prepares the next segment and checks the free space. After a long quiet, removes the other free segments.
+    /// Also prepares the next segment and checks the free space. After a long quiet, shrinks the log.
     fn idle(&mut self) -> Vec<StoreDone> {
         self.0.work(|work, done| {
             work.burst_at = work.log.position();
             work.log.seal(&work.disk)?;
-            work.log.prepare(&work.disk)?;
             work.idle_count = work.idle_count.saturating_add(1);
-            if work.idle_count >= SHRINK_AFTER_IDLE_COUNT {
-                work.log.shrink(&work.disk)?;
+            if !work.is_shrunk {
+                work.log.prepare(&work.disk)?;
+                work.is_shrunk = work.idle_count >= SHRINK_AFTER_IDLE_COUNT && work.log.shrink(&work.disk)?;
             }
             work.look(done)
         })
@@ -131,13 +134,17 @@ impl<D: Disk> LogWork<D> {
 
         if let Some(through) = records.last().map(|record| record.lsn) {
             self.log.append(&self.disk, &records)?;
+            self.room.logged(through, records.iter().map(|record| record.delta.len() as u64).sum());
             done.push(StoreDone::Synced { through, log_end: self.log.position() });
         }
 
         for effect in others {
             match effect {
                 LogEffect::Append(_) => {}
-                LogEffect::Trim { replay_from } => self.log.release(&self.disk, replay_from)?,
+                LogEffect::Trim { replay_from } => {
+                    self.log.release(&self.disk, replay_from)?;
+                    self.room.flushed(replay_from);
+                }
                 LogEffect::Lease(leases) => {
                     self.meta.put_leases(leases)?;
                     done.push(StoreDone::Leased(leases));
@@ -150,7 +157,7 @@ impl<D: Disk> LogWork<D> {
         }
 
         if self.log.position() - self.burst_at >= BURST_BYTES {
-            (self.burst_at, self.idle_count) = (self.log.position(), 0);
+            (self.burst_at, self.idle_count, self.is_shrunk) = (self.log.position(), 0, false);
             self.look(done)?;
         }
         Ok(())

@@ -82,6 +82,8 @@ pub struct Log<F> {
     next_number: u64,
     /// The last record in the log or in the rows.
     last: Lsn,
+    /// All records up to this one are durable in the rows.
+    released: Lsn,
     /// Whether the last group is not followed by another one.
     is_unsealed: bool,
     active: Option<Active<F>>,
@@ -141,6 +143,7 @@ impl<F: StorageBackend> Log<F> {
             next_epoch: found.next_epoch,
             next_number: found.next_number,
             last: found.replayed.last.max(replay_from),
+            released: replay_from,
             is_unsealed: found.tail.is_some_and(|tail| !tail.is_closing),
             active: None,
             full: found.full.into(),
@@ -224,6 +227,7 @@ impl<F: StorageBackend> Log<F> {
     /// The disk failed.
     pub fn release<D: Disk<LogFile = F>>(&mut self, disk: &D, replay_from: Lsn) -> Result<(), StoreFailure> {
         self.stopping(|log| {
+            log.released = log.released.max(replay_from);
             let is_done = |segment: &mut Segment| segment.records.is_none_or(|(_, last)| last <= replay_from);
             while let Some(mut segment) = log.full.pop_front_if(is_done) {
                 segment.records = None;
@@ -244,14 +248,25 @@ impl<F: StorageBackend> Log<F> {
         })
     }
 
-    /// Removes all free segments but one.
+    /// Removes the segments that a quiet log does not need. If all records are in the rows, one segment is left,
+    /// as in a new store, and this returns `true`. Otherwise one free segment is kept beside those in use.
     ///
     /// # Errors
     /// The disk failed.
-    pub fn shrink<D: Disk<LogFile = F>>(&mut self, disk: &D) -> Result<(), StoreFailure> {
+    pub fn shrink<D: Disk<LogFile = F>>(&mut self, disk: &D) -> Result<bool, StoreFailure> {
+        let is_flushed = self.last <= self.released;
+        let has_records = self.active.as_ref().is_some_and(|active| active.segment.records.is_some());
+        // Without a free segment, the disk is almost full.
+        if is_flushed && has_records && !self.free.is_empty() {
+            // The log continues at the start of a segment, so that `keep_ahead` has time to prepare the next one.
+            self.stopping(|log| log.activate(disk, Lsn(log.last.0 + 1), BLOCK_BYTES as u64))?;
+            self.release(disk, self.released)?;
+        }
         self.stopping(|log| {
-            let spare = log.free.split_off(log.free.len().min(1));
-            Ok(spare.into_iter().try_for_each(|segment| disk.remove(&segment.name))?)
+            let kept_count = usize::from(!is_flushed || log.active.is_none());
+            let spare = log.free.split_off(log.free.len().min(kept_count));
+            spare.into_iter().try_for_each(|segment| disk.remove(&segment.name))?;
+            Ok(is_flushed)
         })
     }
 

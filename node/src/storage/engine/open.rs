@@ -156,7 +156,15 @@ impl<D: Disk> Engine<D> {
         let engine = Self {
             reads: ReadLane::new(rows.reader()),
             rows: RowsLane::new(rows),
-            log: LogLane::new(LogWork { disk: disk.clone(), log, meta, room, burst_at: 0, idle_count: 0 }),
+            log: LogLane::new(LogWork {
+                disk: disk.clone(),
+                log,
+                meta,
+                room,
+                burst_at: 0,
+                idle_count: 0,
+                is_shrunk: false,
+            }),
             is_dead: false,
         };
         Ok((engine, recovered))

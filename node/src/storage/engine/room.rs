@@ -5,12 +5,14 @@
 //! the file `ballast` (an eighth of the reserve) is deleted, because a copy-on-write tree needs space even to
 //! delete (docs/design/storage.md#full-disks). The room grows again a quarter above each bound, and at
 //! `Enough` the ballast is created again. Each store of a node watches the disk, and only the home store has
-//! a ballast.
+//! a ballast. `Scarce` also counts the space that the unflushed records will take in the rows.
 //! Units: bytes.
 
+use std::collections::VecDeque;
 use std::io;
 
 use redb::StorageBackend;
+use shoal_protocol::id::Lsn;
 
 use super::Disk;
 use crate::storage::effect::DiskSpace;
@@ -21,18 +23,33 @@ pub(super) struct RoomWatch {
     reserve_bytes: u64,
     has_ballast: bool,
     room: DiskSpace,
+    /// The bytes of the records that are not in the rows yet, in steps, each with its last lsn.
+    unflushed: VecDeque<(Lsn, u64)>,
 }
 
 impl RoomWatch {
     /// Checks the free space for the first time, before any file is opened.
     pub(super) fn begin<D: Disk>(disk: &D, reserve_bytes: u64, has_ballast: bool) -> io::Result<Self> {
-        let mut watch = Self { reserve_bytes, has_ballast, room: DiskSpace::Enough };
+        let mut watch = Self { reserve_bytes, has_ballast, room: DiskSpace::Enough, unflushed: VecDeque::new() };
         watch.look(disk)?;
         Ok(watch)
     }
 
     pub(super) fn room(&self) -> DiskSpace {
         self.room
+    }
+
+    /// Notes that the records up to `through` have brought `bytes` more.
+    pub(super) fn logged(&mut self, through: Lsn, bytes: u64) {
+        match self.unflushed.back_mut() {
+            Some(step) if step.1 < UNFLUSHED_STEP_BYTES => *step = (through, step.1 + bytes),
+            Some(_) | None => self.unflushed.push_back((through, bytes)),
+        }
+    }
+
+    /// Notes that the records up to `through` are in the rows.
+    pub(super) fn flushed(&mut self, through: Lsn) {
+        self.unflushed.retain(|(last, _)| *last > through);
     }
 
     /// Checks the free space again. Returns the room if it changed.
@@ -44,12 +61,14 @@ impl RoomWatch {
         };
 
         let before = self.room;
+        // The rows round the space for a long value up to a power of two.
+        let promised = 2 * self.unflushed.iter().map(|(_, bytes)| bytes).sum::<u64>();
         let above = |bytes: u64, was_above: bool| if was_above { bytes } else { bytes / 4 * 5 };
         self.room = if free < self.reserve_bytes / 8 {
             DiskSpace::None
         } else if free < above(self.reserve_bytes, before < DiskSpace::Low) {
             DiskSpace::Low
-        } else if free < above(2 * self.reserve_bytes, before < DiskSpace::Scarce) {
+        } else if free.saturating_sub(promised) < above(2 * self.reserve_bytes, before < DiskSpace::Scarce) {
             DiskSpace::Scarce
         } else {
             DiskSpace::Enough
@@ -95,3 +114,4 @@ fn fill<D: Disk>(disk: &D, bytes: u64) -> io::Result<()> {
 
 const BALLAST_FILE: &str = "ballast";
 const PIECE_BYTES: usize = 1 << 20;
+const UNFLUSHED_STEP_BYTES: u64 = 1 << 20;

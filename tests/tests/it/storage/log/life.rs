@@ -5,7 +5,7 @@ use shoal_node::host::disk::DirectoryDisk;
 use shoal_node::storage::engine::Disk;
 use shoal_node::storage::engine::log::{Log, LogOptions, SegmentState, files, inspect};
 use shoal_protocol::id::Lsn;
-use shoal_tests::sim::disk::SimDisk;
+use shoal_tests::sim::disk::{SimDisk, Survival};
 
 use super::rig::{OPTIONS, STORE_ID, open_whole, record};
 
@@ -129,6 +129,36 @@ fn with_prepared_segments_no_append_creates_a_file() {
         assert!(disk.operations() <= operations + 4, "{lsn}: header and group, written and synced");
     }
     assert!(log.segments().len() > 10, "no segment was reused");
+}
+
+#[test]
+fn a_quiet_log_shrinks_to_one_segment_and_survives_a_crash_at_any_point() {
+    let flushed_log = |disk: &SimDisk| {
+        let (mut log, _) = open_whole(disk, 0, "new");
+        (1..=30).for_each(|lsn| log.append(disk, &[record(lsn, 3_000)]).unwrap());
+        log.release(disk, Lsn(29)).unwrap();
+        assert!(!log.shrink(disk).unwrap(), "one record is not in the rows");
+        assert_eq!(files(disk).unwrap().len(), 2);
+        log.release(disk, Lsn(30)).unwrap();
+        log
+    };
+    let whole = SimDisk::default();
+    let mut log = flushed_log(&whole);
+    let before = whole.operations();
+    assert!(log.shrink(&whole).unwrap());
+    assert_eq!(files(&whole).unwrap().len(), 1);
+
+    for point in before + 1..=whole.operations() + 1 {
+        let disk = SimDisk::default();
+        let mut log = flushed_log(&disk);
+        disk.error_at(point);
+        let _ = log.shrink(&disk);
+        let disk = disk.crash(Survival::Nothing, 0);
+        let (mut log, visited) = open_whole(&disk, 30, "after the crash");
+        assert_eq!(visited, []);
+        log.append(&disk, &[record(31, 10)]).unwrap();
+        assert_eq!(open_whole(&disk, 30, "again").1, [record(31, 10)]);
+    }
 }
 
 #[test]

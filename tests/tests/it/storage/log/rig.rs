@@ -71,12 +71,13 @@ impl History {
     pub(super) fn work(&mut self, disk: &SimDisk, random: &mut ChaCha8Rng, steps: usize) -> Result<(), StoreFailure> {
         let mut log = self.open(disk)?;
         for _ in 0..steps {
-            match below(random, 14) {
+            match below(random, 15) {
                 0 => log = self.open(disk)?,
                 1 => log.seal(disk)?,
                 2 => log.prepare(disk)?,
                 3 | 4 => log.keep_ahead(disk)?,
                 5 | 6 => self.release(disk, &mut log, random)?,
+                7 => _ = log.shrink(disk)?,
                 _ => self.append(disk, &mut log, random)?,
             }
         }
