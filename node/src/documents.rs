@@ -14,7 +14,7 @@ mod transfer;
 mod value;
 mod versioning;
 
-pub(crate) use explain::{ExplainedKey, content, role};
+pub(crate) use explain::{ExplainedKey, role};
 pub(crate) use forgetting::{date, forgotten};
 pub(crate) use gone::{Gone, Range};
 pub(crate) use keyspace::{KeyspaceDocument, KeyspaceSettings, is_weak};

@@ -22,7 +22,7 @@ use super::connect::{Connect, address};
 use super::failure::Failure;
 use super::output::{Output, excerpt, plural};
 use super::progress::span;
-use crate::documents::{ExplainedKey, Gone, Range, content, date, role};
+use crate::documents::{ExplainedKey, Gone, Range, date, role};
 use crate::host::clock::wall_time;
 
 #[derive(Debug, clap::Args)]
@@ -37,7 +37,7 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     let explanation = client.explain(&args.address).await?;
     let repair = client.repair().await?;
     let damaged = |error: DecodeError| Error::Protocol { reason: format!("a replica's object: {error}") };
-    let known = ExplainedKey::of(&explanation, &repair).map_err(damaged)?;
+    let known = ExplainedKey::of(&explanation, &repair, wall_time()).map_err(damaged)?;
     if out.is_json() { out.document(&known.document(&args.address)) } else { known.print(&args.address, out) }
 }
 
@@ -109,7 +109,7 @@ impl ExplainedKey<'_> {
                 Writer::Write(dot) => (self.dot(dot), self.had_seen(dot)),
                 Writer::All(actor) => (format!("{}, in total", self.writer(actor)), "-".to_owned()),
             };
-            vec![excerpt(&content(piece), CONTENT_CHARS), by, when(piece), holders.join(" "), had_seen]
+            vec![excerpt(&self.content(piece), CONTENT_CHARS), by, when(piece), holders.join(" "), had_seen]
         };
         std::iter::once(head).chain(live.iter().zip(self.holders(live)).map(row)).collect()
     }
@@ -130,7 +130,8 @@ impl ExplainedKey<'_> {
     /// Formats a hint: its content and the writes that it had observed.
     fn kept(&self, delta: &Object) -> String {
         let live = delta.live();
-        let mut said = live.iter().map(|piece| excerpt(&content(piece), CONTENT_CHARS)).collect::<Vec<_>>().join(", ");
+        let mut said =
+            live.iter().map(|piece| excerpt(&self.content(piece), CONTENT_CHARS)).collect::<Vec<_>>().join(", ");
         if let [Live { by: Writer::Write(dot), .. }] = &live[..] {
             let seen = self.ranges(Gone::of(delta).before(*dot));
             let seen = if seen.is_empty() { "nothing" } else { &seen };
@@ -192,7 +193,7 @@ mod tests {
     use shoal_protocol::healing::{Explanation, Held, HintView, ReplicaRole};
     use shoal_protocol::id::{Class, NodeId, Partition};
     use shoal_protocol::object::{Digest, Mint, Operation, Value, bind};
-    use shoal_protocol::time::Hlc;
+    use shoal_protocol::time::{Hlc, WallTime};
 
     use super::*;
 
@@ -228,7 +229,7 @@ mod tests {
             hints: vec![hint],
             stores: vec![(NODE, "n1".into())],
         };
-        let known = ExplainedKey::of(&explanation, &[]).unwrap();
+        let known = ExplainedKey::of(&explanation, &[], WallTime(0)).unwrap();
 
         let column = |table: &[Vec<String>], at: usize| -> Vec<String> {
             table[1..].iter().map(|row| row.get(at).cloned().unwrap_or_default()).collect()
@@ -258,7 +259,7 @@ mod tests {
             stores: vec![(NODE, "n1".into())],
         };
         let said = |explanation: &Explanation| {
-            let known = ExplainedKey::of(explanation, &[]).unwrap();
+            let known = ExplainedKey::of(explanation, &[], WallTime(0)).unwrap();
             let outdated = known.outdated();
             outdated.iter().map(|(old, content, by)| known.replaced(*old, content, by)).collect::<Vec<_>>()
         };
@@ -266,6 +267,22 @@ mod tests {
         let deleted = Object::of_context(whole.context().clone());
         assert_eq!(said(&explanation(&deleted)), ["1 (n1:1) was deleted"]);
     }
+
+    #[test]
+    fn a_value_is_shown_as_expired_while_its_bytes_are_still_stored() {
+        let value = Value { expires_at: Some(WallTime(9)), ..Value::json("1") };
+        let mint = Mint { dot: Dot { actor: NODE, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+        let object = bind(&Operation::Replace { value }, &mint, &Object::default()).unwrap();
+        let explanation = Explanation {
+            partition: Partition { class: Class { n: 3, r: 0, w: 0 }, index: 3 },
+            replicas: vec![replica(1, Ok(&object))],
+            hints: Vec::new(),
+            stores: Vec::new(),
+        };
+        let shown = |now| ExplainedKey::of(&explanation, &[], WallTime(now)).unwrap().content(&object.live()[0]);
+        assert_eq!([shown(8), shown(9)], ["1", "expired"]);
+    }
+
     #[test]
     fn a_long_list_of_writes_ends_after_the_first_ones() {
         let context = (0..100).map(|at| Dot { actor: NODE, n: 2 * at + 1 }).collect();
@@ -275,7 +292,7 @@ mod tests {
             hints: Vec::new(),
             stores: vec![(NODE, "n1".into())],
         };
-        let known = ExplainedKey::of(&explanation, &[]).unwrap();
+        let known = ExplainedKey::of(&explanation, &[], WallTime(0)).unwrap();
         let gone = known.ranges(known.gone.ranges());
         assert!(gone.starts_with("n1:1 n1:3 ") && gone.ends_with(" n1:31 ..."), "{gone}");
     }

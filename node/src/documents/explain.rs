@@ -32,10 +32,12 @@ pub(crate) struct ExplainedKey<'a> {
     pub(crate) owed: Vec<(String, String)>,
     pub(crate) names: BTreeMap<NodeId, String>,
     pub(crate) stores: BTreeMap<Actor, String>,
+    /// The time by which values count as expired.
+    now: WallTime,
 }
 
 impl<'a> ExplainedKey<'a> {
-    pub(crate) fn of(explanation: &'a Explanation, repair: &[RepairView]) -> Result<Self, DecodeError> {
+    pub(crate) fn of(explanation: &'a Explanation, repair: &[RepairView], now: WallTime) -> Result<Self, DecodeError> {
         let held = |replica: &ReplicaView| match &replica.held {
             Some(Ok(held)) => Object::decode(&held.object).map(Some),
             Some(Err(_)) | None => Ok(None),
@@ -62,7 +64,7 @@ impl<'a> ExplainedKey<'a> {
 
         let stores = writers_of_stores(&whole, &explanation.stores);
         let gone = Gone::of(&whole);
-        Ok(Self { explanation, objects, whole, gone, hints, owed, names, stores })
+        Ok(Self { explanation, objects, whole, gone, hints, owed, names, stores, now })
     }
 
     pub(crate) fn state(&self, replica: &ReplicaView, object: Option<&Object>) -> String {
@@ -113,10 +115,15 @@ impl<'a> ExplainedKey<'a> {
                     Writer::Write(_) | Writer::All(_) => None,
                 };
                 let successors = live.iter().filter_map(successor).take(WRITES_COUNT_MAX).collect();
-                found.insert(old, (content(&piece), successors));
+                found.insert(old, (self.content(&piece), successors));
             }
         }
         found.into_iter().map(|(old, (content, by))| (old, content, by)).collect()
+    }
+
+    /// Returns a short text for a piece.
+    pub(crate) fn content(&self, piece: &Live<'_>) -> String {
+        content(piece, self.now)
     }
 
     pub(crate) fn name(&self, node: NodeId) -> String {
@@ -125,6 +132,7 @@ impl<'a> ExplainedKey<'a> {
 
     pub(crate) fn document(&self, address: &Address) -> Json {
         let (live, live_count) = self.first_pieces();
+        let live_document = |piece: &Live<'_>| live_document(piece, self.now);
         let replicas = self.explanation.replicas.iter().zip(&self.objects).map(|(replica, object)| {
             let digest =
                 replica.held.as_ref().and_then(|held| held.as_ref().ok()).map(|held| format!("{:032x}", held.digest.0));
@@ -187,9 +195,9 @@ fn may_have_seen(dot: Dot, old: Dot) -> bool {
     old.actor != dot.actor || old.n <= dot.n
 }
 
-pub(crate) fn content(piece: &Live<'_>) -> String {
+fn content(piece: &Live<'_>, now: WallTime) -> String {
     let what = match &piece.content {
-        Content::Value(value, _) if value.is_expired(WallTime(0)) => "expired".to_owned(),
+        Content::Value(value, _) if value.is_expired(now) => "expired".to_owned(),
         Content::Value(value, _) => plain(value),
         Content::On => "on".to_owned(),
         Content::Element(element) => element_json(element).to_string(),
@@ -218,14 +226,14 @@ fn short(text: &str) -> String {
     format!("{}...", &text[..text.floor_char_boundary(TEXT_BYTES_MAX)])
 }
 
-fn live_document(piece: &Live<'_>) -> Json {
+fn live_document(piece: &Live<'_>, now: WallTime) -> Json {
     let (writer, number) = writer(piece);
     let written_at = match piece.content {
         Content::Value(_, hlc) => Some(hlc.wall().0),
         Content::On | Content::Element(_) | Content::Part(_) => None,
     };
     json!({
-        "path": path(piece), "content": content(&Live { path: Vec::new(), ..piece.clone() }), "writer": writer.to_string(),
+        "path": path(piece), "content": content(&Live { path: Vec::new(), ..piece.clone() }, now), "writer": writer.to_string(),
         "number": number, "written_at": written_at,
     })
 }
@@ -286,7 +294,8 @@ mod tests {
             stores: Vec::new(),
         };
         let region = Region::new(ALLOCATOR);
-        let document = ExplainedKey::of(&explanation, &[]).unwrap().document(&Address::parse("app/sets/a").unwrap());
+        let document =
+            ExplainedKey::of(&explanation, &[], WallTime(0)).unwrap().document(&Address::parse("app/sets/a").unwrap());
         assert_eq!(document["live"][999]["had_seen_at_most"].as_array().unwrap().len(), WRITES_COUNT_MAX);
         region.change().bytes_allocated
     }

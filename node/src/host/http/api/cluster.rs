@@ -72,8 +72,10 @@ pub(super) async fn explain(caller: HttpCaller, uri: Uri) -> Result<Response, Pr
     let ClientResponse::Explained(explanation) = answer else { return Err(Problem::senseless()) };
     // A caller that can read the key may lack the right to see the writes that nodes owe each other.
     let repair = views(&caller).await.unwrap_or_default();
-    let document =
-        move || ExplainedKey::of(&explanation, &repair).map(|known| Json(known.document(&address)).into_response());
+    let now = caller.now();
+    let document = move || {
+        ExplainedKey::of(&explanation, &repair, now).map(|known| Json(known.document(&address)).into_response())
+    };
     // The size of the explanation does not show how many writes must be compared, so it always runs on
     // another thread.
     caller.beside(usize::MAX, document).await?.map_err(Problem::damaged)
