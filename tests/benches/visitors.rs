@@ -1,9 +1,8 @@
 //! The size of a counter and of its context while visitors add to it, each in a session of its own.
 //!
-//!     cargo bench -p shoal-tests --all-features --bench visitors -- 100000
+//!     cargo bench -p shoal-tests --all-features --bench visitors -- 1000000
 //!
-//! The cluster is simulated, so the figures are the same on every machine. A simulated history has a limited number of
-//! events, which is enough for 100,000 visitors.
+//! The cluster is simulated, so the figures are the same on every machine.
 
 use shoal_protocol::object::{Operation, View};
 use shoal_tests::sim::crowd::{Crowd, Crowding};

@@ -62,6 +62,7 @@ impl Crowd {
     /// Lets a new visitor perform an operation.
     pub fn visit(&mut self, operation: &Operation) {
         self.visitors_count += 1;
+        self.sim.world.prolong();
         self.sim.leave_session();
         let grant = self.sim.grant(0, PATIENCE).expect("an answer").expect("a session");
         let mut observed = Observed::default();

@@ -81,6 +81,8 @@ pub struct World {
     pub calm: bool,
     pub work: Work,
     stale: Stale,
+    /// The number of events from which the history counts as an endless loop.
+    events_max: u64,
 }
 
 /// An event that the world performs.
@@ -193,6 +195,7 @@ impl World {
             calm: false,
             work: Work::default(),
             stale: Stale::default(),
+            events_max: EVENTS_MAX,
         };
 
         for index in 0..scenario.hosts() {
@@ -227,6 +230,11 @@ impl World {
         world
     }
 
+    /// Lets a very long history go on: the limit on its events counts from now.
+    pub fn prolong(&mut self) {
+        self.events_max = self.trace.events() + EVENTS_MAX;
+    }
+
     /// Performs the planned events, until one is for the caller. Returns `None` if there is none before
     /// `until`.
     pub fn next(&mut self, until: Instant) -> Option<Outside> {
@@ -241,7 +249,7 @@ impl World {
                 continue;
             }
             self.happen(event);
-            if self.trace.events() > EVENTS_MAX {
+            if self.trace.events() > self.events_max {
                 self.find("progress", "the world does not come to rest");
                 return None;
             }
