@@ -90,6 +90,8 @@ pub struct Coordinator<T> {
     /// Writes that were answered and still wait for acks of some replicas.
     lingering_count: usize,
     watches_count: usize,
+    /// Answers that wait for the reads of their rows.
+    confirming_count: usize,
     budget: Budget,
     /// Requests that wait for their turn to start.
     backlog: Backlog<T>,
@@ -158,6 +160,7 @@ impl<T: Copy> Coordinator<T> {
             hot: HotCollections::default(),
             lingering_count: 0,
             watches_count: 0,
+            confirming_count: 0,
             budget,
             backlog: Backlog::new(),
             served: None,
@@ -172,10 +175,10 @@ impl<T: Copy> Coordinator<T> {
     }
 
     /// Returns the number of unanswered requests. A batch counts as one request in addition to its items;
-    /// watches do not count.
+    /// watches do not count, and an answer that is being confirmed counts by its reads.
     #[must_use]
     pub fn in_flight(&self) -> usize {
-        self.backlog.len() + self.ops.len() - self.lingering_count - self.watches_count
+        self.backlog.len() + self.ops.len() - self.lingering_count - self.watches_count - self.confirming_count
     }
 
     /// Returns whether requests wait for the next turn.
@@ -358,6 +361,7 @@ impl<T: Copy> Coordinator<T> {
         let id = OpId(self.next_id);
         self.timers.insert((deadline, id));
         self.watches_count += usize::from(op.is_watch());
+        self.confirming_count += usize::from(matches!(op, Op::Confirming(_)));
         held.account().began(op.is_watch());
 
         let entry = RunningOp {
@@ -471,6 +475,7 @@ impl<T: Copy> Coordinator<T> {
             }
             self.lingering_count -= usize::from(entry.lingers);
             self.watches_count -= usize::from(entry.op.is_watch());
+            self.confirming_count -= usize::from(matches!(entry.op, Op::Confirming(_)));
             entry.held.account().ended(entry.op.is_watch());
             self.give_up_questions(now, &entry);
         }

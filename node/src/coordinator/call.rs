@@ -122,6 +122,7 @@ impl<T: Copy> Coordinator<T> {
                     Op::Confirming(confirming) => confirming.record(index, result),
                     Op::Read(_) | Op::Write(_) | Op::Scan(_) | Op::Watch(_) | Op::Proposing(_) => Step::Pending,
                 });
+                self.confirm_more(around, op, out);
             }
         }
     }

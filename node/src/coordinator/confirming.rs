@@ -2,28 +2,32 @@
 //!
 //! Replicas also hold states that no majority has accepted, and perhaps never will. So scans and watches only find the keys, and
 //! each key is then read through its proposer.
+//! These reads take turns like those of the client itself, and only a few are under way at a time.
 //! Invariant: a client sees only values that a linearizable read has returned.
 
+use shoal_protocol::access::Rights;
 use shoal_protocol::address::Place;
-use shoal_protocol::client::{ClientResponse, Page, Row};
-use shoal_protocol::conditional::Proposal;
+use shoal_protocol::client::{ClientResponse, DataRequest, Get, Page, Row};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::KeyspaceId;
+use shoal_protocol::id::{Actor, KeyspaceId};
 use shoal_protocol::object::{Conflict, Object};
 use shoal_protocol::time::{Instant, WallTime};
 use shoal_protocol::watch::Changes;
 
 use super::op::Op;
-use super::proposing::Proposing;
 use super::size::bytes_of;
-use super::{ClusterView, Coordinator, Effect, Origin, ReplySlot, Step};
+use super::{Call, ClusterView, Coordinator, Effect, OpId, Origin, ReplySlot, Step};
 
 /// An answer that waits for the reads of its rows.
 #[derive(Debug)]
 pub(super) struct Confirming {
     /// `None` once the client has its answer.
     response: Option<ClientResponse>,
-    missing_count: usize,
+    keyspace: KeyspaceId,
+    /// Rows whose read has begun.
+    begun_count: usize,
+    /// Rows whose read has begun and not ended.
+    reading_count: usize,
     bytes: usize,
 }
 
@@ -44,30 +48,43 @@ impl<T: Copy> Coordinator<T> {
         out: &mut Vec<Effect<T>>,
     ) {
         let Unconfirmed { keyspace, deadline, mut response } = found;
-        let place = |row: &Row| Place { keyspace, collection: row.collection.clone(), key: row.key.clone() };
-        let places: Vec<Place> = rows_of(&mut response).iter().map(place).collect();
-        if places.is_empty() {
+        if rows_of(&mut response).is_empty() {
             return self.deliver(around, reply, Ok(response), out);
         }
-
-        let (caller, account) = (reply.caller, reply.held.account().clone());
-        let confirming =
-            Confirming { missing_count: places.len(), bytes: bytes_of(&response), response: Some(response) };
+        let bytes = bytes_of(&response);
+        let confirming = Confirming { response: Some(response), keyspace, begun_count: 0, reading_count: 0, bytes };
         let op = self.insert(around, reply, deadline, Op::Confirming(Box::new(confirming)));
-        for (index, place) in places.into_iter().enumerate() {
-            let reply = ReplySlot { origin: Origin::Batch { op, index }, caller, held: account.hold() };
-            match Proposing::new(around, Proposal { place, write: None, is_failover: false }) {
-                Ok(read) => {
-                    let id = self.insert(around, reply, deadline, Op::Proposing(Box::new(read)));
-                    self.step(around, id, out, Op::start);
-                }
-                Err(error) => return self.deliver(around, reply, Err(error), out),
-            }
+        self.confirm_more(around, op, out);
+    }
+
+    /// Begins further reads, if the operation confirms an answer. A client with many requests gets one read at a time.
+    pub(super) fn confirm_more(&mut self, around: ClusterView<'_>, op: OpId, out: &mut Vec<Effect<T>>) {
+        while let Some(entry) = self.ops.get_mut(&op)
+            && let Op::Confirming(confirming) = &mut entry.op
+            && (confirming.reading_count == 0 || entry.held.account().requests_count() < CONFIRMED_ROWS_MAX)
+            && let Some((index, place)) = confirming.begin_read()
+        {
+            let account = entry.held.account().clone();
+            let reply = ReplySlot { origin: Origin::Batch { op, index }, caller: entry.caller, held: account.hold() };
+            let request = DataRequest::Get(Get { place, r: None, min_ctx: None });
+            // The rights were checked for the scan or the watch, and a read needs no session.
+            let call =
+                Call { session: Actor::session(0, 0), rights: Rights::ALL, account, deadline: entry.deadline, request };
+            self.admit(around, reply, call, out);
         }
     }
 }
 
 impl Confirming {
+    /// Returns the index and the place of the next row to read.
+    fn begin_read(&mut self) -> Option<(usize, Place)> {
+        let index = self.begun_count;
+        let row = rows_of(self.response.as_mut()?).get(index)?;
+        self.begun_count += 1;
+        self.reading_count += 1;
+        Some((index, Place { keyspace: self.keyspace, collection: row.collection.clone(), key: row.key.clone() }))
+    }
+
     /// Takes the read of the row at `index`. Answers the client after the last one, or after an error.
     pub(super) fn record(&mut self, index: usize, result: Result<ClientResponse, RequestError>) -> Step {
         let Some(response) = &mut self.response else { return Step::Pending };
@@ -81,8 +98,8 @@ impl Confirming {
         self.bytes += got.object.len().saturating_sub(row.object.len());
         row.object = got.object;
         row.context = row.context.as_ref().map(|_| got.context);
-        self.missing_count -= 1;
-        if self.missing_count > 0 {
+        self.reading_count -= 1;
+        if self.reading_count > 0 || self.begun_count < rows_of(response).len() {
             return Step::Pending;
         }
 

@@ -11,6 +11,8 @@
 //! deadline is dropped. A question that was sent and is never answered counts until its deadline, after which
 //! the other node does not answer it either.
 
+mod queue;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -20,6 +22,7 @@ use shoal_protocol::peer::{ApplyCause, ReplicaRequest};
 use shoal_protocol::time::Instant;
 use shoal_protocol::watch::WatchAsk;
 
+use self::queue::AskQueue;
 use super::Ask;
 
 /// The questions under way to all other nodes, and those that wait.
@@ -30,8 +33,6 @@ pub(super) struct Flow<T> {
     open: BTreeMap<RequestId, SentAsk>,
     /// When to check again whether waiting questions can be sent; `None` if none waits.
     look_at: Option<Instant>,
-    /// Bytes of the deltas in waiting questions.
-    waiting_bytes: usize,
 }
 
 /// Questions of similar size to one node. They share a window.
@@ -48,8 +49,8 @@ struct PeerWindow<T> {
     counts: BTreeMap<Option<PrincipalId>, usize>,
     /// Bytes of all questions that were sent so far.
     sent_bytes: u64,
-    /// Each question has the value of `sent_bytes` at which it is due, and they are in this order.
-    waiting: VecDeque<(u64, Ask<T>)>,
+    /// Each question is due at a value of `sent_bytes`.
+    waiting: AskQueue<T>,
 }
 
 #[derive(Debug)]
@@ -62,7 +63,7 @@ struct SentAsk {
 
 impl<T> Flow<T> {
     pub(super) const fn new() -> Self {
-        Self { lanes: BTreeMap::new(), open: BTreeMap::new(), look_at: None, waiting_bytes: 0 }
+        Self { lanes: BTreeMap::new(), open: BTreeMap::new(), look_at: None }
     }
 
     /// Sends a question now, or as soon as the window has room for it. Its client holds `held_bytes` of memory.
@@ -76,12 +77,11 @@ impl<T> Flow<T> {
             under_way: 0,
             counts: BTreeMap::new(),
             sent_bytes: 0,
-            waiting: VecDeque::new(),
+            waiting: AskQueue::new(),
         });
         // The more a client holds, the more bytes of others can pass its question.
         let due = lane.sent_bytes + (held_bytes + bytes) as u64;
-        let at = lane.waiting.partition_point(|(other, _)| *other <= due);
-        lane.waiting.insert(at, (due, ask));
+        lane.waiting.push(due, ask);
         self.advance(now, out);
     }
 
@@ -99,12 +99,7 @@ impl<T> Flow<T> {
     /// Drops a question, unless it was sent already. Returns whether it was dropped.
     pub(super) fn withdraw(&mut self, to: NodeId, ask: RequestId) -> bool {
         let mut lanes = self.lanes.range_mut(FlowLane { to, is_long: false }..=FlowLane { to, is_long: true });
-        let withdrawn = lanes.find_map(|(_, lane)| {
-            let at = lane.waiting.iter().position(|(_, waiting)| waiting.ask == ask)?;
-            lane.waiting.remove(at)
-        });
-        self.waiting_bytes -= withdrawn.as_ref().map_or(0, |(_, ask)| delta_bytes(&ask.request));
-        withdrawn.is_some()
+        lanes.any(|(_, lane)| lane.waiting.remove(ask).is_some())
     }
 
     /// Returns whether a request is a read repair that would add to too many waiting deltas.
@@ -115,19 +110,19 @@ impl<T> Flow<T> {
 
     /// Returns whether a question has not been sent yet.
     pub(super) fn is_waiting(&self, ask: RequestId) -> bool {
-        !self.open.contains_key(&ask) && self.waiting().any(|waiting| waiting.ask == ask)
+        self.lanes.values().any(|lane| lane.waiting.contains(ask))
     }
 
     /// Returns whether so many deltas wait that no more may do so without a client that waits for them. No budget counts those.
-    pub(super) const fn is_backed_up(&self) -> bool {
-        self.waiting_bytes > WINDOW_BYTES
+    pub(super) fn is_backed_up(&self) -> bool {
+        self.look_at.is_some()
+            && self.lanes.values().map(|lane| lane.waiting.delta_bytes()).sum::<usize>() > WINDOW_BYTES
     }
 
     /// Forgets all questions to `node`, because the connection to it is lost.
     pub(super) fn lost(&mut self, node: NodeId) {
         self.lanes.retain(|lane, _| lane.to != node);
         self.open.retain(|_, open| open.lane.to != node);
-        self.count_waiting();
     }
 
     pub(super) const fn next_deadline(&self) -> Option<Instant> {
@@ -140,6 +135,8 @@ impl<T> Flow<T> {
             let ended: Vec<SentAsk> =
                 self.open.extract_if(.., |_, open| open.deadline < now).map(|(_, open)| open).collect();
             ended.iter().for_each(|open| self.arrived(open));
+            self.lanes.values_mut().for_each(|lane| lane.waiting.drop_expired(now));
+            self.look_at = None;
             self.advance(now, out);
         }
     }
@@ -155,10 +152,11 @@ impl<T> Flow<T> {
     }
 
     fn advance(&mut self, now: Instant, out: &mut VecDeque<Ask<T>>) {
-        self.look_at = None;
         for (id, lane) in &mut self.lanes {
-            lane.waiting.retain(|(_, ask)| ask.deadline >= now);
             while let Some(mut ask) = lane.pop() {
+                if ask.deadline < now {
+                    continue;
+                }
                 let bytes = weight(&ask.request);
                 lane.under_way += bytes;
                 *lane.counts.entry(ask.principal).or_default() += 1;
@@ -170,19 +168,9 @@ impl<T> Flow<T> {
                     .insert(ask.ask, SentAsk { lane: *id, principal: ask.principal, bytes, deadline: ask.deadline });
                 out.push_back(ask);
             }
-            if !lane.waiting.is_empty() {
-                self.look_at = Some(now + LOOK_AGAIN_AFTER);
-            }
         }
-        self.count_waiting();
-    }
-
-    fn waiting(&self) -> impl Iterator<Item = &Ask<T>> {
-        self.lanes.values().flat_map(|lane| &lane.waiting).map(|(_, ask)| ask)
-    }
-
-    fn count_waiting(&mut self) {
-        self.waiting_bytes = self.waiting().map(|ask| delta_bytes(&ask.request)).sum();
+        let is_any_waiting = self.lanes.values().any(|lane| !lane.waiting.is_empty());
+        self.look_at = is_any_waiting.then(|| self.look_at.unwrap_or(now + LOOK_AGAIN_AFTER));
     }
 }
 
@@ -192,12 +180,13 @@ impl<T> PeerWindow<T> {
         let fits = |ask: &Ask<T>, bytes_max| self.under_way + weight(&ask.request) <= bytes_max;
         let is_first_of_client =
             |ask: &Ask<T>| !self.counts.contains_key(&ask.principal) && fits(ask, WINDOW_BYTES + RESERVE_BYTES);
-        let at = if self.under_way == 0 || fits(&self.waiting.front()?.1, WINDOW_BYTES) {
-            0
+        let first = self.waiting.first_among(|_| true)?;
+        let next = if self.under_way == 0 || fits(first, WINDOW_BYTES) {
+            first
         } else {
-            self.waiting.iter().position(|(_, ask)| is_first_of_client(ask))?
+            self.waiting.first_among(is_first_of_client)?
         };
-        self.waiting.remove(at).map(|(_, ask)| ask)
+        self.waiting.remove(next.ask)
     }
 }
 

@@ -23,6 +23,7 @@ use super::*;
 use crate::ring::Rings;
 
 mod blind_puts;
+mod confirmed_rows;
 mod long_objects;
 mod missed_writes;
 mod nearest;

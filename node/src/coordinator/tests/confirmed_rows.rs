@@ -1,0 +1,47 @@
+//! The reads that confirm the rows of a consistent keyspace.
+
+use shoal_protocol::client::{Page, Row};
+
+use super::super::confirming::{CONFIRMED_ROWS_MAX, Unconfirmed};
+use super::*;
+
+impl Scene {
+    /// Lets the coordinator confirm a full page.
+    fn confirm_page(&mut self) {
+        self.keyspaces.values_mut().for_each(|info| info.spec.conflict = Conflict::Refuse);
+        let row = |key: usize| Row {
+            collection: "c".into(),
+            key: key.to_string().into(),
+            object: Bytes::new(),
+            context: None,
+        };
+        let rows = (0..CONFIRMED_ROWS_MAX).map(row).collect();
+        let page = Page { rows, cursor: None, complete: true, left_out: None, horizon: Day::NONE };
+        let Call { account, deadline, .. } = self.call(());
+        let found = Unconfirmed { keyspace: place().keyspace, deadline, response: ClientResponse::Page(page) };
+        let reply = ReplySlot { origin: Origin::Outside(9), caller: 9, held: account.hold() };
+        self.run(|coordinator, around, out| coordinator.confirm(around, reply, found, out));
+    }
+}
+
+#[test]
+fn many_answers_of_one_client_are_confirmed_with_few_reads_at_a_time() {
+    let mut scene = Scene::new();
+    (0..100).for_each(|_| scene.confirm_page());
+    assert!(scene.coordinator.in_flight() <= CONFIRMED_ROWS_MAX + 100, "{}", scene.coordinator.in_flight());
+    assert!(scene.asks.len() < 100, "the reads take turns: {}", scene.asks.len());
+
+    let mut answers_count = 0;
+    let mut reads_count = 0;
+    while scene.coordinator.in_flight() > 0 {
+        for (ask, _) in std::mem::take(&mut scene.asks) {
+            reads_count += 1;
+            let current = PeerResponse::Current { object: put(1).encode() };
+            scene.run(|coordinator, around, out| coordinator.answered(around, ask, current, out));
+            answers_count += usize::from(scene.answered.take().map(Result::unwrap).is_some());
+        }
+        scene.now.instant = scene.now.instant + Duration::from_micros(1);
+        scene.wait(0);
+    }
+    assert_eq!((answers_count, reads_count), (100, 100 * CONFIRMED_ROWS_MAX));
+}
