@@ -191,9 +191,11 @@ const RETRY_AFTER_MS: u32 = 50;
 mod tests {
     use bytes::Bytes;
     use shoal_protocol::address::Place;
+    use shoal_protocol::causality::Dot;
     use shoal_protocol::client::{Operate, Write};
-    use shoal_protocol::id::KeyspaceId;
-    use shoal_protocol::object::{Operation, Value};
+    use shoal_protocol::id::{Actor, KeyspaceId};
+    use shoal_protocol::object::{Mint, Object, Operation, Value, bind};
+    use shoal_protocol::time::{Hlc, WallTime};
 
     use super::*;
 
@@ -272,6 +274,22 @@ mod tests {
         assert_eq!(admit(HOG, &operate(Operation::Delete), DiskSpace::Scarce), Ok(()));
         assert!((0..16).all(|_| admit(OTHER, &large, DiskSpace::Scarce).is_ok()));
         assert!(admit(HOG, &large, DiskSpace::Enough).is_ok(), "there is room again");
+    }
+
+    #[test]
+    fn a_value_that_has_expired_is_no_removal() {
+        let bound = |operation: &Operation| {
+            let mint = Mint { dot: Dot { actor: Actor(1), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+            let delta = bind(operation, &mint, &Object::default()).unwrap().encode();
+            ReplicaRequest::Admit { place: PLACE, delta, visitor: None }
+        };
+        let mut writers = Writers::new();
+        let scarce = WriteSpace { pressure: 0.0, room: DiskSpace::Scarce };
+        writers.count(HOG, 2 * SCARCE_BYTES, scarce);
+        let value = Value { expires_at: Some(WallTime(0)), ..Value::json("1".repeat(60_000)) };
+        let mut admit = |operation| writers.admit_replicated(Instant(0), HOG, &bound(&operation), scarce);
+        assert_eq!(admit(Operation::Put { value }), Err(Refusal::Full));
+        assert_eq!(admit(Operation::Delete), Ok(()));
     }
 
     #[test]

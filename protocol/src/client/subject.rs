@@ -8,8 +8,7 @@ use crate::address::Place;
 use crate::causality::{Context, EncodedContext};
 use crate::error::RequestError;
 use crate::id::KeyspaceId;
-use crate::object::{Conflict, Object};
-use crate::time::WallTime;
+use crate::object::Object;
 
 /// The part of the data that a request concerns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -155,8 +154,8 @@ pub fn decode_seen(seen: &[u8]) -> Result<Context, RequestError> {
 
 /// Returns whether a delta writes content, which takes space.
 pub(crate) fn brings_content(delta: &Bytes) -> bool {
-    // At time 0 no value has expired. A delta that cannot be read is refused in any case.
-    delta.len() > REMOVAL_BYTES_MAX || !Object::is_absent_in(delta, Conflict::Siblings, WallTime(0)).unwrap_or(false)
+    // A value that has expired still takes space. A delta that cannot be read is refused in any case.
+    delta.len() > REMOVAL_BYTES_MAX || !Object::decode(delta).is_ok_and(|delta| delta.is_small_removal())
 }
 
 fn bytes_of(contexts: &[EncodedContext]) -> usize {
