@@ -22,7 +22,8 @@ pub(super) enum LogFormat {
 
 /// Starts the log of this process.
 pub(super) fn begin(filter: EnvFilter, format: LogFormat) {
-    let log = fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    // The library would report a failed write to standard error, too, and panic when that fails.
+    let log = fmt().with_env_filter(filter).with_writer(std::io::stderr).log_internal_errors(false);
     match format {
         LogFormat::Text => log.fmt_fields(OneLine).with_ansi(std::io::stderr().is_terminal()).init(),
         LogFormat::Json => log.json().flatten_event(true).init(),

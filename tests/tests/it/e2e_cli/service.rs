@@ -79,6 +79,15 @@ fn a_node_reports_to_its_supervisor_and_logs_the_request_ids_of_its_clients() {
 }
 
 #[test]
+fn a_node_serves_although_its_log_cannot_be_written() {
+    let mut service = Supervised::start();
+    drop(service.node.stderr.take());
+    service.create_keyspace();
+    signal("-TERM", service.node.id());
+    assert!(service.node.wait().unwrap().success());
+}
+
+#[test]
 fn a_stopping_node_is_not_ready_and_ends_at_once_after_a_second_signal() {
     let mut service = Supervised::start();
     service.create_keyspace();
