@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use shoal_protocol::address::Place;
-use shoal_protocol::conditional::{ConditionalWrite, Epoch, Outcome};
+use shoal_protocol::conditional::{ConditionalWrite, Epoch, Outcome, VERSIONED_BYTES_MAX};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Partition, PrincipalId, RequestId};
 use shoal_protocol::time::Instant;
@@ -76,8 +76,17 @@ pub(super) struct ProposerShares {
 struct ProposerShare {
     bytes: usize,
     rounds_count: usize,
+    /// The longest value of its recent rounds, in bytes. A round carries the whole value, however short its requests are.
+    value_bytes: usize,
     /// Keys that wait for a turn.
     ready: VecDeque<Place>,
+}
+
+impl ProposerShare {
+    /// Returns whether the values of this many rounds may be under way at a time.
+    const fn carries(&self, rounds_count: usize) -> bool {
+        rounds_count * self.value_bytes <= VALUES_BYTES_MAX
+    }
 }
 
 impl<T> KeyQueue<T> {
@@ -188,7 +197,8 @@ impl ProposerShares {
             return None;
         }
 
-        let ready = self.principals.values_mut().filter(|share| !share.ready.is_empty());
+        let is_ready = |share: &ProposerShare| !share.ready.is_empty() && share.carries(share.rounds_count + 1);
+        let ready = self.principals.values_mut().filter(|share| is_ready(share));
         let share = ready.min_by_key(|share| share.rounds_count)?;
         if !admits(ROUNDS_COUNT_MAX, self.rounds_count, share.rounds_count, 1) {
             return None;
@@ -198,6 +208,13 @@ impl ProposerShares {
         self.rounds_count += 1;
         share.rounds_count += 1;
         share.ready.pop_front()
+    }
+
+    /// Notes the length of a value in a round. Returns whether all running rounds of the principal may go on.
+    pub(super) fn note_value(&mut self, principal: PrincipalId, bytes: usize) -> bool {
+        let Some(share) = self.principals.get_mut(&principal) else { return true };
+        share.value_bytes = bytes.max(share.value_bytes / 16 * 15);
+        share.carries(share.rounds_count)
     }
 
     fn change(&mut self, principal: PrincipalId, change: impl FnOnce(&mut ProposerShare)) {
@@ -211,7 +228,45 @@ impl ProposerShares {
 
 /// Most requests in one round. A key keeps twice as many receipts, so the writes of a failed round still find theirs.
 pub(super) const BATCH_COUNT_MAX: usize = 128;
-/// Most rounds at a time. With the longest values, their votes fill a quarter of what a link buffers.
+/// Most rounds at a time.
 const ROUNDS_COUNT_MAX: usize = 256;
+/// Most bytes of values in the rounds of one principal. Others wait behind them on links and in the log. Guess: a few
+/// milliseconds of both.
+const VALUES_BYTES_MAX: usize = 8 * VERSIONED_BYTES_MAX;
 /// Most memory of all requests that wait, in bytes.
 const BYTES_MAX: usize = 16 << 20;
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::id::{Class, KeyspaceId};
+
+    use super::*;
+
+    #[test]
+    fn a_principal_with_long_values_gets_few_rounds_and_others_get_theirs() {
+        let mut shares = ProposerShares::default();
+        let wait = |shares: &mut ProposerShares, principal: u64| {
+            let place = Place { keyspace: KeyspaceId(principal), collection: "".into(), key: "k".into() };
+            let mut queue = KeyQueue::new(place, Partition { class: Class { n: 3, r: 0, w: 0 }, index: 0 });
+            let (deadline, principal) = (Instant(0), PrincipalId(principal));
+            let (write, may_only_remove, was_proposed, outcome) = Default::default();
+            queue.push(Waiter {
+                from: (),
+                deadline,
+                principal,
+                bytes: 0,
+                write,
+                may_only_remove,
+                was_proposed,
+                outcome,
+            });
+            queue.wait_for_turn(shares);
+        };
+        (0..100).for_each(|_| [1, 2].into_iter().for_each(|principal| wait(&mut shares, principal)));
+        assert!(shares.note_value(PrincipalId(1), VERSIONED_BYTES_MAX) && shares.note_value(PrincipalId(2), 100));
+
+        let turns: Vec<_> = std::iter::from_fn(|| shares.next_turn()).map(|place| place.keyspace.0).collect();
+        assert_eq!([1, 2].map(|principal| turns.iter().filter(|of| **of == principal).count()), [8, 100]);
+        assert!(!shares.note_value(PrincipalId(2), VERSIONED_BYTES_MAX), "its rounds have found long values");
+    }
+}

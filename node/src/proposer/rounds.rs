@@ -167,7 +167,10 @@ impl<T> Proposer<T> {
             RoundPhase::Read if self.remembered.has_lease_ended(now, principal, &queue.place, &poll.newest) => {
                 self.prepare(at, queue, poll.newest);
             }
-            RoundPhase::Read => self.finish(at, queue, &poll.newest),
+            RoundPhase::Read => {
+                self.shares.note_value(principal, value_bytes(&poll.newest));
+                self.finish(at, queue, &poll.newest);
+            }
             RoundPhase::Prepare(epoch) => self.propose(at, queue, epoch.start(), poll.newest),
             RoundPhase::Accept => {
                 self.note_missed(at, queue, &poll);
@@ -184,7 +187,9 @@ impl<T> Proposer<T> {
                 self.give_up(at, waiter, RequestError::DiskFull);
             }
         }
-        if queue.has_writes() { self.prepare(at, queue, newest) } else { queue.end_turn(&mut self.shares) }
+        // If the values are longer than expected, the key waits for another turn.
+        let may_go_on = self.shares.note_value(principal_of(queue), value_bytes(&newest));
+        if queue.has_writes() && may_go_on { self.prepare(at, queue, newest) } else { queue.end_turn(&mut self.shares) }
     }
 
     fn prepare(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, newest: Versioned) {
@@ -225,6 +230,7 @@ impl<T> Proposer<T> {
         }
 
         let state = draft.finish();
+        self.shares.note_value(principal, value_bytes(&state));
         // The age of a lease begins here.
         self.remembered.has_lease_ended(now.instant, principal, &queue.place, &state);
         self.begin_poll(at, queue, RoundPhase::Accept, state);
@@ -283,7 +289,7 @@ impl<T> Proposer<T> {
             + size_of::<Versioned>()
             + place.collection.len()
             + place.key.len()
-            + state.value.as_ref().map_or(0, |value| value.bytes.len())
+            + value_bytes(&state)
             + state.ledger.receipts.capacity() * size_of::<Receipt>();
         self.remembered.epochs.insert(owner, Place { collection, key, ..*place }, (poll.view, state), bytes);
     }
@@ -330,6 +336,10 @@ const fn principal_of<T>(queue: &KeyQueue<T>) -> PrincipalId {
         QueueTurn::Awaited(principal) | QueueTurn::Running(principal) => principal,
         QueueTurn::None => PrincipalId(0),
     }
+}
+
+fn value_bytes(state: &Versioned) -> usize {
+    state.value.as_ref().map_or(0, |value| value.bytes.len())
 }
 
 /// Returns whether the epoch of `ballot` has ballots left for a whole batch and the end of a lease.
