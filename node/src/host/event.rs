@@ -100,7 +100,7 @@ pub(super) struct EventSender {
     load: Rc<Load>,
     request_times: RequestTimes,
     ids: Rc<Cell<u64>>,
-    /// The thread that decodes large requests.
+    /// The threads that decode large requests.
     pub(super) decoder: FairSlots,
     /// The time of connections on the node's thread.
     pub(super) shares: Rc<TimeShares>,
@@ -112,7 +112,7 @@ impl EventSender {
         let (events, receiver) = mpsc::channel(EVENTS_COUNT_MAX);
         let load = Rc::new(Load::new(load));
         let request_times = RequestTimes::new();
-        let (decoder, shares) = (FairSlots::new(1), TimeShares::start());
+        let (decoder, shares) = (FairSlots::with_spare(1), TimeShares::start());
         (Self { events, limits, load, request_times, ids: Rc::default(), decoder, shares }, receiver)
     }
 

@@ -122,7 +122,7 @@ pub(super) fn serve(listener: TcpListener, setup: HttpSetup, web: Web, sender: E
         web,
         files: site_files,
         commands,
-        long_work: FairSlots::new(LONG_WORK_COUNT_MAX),
+        long_work: FairSlots::with_spare(LONG_WORK_COUNT_MAX),
         short_work: FairSlots::new(1),
         limit,
         measured,
@@ -231,7 +231,7 @@ async fn receive(mut receiver: mpsc::Receiver<(FairSlot, RouteCommand)>, sender:
     }
 }
 
-/// Most jobs of `beside` that run at the same time. The other processors are for storage, and for other programs.
+/// Most jobs of `beside` that run at the same time, without the spare one. The other processors are for storage, and for other programs.
 const LONG_WORK_COUNT_MAX: usize = 2;
 /// Most connections that are not WebSockets, if the process can open four times as many files. Guess: a page opens up to six,
 /// and a busy program hundreds.

@@ -186,7 +186,7 @@ limits! {
     /// Most open requests of one client connection; a node gets four times as many. Further ones fail with
     /// `overloaded`.
     link_requests_max: link.in_flight_count_max, "COUNT", usize::MAX;
-    /// Most bytes of one connection's open requests. Further ones fail with `overloaded`.
+    /// Most bytes of the open requests of one client connection. Further ones fail with `overloaded`.
     link_request_bytes_max: link.in_flight_bytes_max, "BYTES", usize::MAX;
     /// Most bytes that wait for one slow reader. Beyond that, its connection ends.
     link_outbox_bytes_max: link.outbox_bytes_max, "BYTES", usize::MAX;

@@ -17,7 +17,7 @@ use shoal_protocol::client::{ClientCall, ClientHello, ClientRequest, ClientRespo
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::{CLIENT_FRAME_BYTES_MAX, Frame, FrameError, FrameKind, FrameReader, PEER_FRAME_BYTES_MAX};
-use shoal_protocol::id::{NodeId, RequestId};
+use shoal_protocol::id::{NodeId, PrincipalId, RequestId};
 use shoal_protocol::peer::{PeerCall, PeerHello, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::watch::WatchAsk;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
@@ -223,7 +223,7 @@ async fn take_client_call(
         send_response(outbox, request, &Err::<ClientResponse, _>(error))
     };
 
-    let is_in_doubt = match admit(&frame, outbox)? {
+    let is_in_doubt = match admit(&frame, None, outbox)? {
         Capacity::Yes => false,
         Capacity::No => return refuse(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS }),
         Capacity::OnlyForStatus => true,
@@ -271,7 +271,7 @@ async fn take_peer_call(
             WatchAsk::Changes { .. } | WatchAsk::PartitionChanges { .. } | WatchAsk::Cancel { .. }
         ))
     );
-    if !is_watch && admit(&frame, outbox)? != Capacity::Yes {
+    if !is_watch && admit(&frame, call.principal, outbox)? != Capacity::Yes {
         return refuse(Refusal::Overloaded);
     }
     sender.reserve().await?.send(Event::Input(Input::PeerCall { link, from, request, call }));
@@ -287,8 +287,8 @@ enum Capacity {
     OnlyForStatus,
 }
 
-fn admit(frame: &Frame, outbox: &Outbox) -> Result<Capacity, LinkEnd> {
-    match outbox.admit(frame.request, frame.body.len()) {
+fn admit(frame: &Frame, principal: Option<PrincipalId>, outbox: &Outbox) -> Result<Capacity, LinkEnd> {
+    match outbox.admit(principal, frame.request, frame.body.len()) {
         Admission::Admitted => Ok(Capacity::Yes),
         Admission::NodeOverloaded if frame.body.len() <= STATUS_BYTES_MAX => Ok(Capacity::OnlyForStatus),
         Admission::NodeOverloaded | Admission::Overloaded => Ok(Capacity::No),

@@ -1,27 +1,31 @@
 //! Limits for requests that are being received: all requests of other nodes, and long ones of clients.
 //!
-//! Shape: the requests of all other nodes share one limit in bytes. A long request of a client is read only when
+//! Shape: the requests of all other nodes share one limit in bytes, in which each principal has a share. A long request of a client is read only when
 //! the share of its principal (`crate::budget`) has room for all of it, because many half-read requests would
 //! wait for each other.
 //! Source: docs/design/requests.md#overload.
 //! Invariant: a request is refused only while others are open. So a request above the limit is delayed, but never
 //! impossible.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::CLIENT_FRAME_BYTES_MAX;
+use shoal_protocol::id::PrincipalId;
 use tokio::time::{sleep, timeout};
 
 use super::limits::LoadLimits;
-use crate::budget::{Account, Hold};
+use crate::budget::{Account, Hold, admits};
+use crate::table::Table;
 
 /// Counts the bytes of other nodes' requests that have no answer yet.
 #[derive(Debug)]
 pub(super) struct Load {
     limits: LoadLimits,
     requests: Cell<usize>,
+    /// The bytes of each principal that has any. `None` stands for the nodes' own work.
+    shares: RefCell<Table<Option<PrincipalId>, usize>>,
 }
 
 /// The other end of a connection.
@@ -34,24 +38,30 @@ pub(super) enum RemoteKind {
 }
 
 impl Load {
-    pub(super) const fn new(limits: LoadLimits) -> Self {
-        Self { limits, requests: Cell::new(0) }
+    pub(super) fn new(limits: LoadLimits) -> Self {
+        Self { limits, requests: Cell::new(0), shares: RefCell::default() }
     }
 
-    /// Whether a request of this size can be accepted.
-    pub(super) const fn has_room(&self, bytes: usize) -> bool {
-        let held = self.requests.get();
-        held == 0 || held + bytes <= self.limits.replica_request_bytes_max
+    /// Counts a request, if there is room for it.
+    pub(super) fn admit(&self, principal: Option<PrincipalId>, bytes: usize) -> bool {
+        let mut shares = self.shares.borrow_mut();
+        let own = shares.get(&principal).copied().unwrap_or(0);
+        let has_room = admits(self.limits.replica_request_bytes_max, self.requests.get(), own, bytes);
+        if has_room {
+            self.requests.set(self.requests.get() + bytes);
+            shares.insert(principal, own + bytes);
+        }
+        has_room
     }
 
-    /// Counts an accepted request.
-    pub(super) fn took(&self, bytes: usize) {
-        self.requests.set(self.requests.get() + bytes);
-    }
-
-    /// Releases the bytes of requests that were answered, or whose connection has ended.
-    pub(super) fn settled(&self, bytes: usize) {
+    /// Releases the bytes of a request that was answered, or whose connection has ended.
+    pub(super) fn settled(&self, principal: Option<PrincipalId>, bytes: usize) {
         self.requests.set(self.requests.get() - bytes);
+        let mut shares = self.shares.borrow_mut();
+        match shares.get_mut(&principal) {
+            Some(own) if *own > bytes => *own -= bytes,
+            Some(_) | None => _ = shares.remove(&principal),
+        }
     }
 }
 
@@ -105,12 +115,12 @@ mod tests {
 
     #[test]
     fn requests_of_other_nodes_share_their_room_and_a_single_one_is_always_taken() {
-        let load = Load::new(LoadLimits { replica_request_bytes_max: 10, ..LoadLimits::default() });
-        assert!(load.has_room(11));
-        load.took(11);
-        assert!(!load.has_room(0));
-        load.settled(11);
-        assert!(load.has_room(11));
+        let load = Load::new(LoadLimits { replica_request_bytes_max: 320, ..LoadLimits::default() });
+        let [hog, other] = [1, 2].map(|id| Some(PrincipalId(id)));
+        assert!(load.admit(hog, 321) && !load.admit(hog, 1));
+        assert!(load.admit(other, 10) && !load.admit(other, 1), "a principal that holds little has the reserve");
+        load.settled(hog, 321);
+        assert!(load.admit(hog, 300));
     }
 
     #[tokio::test(start_paused = true)]

@@ -21,7 +21,7 @@ use serde::Serialize;
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::{FrameKind, PEER_FRAME_BYTES_MAX, write_frame};
-use shoal_protocol::id::RequestId;
+use shoal_protocol::id::{PrincipalId, RequestId};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -56,7 +56,8 @@ struct Inner {
     waiting_bytes: usize,
     /// What this connection takes of its principal's share; `None` before the hello, and for nodes.
     share: Option<BilledMemory>,
-    in_flight: Table<RequestId, usize>,
+    /// The bytes of each open request and, if a node has sent it, the principal that it is for.
+    in_flight: Table<RequestId, (usize, Option<PrincipalId>)>,
     in_flight_bytes: usize,
     /// The open request that was accepted although the share had no room.
     beyond_share: Option<RequestId>,
@@ -168,7 +169,8 @@ impl Outbox {
     }
 
     /// Adds a request of `bytes` to the open ones, if the limits allow it.
-    pub(super) fn admit(&self, request: RequestId, bytes: usize) -> Admission {
+    /// `principal` is the client for which another node sends it.
+    pub(super) fn admit(&self, principal: Option<PrincipalId>, request: RequestId, bytes: usize) -> Admission {
         let mut inner = self.inner.borrow_mut();
         if inner.in_flight.get(&request).is_some() || inner.beyond_share == Some(request) {
             return Admission::Duplicate;
@@ -176,29 +178,25 @@ impl Outbox {
 
         // Check the limits of this connection.
         let bytes_after = inner.in_flight_bytes + bytes;
-        let count_max = match self.side {
-            RemoteKind::Client => self.limits.in_flight_count_max,
-            RemoteKind::Peer => self.limits.in_flight_count_max.saturating_mul(PEER_PLACES),
+        let (count_max, bytes_max) = match self.side {
+            RemoteKind::Client => (self.limits.in_flight_count_max, self.limits.in_flight_bytes_max),
+            // A node sends the requests of many principals, and only `load` tells them apart.
+            RemoteKind::Peer => (self.limits.in_flight_count_max.saturating_mul(PEER_PLACES), usize::MAX),
         };
-        if inner.in_flight.len() >= count_max
-            || (bytes_after > self.limits.in_flight_bytes_max && !inner.in_flight.is_empty())
-        {
+        if inner.in_flight.len() >= count_max || (bytes_after > bytes_max && !inner.in_flight.is_empty()) {
             return Admission::Overloaded;
         }
 
         // Check the limits that it shares with other connections.
         let has_room = match &mut inner.share {
             Some(share) => share.requests.grow_to(bytes_after),
-            None => self.load.has_room(bytes),
+            None => self.load.admit(principal, bytes),
         };
         if !has_room {
             return Admission::NodeOverloaded;
         }
 
-        if inner.share.is_none() {
-            self.load.took(bytes);
-        }
-        inner.in_flight.insert(request, bytes);
+        inner.in_flight.insert(request, (bytes, principal));
         inner.in_flight_bytes = bytes_after;
         Admission::Admitted
     }
@@ -225,7 +223,9 @@ impl Outbox {
             return true;
         }
         let inner = &mut *self.inner.borrow_mut();
-        let (Some(share), Some(bytes)) = (&mut inner.share, inner.in_flight.get_mut(&request)) else { return true };
+        let (Some(share), Some((bytes, _))) = (&mut inner.share, inner.in_flight.get_mut(&request)) else {
+            return true;
+        };
         let has_room = share.requests.grow_to(inner.in_flight_bytes + more);
         if has_room {
             *bytes += more;
@@ -238,12 +238,12 @@ impl Outbox {
     pub(super) fn settle(&self, request: RequestId) {
         let mut inner = self.inner.borrow_mut();
         inner.beyond_share.take_if(|open| *open == request);
-        let bytes = inner.in_flight.remove(&request).unwrap_or(0);
+        let (bytes, principal) = inner.in_flight.remove(&request).unwrap_or_default();
         inner.in_flight_bytes -= bytes;
         let left = inner.in_flight_bytes;
         match &mut inner.share {
             Some(share) => share.requests.set(left),
-            None => self.load.settled(bytes),
+            None => self.load.settled(principal, bytes),
         }
     }
 
@@ -397,7 +397,9 @@ impl Drop for Outbox {
     fn drop(&mut self) {
         let inner = self.inner.get_mut();
         if inner.share.is_none() {
-            self.load.settled(inner.in_flight_bytes);
+            for (_, (bytes, principal)) in inner.in_flight.extract(|_, _| true) {
+                self.load.settled(principal, bytes);
+            }
         }
     }
 }
@@ -432,13 +434,13 @@ mod tests {
     #[test]
     fn requests_beyond_the_limits_are_refused_until_another_one_is_answered() {
         let outbox = outbox();
-        assert_eq!(outbox.admit(RequestId(1), 60), Admission::Admitted);
-        assert_eq!(outbox.admit(RequestId(1), 1), Admission::Duplicate);
-        assert_eq!(outbox.admit(RequestId(2), 41), Admission::Overloaded);
-        assert_eq!(outbox.admit(RequestId(2), 40), Admission::Admitted);
-        assert_eq!(outbox.admit(RequestId(3), 0), Admission::Overloaded);
+        assert_eq!(outbox.admit(None, RequestId(1), 60), Admission::Admitted);
+        assert_eq!(outbox.admit(None, RequestId(1), 1), Admission::Duplicate);
+        assert_eq!(outbox.admit(None, RequestId(2), 41), Admission::Overloaded);
+        assert_eq!(outbox.admit(None, RequestId(2), 40), Admission::Admitted);
+        assert_eq!(outbox.admit(None, RequestId(3), 0), Admission::Overloaded);
         outbox.settle(RequestId(1));
-        assert_eq!(outbox.admit(RequestId(3), 60), Admission::Admitted);
+        assert_eq!(outbox.admit(None, RequestId(3), 60), Admission::Admitted);
     }
 
     #[test]
@@ -446,7 +448,7 @@ mod tests {
         let budget = Budget::new(1_000);
         let outbox = outbox();
         outbox.bill(&budget.account("ada"));
-        assert_eq!(outbox.admit(RequestId(1), 10), Admission::Admitted);
+        assert_eq!(outbox.admit(None, RequestId(1), 10), Admission::Admitted);
         assert!(outbox.enlarge(RequestId(1), 600) && !outbox.enlarge(RequestId(1), 600));
         assert_eq!(budget.held(), 610);
         outbox.settle(RequestId(1));
@@ -455,7 +457,7 @@ mod tests {
 
     #[test]
     fn a_single_request_over_the_byte_limit_is_still_taken() {
-        assert_eq!(outbox().admit(RequestId(1), 101), Admission::Admitted);
+        assert_eq!(outbox().admit(None, RequestId(1), 101), Admission::Admitted);
     }
 
     #[tokio::test(flavor = "current_thread")]
@@ -503,19 +505,19 @@ mod tests {
             outbox
         };
         let (one, other, third) = (client(), client(), client());
-        assert_eq!(one.admit(RequestId(1), 60), Admission::Admitted);
-        assert_eq!(other.admit(RequestId(1), 41), Admission::NodeOverloaded);
+        assert_eq!(one.admit(None, RequestId(1), 60), Admission::Admitted);
+        assert_eq!(other.admit(None, RequestId(1), 41), Admission::NodeOverloaded);
         let node = Outbox::new(LIMITS, Rc::clone(&load), RemoteKind::Peer);
-        assert_eq!(node.admit(RequestId(1), 41), Admission::Admitted);
+        assert_eq!(node.admit(None, RequestId(1), 41), Admission::Admitted);
         drop(one);
-        assert_eq!(other.admit(RequestId(1), 41), Admission::Admitted);
+        assert_eq!(other.admit(None, RequestId(1), 41), Admission::Admitted);
         other.settle(RequestId(1));
 
         third.queue(FrameKind::Response, RequestId(1), &"x".repeat(100)).unwrap();
-        assert_eq!(other.admit(RequestId(2), 1), Admission::NodeOverloaded);
+        assert_eq!(other.admit(None, RequestId(2), 1), Admission::NodeOverloaded);
         third.end_with(&RequestError::DiskFull);
         assert!(matches!(third.drain_into(&mut Writes(Vec::new())).await, LinkEnd::GoodbyeSaid));
-        assert_eq!(other.admit(RequestId(2), 1), Admission::Admitted, "the answer was read");
+        assert_eq!(other.admit(None, RequestId(2), 1), Admission::Admitted, "the answer was read");
     }
 
     #[tokio::test(flavor = "current_thread")]

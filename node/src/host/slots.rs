@@ -2,8 +2,9 @@
 //!
 //! Shape: a free slot goes to the next *client* that waits, not to the next request. So a client that asks for little
 //! waits for one job of each other client at most, however much the others ask for.
+//! If jobs can be long, there is a *spare* slot for a client that has none, so that it need not wait at all.
 //! The coordinator's `Backlog` does the same for the requests that a node starts.
-//! Invariants: no slot is free while a request waits. The requests of one client get their slots in the order in
+//! Invariants: no slot is free while a request waits that may take it. The requests of one client get their slots in the order in
 //! which they came.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -23,7 +24,11 @@ pub(super) struct FairSlots(Arc<Mutex<SlotQueues>>);
 
 #[derive(Debug)]
 struct SlotQueues {
+    /// The free slots, with the spare one.
     free_count: usize,
+    spare_count: usize,
+    /// The number of slots of each client that has any.
+    taken: BTreeMap<ClientKey, usize>,
     /// The waiting requests of each client. A request gets its slot through the channel.
     waiting: BTreeMap<ClientKey, VecDeque<oneshot::Sender<FairSlot>>>,
     /// The client that got the last slot.
@@ -32,21 +37,28 @@ struct SlotQueues {
 
 /// One slot. Dropping it frees the slot.
 #[derive(Debug)]
-pub(super) struct FairSlot(FairSlots);
+pub(super) struct FairSlot(FairSlots, ClientKey);
 
 impl FairSlots {
     pub(super) fn new(count: usize) -> Self {
-        Self(Arc::new(Mutex::new(SlotQueues { free_count: count, waiting: BTreeMap::new(), last: None })))
+        let (taken, waiting) = Default::default();
+        Self(Arc::new(Mutex::new(SlotQueues { free_count: count, spare_count: 0, taken, waiting, last: None })))
+    }
+
+    /// Creates `count` slots and a spare one.
+    pub(super) fn with_spare(count: usize) -> Self {
+        let slots = Self::new(count + 1);
+        slots.queues().spare_count = 1;
+        slots
     }
 
     /// Takes a slot when it is the client's turn.
     pub(super) async fn take(&self, client: ClientKey) -> FairSlot {
         let slot = {
             let mut queues = self.queues();
-            if queues.free_count > 0 {
-                queues.free_count -= 1;
-                queues.last = Some(client);
-                return FairSlot(self.clone());
+            if queues.has_slot_for(&client) {
+                queues.give(&client);
+                return FairSlot(self.clone(), client);
             }
             let (request, slot) = oneshot::channel();
             queues.waiting.entry(client).or_default().push_back(request);
@@ -61,24 +73,41 @@ impl FairSlots {
 }
 
 impl SlotQueues {
-    /// Removes and returns the request that gets a free slot. If there is none, the slot stays free.
-    fn next(&mut self) -> Option<oneshot::Sender<FairSlot>> {
-        while !self.waiting.is_empty() {
-            let behind = self.last.take().map_or(Bound::Unbounded, Bound::Excluded);
-            let next = self.waiting.range((behind, Bound::Unbounded)).next().or_else(|| self.waiting.first_key_value());
-            let client = next?.0.clone();
+    fn has_slot_for(&self, client: &ClientKey) -> bool {
+        self.free_count > if self.taken.contains_key(client) { self.spare_count } else { 0 }
+    }
+
+    fn give(&mut self, client: &ClientKey) {
+        self.free_count -= 1;
+        *self.taken.entry(client.clone()).or_default() += 1;
+        self.last = Some(client.clone());
+    }
+
+    fn take_back(&mut self, client: &ClientKey) {
+        self.free_count += 1;
+        if let Some((client, count @ 2..)) = self.taken.remove_entry(client) {
+            self.taken.insert(client, count - 1);
+        }
+    }
+
+    /// Gives a free slot to the request that is next, and returns that request.
+    fn next(&mut self) -> Option<(ClientKey, oneshot::Sender<FairSlot>)> {
+        while self.free_count > 0 {
+            let behind = self.last.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
+            let mut clients = self.waiting.range((behind, Bound::Unbounded)).chain(&self.waiting);
+            let client = clients.find(|(client, _)| self.has_slot_for(client))?.0.clone();
+
             let queue = self.waiting.get_mut(&client)?;
             // A request is closed if its client has disconnected.
             let request = std::iter::from_fn(|| queue.pop_front()).find(|request| !request.is_closed());
             if queue.is_empty() {
                 self.waiting.remove(&client);
             }
-            self.last = Some(client);
-            if request.is_some() {
-                return request;
+            if let Some(request) = request {
+                self.give(&client);
+                return Some((client, request));
             }
         }
-        self.free_count += 1;
         None
     }
 }
@@ -109,10 +138,13 @@ impl FairSlot {
 
 impl Drop for FairSlot {
     fn drop(&mut self) {
-        let request = self.0.queues().next();
-        // The queues are not locked here, because the slot comes back at once if the request has just ended.
-        if let Some(request) = request {
-            let _ = request.send(Self(self.0.clone()));
+        let mut queues = self.0.queues();
+        queues.take_back(&self.1);
+        let requests: Vec<_> = std::iter::from_fn(|| queues.next()).collect();
+        // A slot comes back at once if its request has just ended, and then needs the lock.
+        drop(queues);
+        for (client, request) in requests {
+            let _ = request.send(Self(self.0.clone(), client));
         }
     }
 }
@@ -147,6 +179,20 @@ mod tests {
             drop((second, third));
             assert!(fourth.now_or_never().is_some());
         }
+    }
+
+    #[test]
+    fn the_spare_slot_is_only_for_a_client_that_has_none() {
+        let slots = FairSlots::with_spare(2);
+        let take = |name| Box::pin(slots.take(client(name)));
+        let [first, _second] = [take("hog"), take("hog")].map(|slot| slot.now_or_never().unwrap());
+        let mut third = take("hog");
+        assert!((&mut third).now_or_never().is_none());
+
+        drop(take("little").now_or_never().expect("it takes the spare slot"));
+        assert!((&mut third).now_or_never().is_none());
+        drop(first);
+        assert!(third.now_or_never().is_some());
     }
 
     #[tokio::test(start_paused = true)]
