@@ -34,7 +34,7 @@ pub struct ServerLimits {
 pub struct LinkLimits {
     /// Most open requests. Further ones fail with `overloaded`.
     pub in_flight_count_max: usize,
-    /// Most bytes of open requests.
+    /// Most bytes of the open requests of a client.
     pub in_flight_bytes_max: usize,
     /// Most bytes that wait for a slow reader. Beyond that, its connection ends.
     pub outbox_bytes_max: usize,
