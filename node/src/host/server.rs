@@ -437,7 +437,7 @@ fn open_storage(
         place: CellPlace::ALONE,
         incarnation: Actor::incarnation(entropy.next_u64()),
         cache_bytes: limits.page_cache_bytes,
-        log: LogOptions { segment_bytes: segment_bytes(limits.log_segment_bytes) },
+        log: LogOptions { segment_bytes: segment_bytes(limits.log_segment_bytes), secret: entropy.next_u64() },
         reserve_bytes: limits.reserve_bytes as u64,
         compaction_bytes_min: COMPACTION_BYTES_MIN,
         doubt: Doubt::Nothing,

@@ -41,11 +41,15 @@ pub use replay::{Damage, Damaged, Replayed};
 pub struct LogOptions {
     /// Length of a segment in bytes: whole blocks, at least two.
     pub segment_bytes: u64,
+    /// A random number that no client learns. Epochs continue above it, so that a client cannot store a value that will pass
+    /// for a group (docs/formats/log.md#why-old-groups-are-not-mistaken-for-new-ones).
+    pub secret: u64,
 }
 
+/// Options for a log that no client writes to, as in a benchmark.
 impl Default for LogOptions {
     fn default() -> Self {
-        Self { segment_bytes: 64 << 20 }
+        Self { segment_bytes: 64 << 20, secret: 0 }
     }
 }
 
@@ -126,7 +130,7 @@ impl<F: StorageBackend> Log<F> {
         visit: &mut dyn FnMut(LogRecord),
     ) -> Result<(Self, Replayed), StoreFailure> {
         let block = BLOCK_BYTES as u64;
-        let LogOptions { segment_bytes } = options;
+        let LogOptions { segment_bytes, secret } = options;
         assert!(segment_bytes.is_multiple_of(block) && segment_bytes >= 2 * block, "segments of {segment_bytes} bytes");
 
         segment::clear_unfinished(disk)?;
@@ -140,7 +144,8 @@ impl<F: StorageBackend> Log<F> {
         let log = Self {
             store_id,
             options,
-            next_epoch: found.next_epoch,
+            // Half of all numbers are left for later epochs.
+            next_epoch: found.next_epoch.max(secret / 2),
             next_number: found.next_number,
             last: found.replayed.last.max(replay_from),
             released: replay_from,

@@ -186,7 +186,7 @@ impl World {
             place,
             incarnation: Actor::incarnation(self.dice.number()),
             cache_bytes: CACHE_BYTES,
-            log: LogOptions { segment_bytes: SEGMENT_BYTES },
+            log: LogOptions { segment_bytes: SEGMENT_BYTES, secret: 0 },
             reserve_bytes: 0,
             compaction_bytes_min: COMPACTION_BYTES_MIN,
             doubt: host.doubt[usize::from(place.cell.0)],

@@ -38,7 +38,7 @@ pub(super) fn options() -> OpenOptions {
         place: CellPlace::ALONE,
         incarnation: Actor::incarnation(77),
         cache_bytes: 1 << 20,
-        log: LogOptions { segment_bytes: 32 << 10 },
+        log: LogOptions { segment_bytes: 32 << 10, secret: 0 },
         reserve_bytes: 0,
         compaction_bytes_min: 1 << 20,
         doubt: Doubt::Nothing,

@@ -139,7 +139,12 @@ fn candidate<D: Disk>(disk: &D, store_id: u64, name: String) -> Result<Candidate
         Some(header) => header.epoch,
         None => {
             let content = content(&file, bytes)?;
-            groups(&content, store_id).map(|(_, group)| group.epoch).max().unwrap_or(0)
+            let mut epochs = groups(&content, store_id).map(|(offset, group)| (offset, group.epoch));
+            match epochs.next() {
+                // Each use overwrites the first group, and no value of a client can be in its place.
+                Some((BLOCK_BYTES, epoch)) => epoch,
+                first => first.into_iter().chain(epochs).map(|(_, epoch)| epoch).max().unwrap_or(0),
+            }
         }
     };
     Ok(Candidate { segment: Segment { name, bytes, epoch, records: None }, header })

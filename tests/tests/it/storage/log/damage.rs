@@ -12,7 +12,7 @@ use super::rig::{OPTIONS, STORE_ID, open, open_whole, record};
 /// Fills and reuses segments of four blocks, until three of them contain records above 40 that are followed by old
 /// groups, and seals the log. Returns the records above 40.
 fn sealed(disk: &SimDisk) -> Vec<LogRecord> {
-    let options = LogOptions { segment_bytes: 4 * 4096 };
+    let options = LogOptions { segment_bytes: 4 * 4096, secret: 0 };
     let (mut log, _) = Log::open(disk, STORE_ID, Lsn(0), options, &mut |_| {}).unwrap();
     let records: Vec<_> = (1..=50).map(|lsn| record(lsn, 20 + usize::try_from(lsn).unwrap())).collect();
     for few in records[..40].chunks(2) {
@@ -227,6 +227,33 @@ fn groups_from_an_earlier_use_of_a_segment_are_never_read() {
     let (_, visited, replayed) = open(&image, 0).unwrap();
     assert_eq!(visited.iter().map(|record| record.lsn.0).collect::<Vec<_>>(), [8, 9, 10, 11]);
     assert_eq!(replayed.damage[0].what, Damaged::Records { after: Lsn(0), through: Lsn(7) });
+}
+
+#[test]
+fn a_value_that_looks_like_a_group_is_not_replayed() {
+    let replayed = |secret: u64| {
+        let options = LogOptions { secret, ..OPTIONS };
+        let start =
+            |disk: &SimDisk, from, options| Log::open(disk, STORE_ID, Lsn(from), options, &mut |_| {}).unwrap().0;
+
+        // The client plays the future on a disk of its own: the first segment is used again, and gets the record 99.
+        let imagined = SimDisk::default();
+        start(&imagined, 0, OPTIONS).append(&imagined, &[record(1, 10)]).unwrap();
+        let mut log = start(&imagined, 1, OPTIONS);
+        [2, 99].into_iter().for_each(|lsn| log.append(&imagined, &[record(lsn, 10)]).unwrap());
+        let forged = imagined.bytes("log-000001")[2 * 4096..3 * 4096].to_vec();
+
+        // Its value has that group at the start of the third block.
+        let mut carrier = record(1, 0);
+        let head_bytes = 64 + 17 + carrier.key.as_bytes().len();
+        carrier.delta = [vec![0; 4096 - head_bytes], forged].concat().into();
+        let disk = SimDisk::default();
+        start(&disk, 0, options).append(&disk, &[carrier]).unwrap();
+        start(&disk, 1, options).append(&disk, &[record(2, 10)]).unwrap();
+        open(&disk, 1).unwrap().1.iter().map(|record| record.lsn.0).collect::<Vec<_>>()
+    };
+    assert_eq!(replayed(0), [2, 99], "a client that can guess the epoch forges a record");
+    assert_eq!(replayed(0x5ec2_e75e_c2e7), [2]);
 }
 
 fn without(disk: &SimDisk, name: &str) -> SimDisk {

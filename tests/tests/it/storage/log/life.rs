@@ -96,7 +96,7 @@ fn a_new_segment_length_applies_as_old_segments_become_free() {
     let disk = SimDisk::default();
     let (mut log, _) = open_whole(&disk, 0, "new");
     log.append(&disk, &[record(1, 30_000)]).unwrap();
-    let options = LogOptions { segment_bytes: 16 * 4096 };
+    let options = LogOptions { segment_bytes: 16 * 4096, secret: 0 };
     let mut visited = Vec::new();
     let (mut log, _) = Log::open(&disk, STORE_ID, Lsn(0), options, &mut |record| visited.push(record)).unwrap();
     assert_eq!(visited, [record(1, 30_000)]);

@@ -16,7 +16,7 @@ use super::super::rig::{below, partition};
 pub(super) const STORE_ID: u64 = 0x0123_4567_89ab_cdef;
 
 /// Eight blocks: a header and space for a few groups.
-pub(super) const OPTIONS: LogOptions = LogOptions { segment_bytes: 8 * 4096 };
+pub(super) const OPTIONS: LogOptions = LogOptions { segment_bytes: 8 * 4096, secret: 0 };
 
 /// Returns the seeds to test. `SHOAL_LOG_SEEDS` sets their number for a long run (100,000 crash images take
 /// about 200).
