@@ -26,6 +26,8 @@ pub struct Budget(Arc<BudgetCounters>);
 struct BudgetCounters {
     bytes_max: usize,
     held: AtomicUsize,
+    /// The bytes by which accounts are above the whole limit. Answers to writes are never refused, so that can happen.
+    excess: AtomicUsize,
     accounts: Mutex<BTreeMap<Arc<str>, Weak<Balance>>>,
 }
 
@@ -82,7 +84,8 @@ pub const fn admits(pool_max: usize, taken: usize, own: usize, more: usize) -> b
 impl Budget {
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
-        Self(Arc::new(BudgetCounters { bytes_max, held: AtomicUsize::new(0), accounts: Mutex::default() }))
+        let (held, excess, accounts) = Default::default();
+        Self(Arc::new(BudgetCounters { bytes_max, held, excess, accounts }))
     }
 
     /// Returns the account of a principal by name.
@@ -164,7 +167,18 @@ impl Account {
     /// Returns whether this principal may hold `more` bytes.
     #[must_use]
     pub fn has_room(&self, more: usize) -> bool {
-        admits(self.0.budget.bytes_max, self.0.budget.held.load(Relaxed), self.held(), more)
+        let BudgetCounters { bytes_max, held, excess, .. } = &*self.0.budget;
+        // The excess of one principal must not take the reserve of the others.
+        let own = self.held();
+        let taken = held.load(Relaxed).saturating_sub(excess.load(Relaxed)).max(own);
+        admits(*bytes_max, taken, own, more)
+    }
+
+    /// Returns whether this principal holds so much more than the limit that its unread answers must be dropped.
+    #[must_use]
+    pub fn is_far_above_limit(&self) -> bool {
+        let bytes_max = self.0.budget.bytes_max;
+        self.held().saturating_sub(bytes_max) > EXCESS_BYTES_MIN.max(bytes_max / 2)
     }
 
     /// Creates an empty hold.
@@ -221,13 +235,14 @@ impl Hold {
 
     /// Sets the hold to exactly `bytes`, even if there is no room.
     pub fn set(&mut self, bytes: usize) {
-        let (own, all) = (&self.account.0.held, &self.account.0.budget.held);
-        if bytes >= self.bytes {
-            own.fetch_add(bytes - self.bytes, Relaxed);
-            all.fetch_add(bytes - self.bytes, Relaxed);
-        } else {
-            own.fetch_sub(self.bytes - bytes, Relaxed);
-            all.fetch_sub(self.bytes - bytes, Relaxed);
+        let Balance { held: own, budget, .. } = &*self.account.0;
+        // The additions wrap around, so they also subtract.
+        let more = bytes.wrapping_sub(self.bytes);
+        let before = own.fetch_add(more, Relaxed);
+        budget.held.fetch_add(more, Relaxed);
+        let [was_above, is_above] = [before, before.wrapping_add(more)].map(|own| own.saturating_sub(budget.bytes_max));
+        if was_above != is_above {
+            budget.excess.fetch_add(is_above.wrapping_sub(was_above), Relaxed);
         }
         self.bytes = bytes;
     }
@@ -243,6 +258,8 @@ impl Drop for Hold {
 const RESERVE_PART: usize = 4;
 /// A holder counts as small up to the reserve divided by this, so that eight small holders always fit.
 const SMALL_PART: usize = 8;
+/// An excess that is allowed however small the limit is: two of the longest answers.
+const EXCESS_BYTES_MIN: usize = 32 << 20;
 /// Ended accounts are removed only above this number.
 const ACCOUNTS_COUNT_MIN: usize = 1_024;
 /// Limits for one answer on nodes with little and with enough memory; estimates.
@@ -268,6 +285,17 @@ mod tests {
         drop(small);
         assert_eq!(budget.held(), 0);
         assert!(hog.reserve(1_000_000).is_some(), "a limit delays and does not forbid");
+    }
+
+    #[test]
+    fn a_client_above_the_limit_leaves_the_reserve_to_others() {
+        let budget = Budget::new(3_200);
+        let [hog, other] = ["hog", "other"].map(|name| budget.account(name));
+        let mut answers = hog.hold();
+        answers.set(10_000);
+        assert!(!hog.has_room(0) && other.has_room(100) && !other.has_room(101));
+        answers.set(3_000);
+        assert!(other.has_room(200) && !other.has_room(201));
     }
 
     #[test]

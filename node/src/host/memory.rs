@@ -14,12 +14,12 @@ pub(super) fn available_bytes() -> u64 {
     limits.min().unwrap_or(u64::MAX)
 }
 
-/// Returns the limit of `ulimit -v`, minus the address space that a program and its threads reserve without using
-/// it.
+/// Returns the limit of `ulimit -v`, without the address space that the program, its threads and its allocator
+/// reserve without using it. The allocator reserves up to as much again as is used.
 #[cfg(unix)]
 fn address_space() -> Option<u64> {
     let limit = rustix::process::getrlimit(rustix::process::Resource::As).current;
-    limit.map(|bytes| bytes.saturating_sub(UNUSED_BYTES))
+    limit.map(|bytes| bytes.saturating_sub(UNUSED_BYTES) / 2)
 }
 
 #[cfg(not(unix))]

@@ -282,7 +282,8 @@ impl Outbox {
         };
         let start = inner.buffer.len();
         let waiting_bytes = inner.waiting_bytes;
-        if waiting_bytes > bytes_max {
+        let is_far_above = inner.share.as_ref().is_some_and(|share| share.waiting.account().is_far_above_limit());
+        if waiting_bytes > bytes_max || is_far_above {
             drop(inner);
             self.end_at_once(LinkEnd::SlowReader { waiting_bytes, bytes_max });
             return Ok(());
@@ -484,6 +485,17 @@ mod tests {
         }
         let LinkEnd::SlowReader { waiting_bytes, bytes_max: 1_000 } = outbox.until_dead().await else { panic!() };
         assert!((1_001..1_100).contains(&waiting_bytes), "{waiting_bytes}");
+    }
+
+    #[tokio::test(flavor = "current_thread")]
+    async fn a_client_that_is_far_above_its_share_gets_no_further_answer() {
+        let account = Budget::new(1_000).account("ada");
+        let outbox = outbox();
+        outbox.bill(&account);
+        let mut other_connections = account.hold();
+        other_connections.set(64 << 20);
+        outbox.queue(FrameKind::Response, RequestId(1), &"one").unwrap();
+        assert!(matches!(outbox.until_dead().now_or_never(), Some(LinkEnd::SlowReader { .. })));
     }
 
     #[tokio::test(flavor = "current_thread")]
