@@ -58,6 +58,7 @@ use super::slots::{FairSlot, FairSlots};
 use super::sockets::open_files_max;
 use super::time_shares::{Payer, TimeShares, step};
 use super::web_certificate::WebCertificates;
+use crate::budget::Budget;
 use commands::{CommandSender, RouteCommand};
 pub(super) use files::Files;
 pub(super) use health::PREFIX;
@@ -124,6 +125,7 @@ pub(super) fn serve(listener: TcpListener, setup: HttpSetup, web: Web, sender: E
         commands,
         long_work: FairSlots::with_spare(LONG_WORK_COUNT_MAX),
         short_work: FairSlots::new(1),
+        keyspace_streams: Budget::new(KEYSPACE_STREAMS_COUNT_MAX),
         limit,
         measured,
         history: history::RecentSamples::default(),
@@ -231,6 +233,8 @@ async fn receive(mut receiver: mpsc::Receiver<(FairSlot, RouteCommand)>, sender:
     }
 }
 
+/// Most streams of whole keyspaces. Each keeps asking for 256 watches, and the node has places for those of eight.
+const KEYSPACE_STREAMS_COUNT_MAX: usize = 64;
 /// Most jobs of `beside` that run at the same time, without the spare one. The other processors are for storage, and for other programs.
 const LONG_WORK_COUNT_MAX: usize = 2;
 /// Most connections that are not WebSockets, if the process can open four times as many files. Guess: a page opens up to six,

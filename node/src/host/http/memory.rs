@@ -16,6 +16,17 @@ impl RequestMemory {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(hold);
     }
 
+    /// Counts a text that is being written, and has `bytes` so far.
+    ///
+    /// # Errors
+    /// As for `keep`.
+    pub(super) fn count_text(&self, bytes: usize) -> Result<(), RequestError> {
+        let mut holds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let more = bytes.saturating_sub(holds.iter().map(Hold::bytes).sum());
+        let has_room = holds.last_mut().is_none_or(|hold| hold.grow_to(hold.bytes() + more));
+        if has_room { Ok(()) } else { Err(NO_ROOM) }
+    }
+
     /// Returns `text`, which counts in the client's share until the connection has sent all of it. Releases the
     /// memory that was needed to create it.
     ///
@@ -27,7 +38,7 @@ impl RequestMemory {
         hold.set(holds.iter().map(Hold::bytes).sum::<usize>() + hold.bytes());
         drop(holds);
         if !hold.grow_to(text.len()) {
-            return Err(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS });
+            return Err(NO_ROOM);
         }
         hold.set(text.len());
         Ok(Bytes::from_owner(Kept { text, _hold: hold }))
@@ -45,8 +56,8 @@ impl AsRef<[u8]> for Kept {
     }
 }
 
-/// Guess: the time that a client takes to read an answer.
-const RETRY_AFTER_MS: u32 = 1_000;
+/// The error for a client whose share is used up. The pause is a guess: the time that it takes to read an answer.
+pub(super) const NO_ROOM: RequestError = RequestError::Overloaded { retry_after_ms: 1_000 };
 
 #[cfg(test)]
 mod tests {
@@ -72,5 +83,14 @@ mod tests {
         held.add(budget.account("a").reserve(300));
         assert!(held.keep(Bytes::from(vec![b'x'; 500])).is_err());
         assert_eq!(budget.held(), 600);
+    }
+
+    #[test]
+    fn a_text_counts_while_it_is_written() {
+        let budget = Budget::new(1_000);
+        let held = RequestMemory::default();
+        held.add(budget.account("a").reserve(300));
+        assert_eq!([200, 900, 1_001].map(|bytes| held.count_text(bytes).is_ok()), [true, true, false]);
+        assert_eq!(budget.held(), 900);
     }
 }

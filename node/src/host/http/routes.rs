@@ -29,6 +29,7 @@ use super::messages::MESSAGE_BYTES_MAX;
 use super::problem::Problem;
 use super::request_id;
 use super::{Web, api, console, health};
+use crate::budget::Budget;
 use crate::host::connection_limit::{ClientKey, ConnectionLimit, ConnectionPermit};
 use crate::host::slots::FairSlots;
 use crate::node::Measures;
@@ -55,6 +56,8 @@ pub(super) struct Site {
     pub(super) long_work: FairSlots,
     /// The slot for short work, which runs on the node's own thread.
     pub(super) short_work: FairSlots,
+    /// The places of streams that watch a whole keyspace. Each takes 1.
+    pub(super) keyspace_streams: Budget,
     /// Permits for WebSockets.
     pub(super) limit: ConnectionLimit,
     /// Metrics that the host itself measures.

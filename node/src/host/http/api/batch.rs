@@ -121,6 +121,7 @@ async fn one(
         if before > 0 {
             check_room(before + answer.get().len())?;
         }
+        caller.held.count_text(before + answer.get().len())?;
         return Ok(answer);
     };
 

@@ -30,6 +30,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::listing::{EVENTS, WAIT_MS, write_events};
 use super::{HttpCaller, Problem};
+use crate::budget::Hold;
+use crate::host::http::memory::NO_ROOM;
 
 /// The events for one client.
 struct ChangeStream {
@@ -38,6 +40,8 @@ struct ChangeStream {
     watching: KeyspaceWatching<Problem>,
     /// When the client gets the next id.
     checkpoint_at: Instant,
+    /// The stream's place among all streams, and the memory of its position and its open requests.
+    _held: [Hold; 2],
 }
 
 pub(super) async fn watch(
@@ -56,11 +60,16 @@ pub(super) async fn watch(
         None => Some(KeyspacePosition::new(info.id, true)),
     };
     let position = position.ok_or_else(|| Problem::request("last-event-id: it is damaged, or of another watch"))?;
+    let account = caller.authorize(None).await?;
+    let place = caller.site.keyspace_streams.account(account.name()).reserve(1).ok_or(NO_ROOM)?;
+    let memory =
+        account.reserve(STREAM_BYTES + POSITION_COPIES_COUNT * codec::encode(&position).len()).ok_or(NO_ROOM)?;
+
     let asker = Arc::clone(&caller);
     let watching = KeyspaceWatching::new(position, move |question| Box::pin(ask(Arc::clone(&asker), question)));
 
     let checkpoint_at = Instant::now() + CHECKPOINT_AFTER;
-    let stream = ChangeStream { caller, conflict: info.spec.conflict, watching, checkpoint_at };
+    let stream = ChangeStream { caller, conflict: info.spec.conflict, watching, checkpoint_at, _held: [place, memory] };
     let events = unfold(stream, async |mut stream| {
         // After an error the stream ends, and the client continues from its last id.
         let text = stream.next_text().await.ok()?;
@@ -114,6 +123,10 @@ fn position_of(id: &[u8]) -> Option<KeyspacePosition> {
 
 /// Longest time from an event to an id. A client that continues gets the events of this time again.
 const CHECKPOINT_AFTER: Duration = Duration::from_secs(1);
+/// Memory of the open requests of a stream, one for each partition. Guess.
+const STREAM_BYTES: usize = 384 << 10;
+/// A position is in the stream, in its requests, and in its next id.
+const POSITION_COPIES_COUNT: usize = 3;
 /// Room for the marks of 16 replicas in each partition.
 const POSITION_BYTES_MAX: u64 = 128 << 10;
 

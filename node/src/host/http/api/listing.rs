@@ -140,18 +140,21 @@ async fn scan(
 }
 
 async fn answer(caller: &HttpCaller, conflict: Conflict, page: Page) -> Result<Response, Problem> {
-    let mut records = Vec::new();
+    let mut text = r#"{"rows":["#.to_owned();
+    let mut separator = "";
     for rows in pieces(page.rows, |row| row.object.len()) {
         let bytes = rows.iter().map(|row| row.object.len()).sum();
         let now = caller.now();
         let write = move || {
             rows.iter().map(|row| record_of(conflict, row, &view(conflict, now, row)?)).collect::<Result<Vec<_>, _>>()
         };
-        records.extend(caller.beside(bytes, write).await??);
+        for record in caller.beside(bytes, write).await?? {
+            text.extend([std::mem::replace(&mut separator, ","), &record]);
+        }
+        caller.held.count_text(text.len())?;
     }
     let cursor = page.cursor.map(|cursor| format!(r#""cursor":"{}","#, URL_SAFE_NO_PAD.encode(cursor)));
-    let text =
-        format!(r#"{{"rows":[{}],{}"complete":{}}}"#, records.join(","), cursor.unwrap_or_default(), page.complete);
+    text += &format!(r#"],{}"complete":{}}}"#, cursor.unwrap_or_default(), page.complete);
     Ok(([(CONTENT_TYPE, JSON)], text).into_response())
 }
 
@@ -263,6 +266,7 @@ pub(super) async fn write_events(
         let id = id.clone().filter(|_| pieces.peek().is_none());
         let now = caller.now();
         text += &caller.beside(bytes, move || format_events(conflict, now, id.as_deref(), events)).await?;
+        caller.held.count_text(text.len())?;
     }
     Ok(text)
 }
