@@ -9,14 +9,14 @@
 //! the client never misses the last state of a key. A returned object contains every write that W replicas
 //! had acknowledged before. The coordinator keeps nothing after the answer.
 
+mod cursor;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientResponse, KeyspaceLayout, Row};
-use shoal_protocol::codec;
 use shoal_protocol::error::{RequestError, saturating_u8};
 use shoal_protocol::id::{KeyspaceId, Lsn, NodeId, PARTITIONS_COUNT, Partition, RequestId};
 use shoal_protocol::object::Conflict;
@@ -24,6 +24,7 @@ use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::Day;
 use shoal_protocol::watch::{self, Changes, Mark, WatchAnswer, WatchAsk};
 
+use self::cursor::{Marks, ReplicaProgress};
 use super::confirming::CONFIRMED_ROWS_MAX;
 use super::flow::{MEDIUM_BYTES, room_for};
 use super::quorum::{QuorumVerdict, Tally};
@@ -47,6 +48,8 @@ pub(crate) struct Watch {
     /// The same keys by their position in the reports. The oldest changes are read first, so that the marks advance
     /// even if the answer has no room for all keys.
     oldest_first: BTreeSet<(usize, Place)>,
+    /// Approximate memory of all reports.
+    reported_bytes: usize,
     reading: BTreeMap<Place, KeyRead>,
     rows: Vec<Row>,
     /// The horizon when the request began.
@@ -55,31 +58,8 @@ pub(crate) struct Watch {
     stage: WatchStage,
 }
 
-type Marks = BTreeMap<NodeId, ReplicaProgress>;
 /// The replicas that reported a changed key, each with the lsn of the change.
 type Reporters = BTreeMap<NodeId, Lsn>;
-
-/// How far a replica has reported its changes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct ReplicaProgress {
-    through: Mark,
-    /// Whether the replica has reported all changes since the watch began, without a gap.
-    is_whole: bool,
-}
-
-impl ReplicaProgress {
-    fn stop_before(&mut self, lsn: Lsn) {
-        self.through.lsn = self.through.lsn.min(Lsn(lsn.0 - 1));
-    }
-}
-
-/// The client's position: it comes with each answer and is sent back with the next request.
-#[derive(Debug, Serialize, Deserialize)]
-struct Cursor {
-    version: u8,
-    place_hash: u64,
-    marks: Marks,
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WatchStage {
@@ -131,11 +111,8 @@ impl Watch {
         let bad = |reason: &str| Err(RequestError::BadRequest { reason: reason.into() });
         let info = validate::keyspace(around, place.keyspace)?;
         validate::names(&place.collection, &place.key)?;
-        if cursor.as_ref().is_some_and(|cursor| cursor.len() > CURSOR_BYTES_MAX) {
-            return bad("the cursor is damaged");
-        }
 
-        let place_hash = cursor_hash(&place, partition);
+        let place_hash = cursor::place_hash(&place, partition);
         let partition = if let Some(index) = partition {
             if index >= PARTITIONS_COUNT || !place.collection.is_empty() || !place.key.is_empty() {
                 return bad("no such partition, or a partition with a collection or a key");
@@ -148,14 +125,7 @@ impl Watch {
         } else {
             place.partition(info.spec.class)
         };
-        let seen = match cursor.map(|cursor| codec::decode::<Cursor>(&cursor)) {
-            None => None,
-            Some(Ok(Cursor { version: CURSOR_VERSION, place_hash: found, marks })) if found == place_hash => {
-                Some(marks)
-            }
-            Some(Ok(_)) => return bad("the cursor is of another place or version"),
-            Some(Err(_)) => return bad("the cursor is damaged"),
-        };
+        let seen = cursor.map(|cursor| cursor::decode(&cursor, place_hash)).transpose()?;
 
         Ok(Self {
             conflict: info.spec.conflict,
@@ -166,6 +136,7 @@ impl Watch {
             waiting: BTreeSet::new(),
             changed: BTreeMap::new(),
             oldest_first: BTreeSet::new(),
+            reported_bytes: 0,
             reading: BTreeMap::new(),
             rows: Vec::new(),
             horizon: around.calendar.horizon,
@@ -265,7 +236,7 @@ impl Watch {
                 self.oldest_first.clear();
                 self.reading.clear();
                 self.rows.clear();
-                self.bytes = 0;
+                (self.bytes, self.reported_bytes) = (0, 0);
                 self.start(cx)
             }
         }
@@ -283,12 +254,14 @@ impl Watch {
         }
     }
 
-    /// Returns the size of the objects read so far.
+    /// Returns the size of the reports, and of the objects read so far.
     pub(crate) fn held_bytes(&self) -> usize {
         if self.stage == WatchStage::Answered {
             0
         } else {
-            self.bytes + self.reading.values().flat_map(|key| &key.shown).map(Bytes::len).sum::<usize>()
+            self.reported_bytes
+                + self.bytes
+                + self.reading.values().flat_map(|key| &key.shown).map(Bytes::len).sum::<usize>()
         }
     }
 
@@ -352,6 +325,7 @@ impl Watch {
         let known = self.told.get(&from).copied().filter(|_| !is_gap);
         self.told.insert(from, known.map_or(met, |known| ReplicaProgress { through, ..known }));
         for (position, (place, lsn)) in keys.into_iter().enumerate() {
+            self.reported_bytes += CHANGE_BYTES + place.collection.len() + place.key.len();
             self.oldest_first.insert((position, place.clone()));
             self.changed.entry(place).or_default().insert(from, lsn);
         }
@@ -457,10 +431,10 @@ impl Watch {
         for (node, lsn) in unread.flatten() {
             self.told.entry(*node).and_modify(|seen| seen.stop_before(*lsn));
         }
-        let place_hash = cursor_hash(&self.place, self.whole_partition());
-        let cursor = Cursor { version: CURSOR_VERSION, place_hash, marks: std::mem::take(&mut self.told) };
+        let place_hash = cursor::place_hash(&self.place, self.whole_partition());
+        let cursor = Some(cursor::encode(place_hash, std::mem::take(&mut self.told)));
         let rows = std::mem::take(&mut self.rows);
-        self.answer(Ok(Changes { rows, cursor: Some(codec::encode(&cursor).freeze()), horizon: self.horizon }))
+        self.answer(Ok(Changes { rows, cursor, horizon: self.horizon }))
     }
 
     fn answer(&mut self, result: Result<Changes, RequestError>) -> Step {
@@ -492,12 +466,6 @@ impl Watch {
     }
 }
 
-/// Returns the number that ties a cursor to what is watched. The numbers of a keyspace's partitions differ in one byte
-/// only, so that their cursors can be compressed together.
-fn cursor_hash(place: &Place, partition: Option<u16>) -> u64 {
-    place.row_hash() ^ u64::from(partition.unwrap_or(0))
-}
-
 /// Returns the replicas that can be read from now.
 fn askable(around: ClusterView<'_>, partition: Partition) -> Vec<NodeId> {
     let mut owners = around.rings.owners(partition);
@@ -505,9 +473,6 @@ fn askable(around: ClusterView<'_>, partition: Partition) -> Vec<NodeId> {
     owners
 }
 
-const CURSOR_VERSION: u8 = 1;
-/// Room for marks of a hundred replicas, many more than a partition has.
-const CURSOR_BYTES_MAX: usize = 4 << 10;
 /// Watches that may wait at one node. A replica has room for the watches of ten nodes.
 pub(super) const WATCHES_MAX: usize = 2_000;
 /// Time in which further replicas can report the same write before it is read. Guess: the spread of their
@@ -515,5 +480,7 @@ pub(super) const WATCHES_MAX: usize = 2_000;
 const GATHER: Duration = Duration::from_millis(5);
 /// Time reserved for the way of a replica's answer to this node.
 const ANSWER_TRAVELS: Duration = Duration::from_millis(250);
+/// Memory of a reported change without its names, if three replicas report it.
+const CHANGE_BYTES: usize = 200;
 /// Keys read at the same time. That many objects of the largest size fit into one frame.
 const READING_MAX: usize = 8;

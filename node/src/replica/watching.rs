@@ -16,7 +16,7 @@ use shoal_protocol::watch::{Mark, WatchAnswer};
 
 use super::serving::RequestContext;
 use super::{Replica, ReplicaEffect, refuse};
-use crate::storage::{Changed, WatchId, WatchRequest};
+use crate::storage::{Changed, RowKey, WatchId, WatchRequest};
 
 /// Questions that wait for a change.
 #[derive(Debug)]
@@ -91,8 +91,9 @@ impl<T: Clone> Replica<T> {
 
     /// Answers a question for which the store has found changes.
     pub(super) fn watch_found(&mut self, found: Changed, out: &mut Vec<ReplicaEffect<T>>) {
-        let Changed { id, keys, through, is_gap } = found;
+        let Changed { id, mut keys, through, is_gap } = found;
         if let Some(from) = self.watches.take(id) {
+            let through = shorten(&mut keys).unwrap_or(through);
             let keys = keys.into_iter().map(|(key, lsn)| (key.place(), lsn)).collect();
             out.push(self.changed(from, keys, through, is_gap));
         }
@@ -123,6 +124,41 @@ impl<T: Clone> Replica<T> {
     }
 }
 
+/// Drops the latest changes if the names of all are too long for one report. Returns the lsn up to which the rest is complete.
+fn shorten(keys: &mut Vec<(RowKey, Lsn)>) -> Option<Lsn> {
+    keys.sort_by_key(|(_, lsn)| *lsn);
+    let mut bytes = 0;
+    let (_, through) = *keys.iter().find(|(key, _)| {
+        bytes += key.as_bytes().len();
+        bytes > REPORT_BYTES_MAX
+    })?;
+    keys.retain(|(_, lsn)| *lsn <= through);
+    Some(through)
+}
+
+/// Bytes of names after which a report ends. Flow control does not count reports, so those of all watches of a node must
+/// fit into what its link buffers.
+const REPORT_BYTES_MAX: usize = 16 << 10;
 /// Most questions that wait at once. Each takes about 300 bytes, and is compared with every delta of its
 /// partition.
 const WATCHES_MAX: usize = 20_000;
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::id::{Class, KeyspaceId, Partition};
+
+    use super::*;
+
+    #[test]
+    fn a_report_of_long_names_ends_early_and_its_mark_stays_before_the_rest() {
+        let change = |lsn: u64| {
+            let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: format!("{lsn:0500}").into() };
+            (RowKey::new(Partition { class: Class { n: 3, r: 0, w: 0 }, index: 0 }, &place), Lsn(lsn))
+        };
+        let mut keys: Vec<_> = (1..=256).rev().map(change).collect();
+        let through = shorten(&mut keys).unwrap();
+        assert!(keys.len() <= REPORT_BYTES_MAX / 500 + 1);
+        assert_eq!(keys, (1..=through.0).map(change).collect::<Vec<_>>());
+        assert_eq!(shorten(&mut keys[..10].to_vec()), None);
+    }
+}
