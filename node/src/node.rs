@@ -299,13 +299,12 @@ impl Node {
                     Err(error) => clients::answer(tag, Err(error), out),
                 }
             }
-            Input::ClientGone { connection } => {
-                self.coordinate(now, out, |coordinator, _, _| {
-                    coordinator.forget(now.instant, |tag| tag.connection == connection);
-                });
-                self.clients.lookups.forget(|tag| tag.connection == connection);
-                self.clients.old_clients.remove(connection);
-                self.gatherings.forget(|tag| tag.connection == connection);
+            Input::ClientsGone { connections } => {
+                let is_gone = |tag: ClientTag| connections.contains(&tag.connection);
+                self.coordinate(now, out, |coordinator, _, _| coordinator.forget(now.instant, is_gone));
+                self.clients.lookups.forget(is_gone);
+                self.gatherings.forget(|tag| is_gone(*tag));
+                connections.iter().for_each(|connection| self.clients.old_clients.remove(*connection));
             }
             Input::PeerUp { hello } => self.peer_up(now, hello, out),
             Input::PeerDown { node } => self.peer_down(now, node, out),

@@ -5,6 +5,7 @@
 //! next line contains their number. So an attacker cannot fill the disk.
 //! Invariant: the lines contain neither tokens nor data.
 
+use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
@@ -101,8 +102,8 @@ impl Audit {
     }
 
     /// Ends the requests of a client that has disconnected. Their changes are logged nevertheless.
-    pub(super) fn gone(&mut self, connection: ConnectionId) {
-        for (_, AuditedRequest { by, change, name }) in self.under_way.extract(|(of, _), _| *of == connection) {
+    pub(super) fn gone(&mut self, connections: &BTreeSet<ConnectionId>) {
+        for (_, AuditedRequest { by, change, name }) in self.under_way.extract(|(of, _), _| connections.contains(of)) {
             if let Some(change) = change {
                 let by = logged_name(&by);
                 let request = name.as_deref();

@@ -1,7 +1,7 @@
 //! The connections of a node, except those for gossip, and the delivery of answers and requests to them.
 //!
 //! Shape: there is an outbox for each client connection, each incoming link of a node and each dialed peer. A
-//! message to a connection that has ended is dropped; the node learns of the end by `ClientGone` or
+//! message to a connection that has ended is dropped; the node learns of the end by `ClientsGone` or
 //! `PeerDown`.
 //! Invariant: a request no longer counts as open once its answer is queued, even if the answer cannot be
 //! sent.
@@ -96,7 +96,7 @@ impl Connections {
     }
 
     /// Removes and returns the HTTP requests of clients that have disconnected.
-    pub(super) fn take_abandoned(&mut self) -> Vec<ConnectionId> {
+    pub(super) fn take_abandoned(&mut self) -> BTreeSet<ConnectionId> {
         self.http_requests.extract_if(.., |_, waiting| waiting.is_closed()).map(|(connection, _)| connection).collect()
     }
 

@@ -252,7 +252,7 @@ impl EventLoop {
             }
             Event::ClientGone { connection } => {
                 self.connections.remove_client(connection);
-                self.client_gone(now, connection);
+                self.clients_gone(now, [connection].into());
             }
             Event::Ask { credentials, call, name, answer } => match self.caller(now, &credentials) {
                 Ok(caller) => {
@@ -305,20 +305,21 @@ impl EventLoop {
         }
     }
 
-    /// Tells the node, the meter, the audit log and the tracer that a client has disconnected.
-    fn client_gone(&mut self, now: Now, connection: ConnectionId) {
-        self.meter.gone(connection);
-        self.audit.gone(connection);
-        self.tracer.client_gone(connection, now.instant);
-        self.node.handle(now, Input::ClientGone { connection }, &mut self.effects);
+    /// Tells the node, the meter, the audit log and the tracer that clients have disconnected.
+    fn clients_gone(&mut self, now: Now, connections: BTreeSet<ConnectionId>) {
+        self.meter.gone(&connections);
+        self.audit.gone(&connections);
+        connections.iter().for_each(|connection| self.tracer.client_gone(*connection, now.instant));
+        self.node.handle(now, Input::ClientsGone { connections }, &mut self.effects);
     }
 
     /// Ends the HTTP requests of disconnected clients. Nothing else reports them.
     fn end_abandoned_requests(&mut self, now: Now) {
         if self.connections.has_http_requests() && self.looked_at + CHECK_ABANDONED_EVERY <= Instant::now() {
             self.looked_at = Instant::now();
-            for connection in self.connections.take_abandoned() {
-                self.client_gone(now, connection);
+            let connections = self.connections.take_abandoned();
+            if !connections.is_empty() {
+                self.clients_gone(now, connections);
             }
         }
     }

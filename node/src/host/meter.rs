@@ -6,7 +6,7 @@
 //! Invariants: labels are names of this program, never data of a client. A request is not counted if its
 //! client disconnects before the answer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use prometheus_client::metrics::family::Family;
@@ -101,8 +101,8 @@ impl Meter {
     }
 
     /// Drops the requests of a client that has disconnected.
-    pub(super) fn gone(&mut self, connection: ConnectionId) {
-        self.under_way.extract(|(of, _), _| *of == connection);
+    pub(super) fn gone(&mut self, connections: &BTreeSet<ConnectionId>) {
+        self.under_way.extract(|(of, _), _| connections.contains(of));
     }
 }
 
@@ -145,7 +145,7 @@ mod tests {
         meter.answered(answered, &Ok(ClientResponse::Keyspaces(Vec::new())), now);
         let overloaded = RequestError::Overloaded { retry_after_ms: 1 };
         meter.answered(failed, &Err(overloaded.clone()), now);
-        meter.gone(left.0);
+        meter.gone(&[left.0].into());
         meter.answered(left, &Err(overloaded.clone()), now);
         times.refused(&overloaded);
 

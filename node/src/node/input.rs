@@ -1,5 +1,7 @@
 //! Inputs of a node, which the host passes to `Node::handle`.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use shoal_protocol::client::ClientCall;
 use shoal_protocol::id::{NodeId, RequestId};
@@ -38,10 +40,10 @@ pub enum Input {
         caller: Caller,
         call: ClientCall,
     },
-    /// A client has gone, so its requests need no answers.
-    ClientGone {
-        /// The connection that has ended.
-        connection: ConnectionId,
+    /// Clients have gone, so their requests need no answers. The node looks at all open requests once.
+    ClientsGone {
+        /// The connections that have ended.
+        connections: BTreeSet<ConnectionId>,
     },
     /// A connection to another node was opened. Requests can be sent to it from now on.
     PeerUp {

@@ -115,7 +115,7 @@ impl World {
         for request in process.clients.close(connection) {
             self.lose(client, request.0);
         }
-        self.feed(node, Input::ClientGone { connection });
+        self.feed(node, Input::ClientsGone { connections: [connection].into() });
     }
 
     pub(super) fn answer_client(
