@@ -24,6 +24,7 @@ mod endpoint;
 mod event;
 mod event_loop;
 mod gossip;
+mod handshakes;
 mod http;
 pub mod https_certificate;
 pub(crate) mod json;

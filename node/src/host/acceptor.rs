@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use quinn::crypto::rustls::HandshakeData;
-use quinn::{Connecting, Connection, Endpoint, VarInt};
+use quinn::{Connecting, Connection, Endpoint, Incoming, VarInt};
 use shoal_protocol::frame::{CLOSE_DONE, CLOSE_SLOW_READER};
 use tokio::task::spawn_local;
 use tokio::time::timeout;
@@ -27,10 +27,12 @@ use super::connection_limit::{ConnectionLimit, ConnectionPermit};
 use super::endpoint::{self, MEMBERS_CONNECTIONS_COUNT};
 use super::event::EventSender;
 use super::gossip::{Opened, gossip};
+use super::handshakes::HandshakeLine;
 use super::http::Web;
 use super::limits::ServerLimits;
 use super::links::{GOODBYE_WITHIN, HELLO_WITHIN, serve_client, serve_peer};
 use super::outbox::LinkEnd;
+use super::slots::FairSlot;
 use super::time_shares::{Payer, step};
 use super::tls::{ALPN_CLIENT, ALPN_GOSSIP, ALPN_PEER, ALPN_WEB, PeerIdentity};
 use super::web_transport;
@@ -68,26 +70,31 @@ impl Acceptor {
 
 /// Accepts connections until the endpoint closes.
 async fn accept(endpoint: Endpoint, acceptor: Acceptor) {
-    let acceptor = Rc::new(acceptor);
+    let (acceptor, line) = (Rc::new(acceptor), HandshakeLine::new());
     while let Some(incoming) = endpoint.accept().await {
         step().await;
-        let address = incoming.remote_address().ip();
-        let is_member = acceptor.members.borrow().contains(&address);
-        let limit = if is_member { &acceptor.for_members } else { &acceptor.for_clients };
-        let Some(incoming) = endpoint::screen(&endpoint, incoming) else { continue };
-        let Some(permit) = limit.enter(Some(address)) else {
-            incoming.refuse();
-            continue;
-        };
-        // This begins the handshake, which is most of its work. Here, a flood of them gets one turn in each round.
-        let Ok(connecting) = incoming.accept() else { continue };
-        let acceptor = Rc::clone(&acceptor);
-        spawn_local(async move {
-            let served = pin!(serve(connecting, &acceptor, &permit));
-            // Dropping a connection ends it.
-            select(pin!(acceptor.sender.shares.charge(|| permit.payer(), served)), pin!(permit.lost())).await;
-        });
+        let Some(incoming) = endpoint::screen(&endpoint, incoming, line.is_long()) else { continue };
+        match line.enter(incoming.remote_address().ip()) {
+            Some(turn) => _ = spawn_local(admit(incoming, turn, Rc::clone(&acceptor))),
+            // The sender repeats its first packet a little later.
+            None => incoming.ignore(),
+        }
     }
+}
+
+/// Begins the handshake when it is the turn of the connection's address, and serves the connection.
+async fn admit(incoming: Incoming, turn: impl Future<Output = FairSlot>, acceptor: Rc<Acceptor>) {
+    let slot = turn.await;
+    let address = incoming.remote_address().ip();
+    let is_member = acceptor.members.borrow().contains(&address);
+    let limit = if is_member { &acceptor.for_members } else { &acceptor.for_clients };
+    let Some(permit) = limit.enter(Some(address)) else { return incoming.refuse() };
+
+    // This is most of the handshake's work.
+    let Ok(connecting) = slot.run_here(|| incoming.accept()).await else { return };
+    let served = pin!(serve(connecting, &acceptor, &permit));
+    // Dropping a connection ends it.
+    select(pin!(acceptor.sender.shares.charge(|| permit.payer(), served)), pin!(permit.lost())).await;
 }
 
 async fn serve(connecting: Connecting, acceptor: &Acceptor, permit: &ConnectionPermit) {

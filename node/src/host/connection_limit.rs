@@ -161,7 +161,7 @@ fn most(holders: Vec<(&ClientKey, usize)>) -> Option<(&ClientKey, usize)> {
 }
 
 /// Returns what the addresses of one subscriber have in common: the whole address, or with IPv6 its first half.
-fn network(address: IpAddr) -> IpAddr {
+pub(super) fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6((u128::from(address) & !u128::from(u64::MAX)).into()),
         address @ IpAddr::V4(_) => address,

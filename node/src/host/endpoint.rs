@@ -20,6 +20,7 @@ use quinn_proto::crypto::{CryptoError, HmacKey};
 use shoal_protocol::id::NodeId;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 
+use super::handshakes::WAITING_COUNT_MAX;
 use super::secret::ClusterSecret;
 use super::tls::NodeTls;
 use super::windows::NARROW_BYTES;
@@ -102,10 +103,10 @@ pub(super) fn sides(tls: &NodeTls, window_bytes: u32) -> Sides {
     Sides { server, dialer: DialerSides { peer, gossip } }
 }
 
-/// Returns the connection attempt, unless its sender must first prove its address.
-pub(super) fn screen(endpoint: &quinn::Endpoint, incoming: quinn::Incoming) -> Option<quinn::Incoming> {
-    if endpoint.open_connections() >= RETRY_ABOVE_COUNT && incoming.may_retry() {
-        // With many open connections, the sender must prove its address before this node spends CPU on a
+/// Returns the connection attempt, unless its sender must first prove its address. `is_busy`: many attempts wait.
+pub(super) fn screen(endpoint: &quinn::Endpoint, incoming: quinn::Incoming, is_busy: bool) -> Option<quinn::Incoming> {
+    if (is_busy || endpoint.open_connections() >= RETRY_ABOVE_COUNT) && incoming.may_retry() {
+        // With many connections or attempts, the sender must prove its address before this node spends CPU on a
         // handshake. The sender tries again at once.
         let _ = incoming.retry();
         None
@@ -207,9 +208,8 @@ const IDLE_GOSSIP: Duration = Duration::from_secs(30);
 const DATAGRAMS_BYTES_MAX: usize = 64 << 10;
 /// Interval of keep-alives on an idle connection, sent by the node that has dialed.
 const KEEP_ALIVE_PEER: Duration = Duration::from_secs(1);
-/// Most handshakes that wait for this node, and the bytes kept for them. Guess: far more than 50 nodes that
-/// start at once need.
-const INCOMING_COUNT_MAX: usize = 256;
+/// Most attempts that QUIC keeps, and the bytes kept for them: those in the line, and those that have just arrived.
+const INCOMING_COUNT_MAX: usize = 2 * WAITING_COUNT_MAX;
 const INCOMING_BYTES_MAX: u64 = 16 << 20;
 /// With more open connections than this, a sender must first prove its address. Guess.
 const RETRY_ABOVE_COUNT: usize = 256;
