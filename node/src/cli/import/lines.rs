@@ -122,8 +122,8 @@ impl Write for Hashing<'_> {
     }
 }
 
-/// An object of 4 MiB in base64, with a margin.
-pub(super) const LINE_BYTES_MAX: usize = 8 << 20;
+/// An object of 4 MiB whose every byte takes six in JSON, with a margin.
+pub(super) const LINE_BYTES_MAX: usize = 32 << 20;
 
 #[cfg(test)]
 mod tests {
