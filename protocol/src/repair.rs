@@ -41,10 +41,25 @@ pub enum RepairAsk {
         /// Return only rows that may have changed since the receiver's tree had this root, if it remembers
         /// when that was. All others were equal on both sides then.
         since: Option<u64>,
+        /// Whether the answer may end inside a bucket. Versions up to 0.2.0 list whole buckets in any case.
+        #[serde(default)]
+        paging: KeyPaging,
     },
     /// Return the sizes of the receiver's partitions, for everything synced when the request arrived. Answer:
     /// `Sizes`.
     Sizes,
+}
+
+/// How the keys of one bucket are listed. A client can choose keys so that millions of them are in the same bucket.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KeyPaging {
+    /// The answer has whole buckets, however long they are.
+    #[default]
+    WholeBuckets,
+    /// The answer may end inside a bucket.
+    FirstPage,
+    /// The same, and the answer begins after this row. The request names one bucket.
+    After(Box<Place>),
 }
 
 impl RepairAsk {
@@ -73,6 +88,9 @@ pub enum RepairAnswer {
         keys: Vec<(Place, Digest)>,
         /// The last bucket in this answer. Later ones did not fit and must be requested again.
         through: u16,
+        /// The last row that is listed, if further rows of the bucket `through` did not fit.
+        #[serde(default)]
+        cut_after: Option<Box<Place>>,
     },
     /// All partitions with data, with their sizes.
     Sizes(Vec<(Partition, Amount)>),

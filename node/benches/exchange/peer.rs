@@ -229,9 +229,9 @@ impl Pair {
             }
             ServeEffect::List(_) => side.replica.store().list_partitions(&mut side.effects),
             ServeEffect::Digests(partition) => side.replica.store().read_digests(partition, &mut side.effects),
-            ServeEffect::Keys { question, partition, buckets, after } => {
+            ServeEffect::Keys { question, partition, buckets, after, paging } => {
                 let id = KeysId(question);
-                let request = KeysRequest { id, partition, buckets, after, bytes_max: KEYS_BYTES_MAX };
+                let request = KeysRequest { id, partition, buckets, after, paging, bytes_max: KEYS_BYTES_MAX };
                 side.replica.store().list_keys(request, &mut side.effects);
             }
         }

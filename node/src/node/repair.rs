@@ -174,10 +174,10 @@ impl Node {
                 replica.store().read_digests(partition, &mut effects);
                 cell
             }
-            ServeEffect::Keys { question, partition, buckets, after } => {
+            ServeEffect::Keys { question, partition, buckets, after, paging } => {
                 let (cell, replica) = self.cells.of(partition);
                 let id = KeysId(question);
-                let request = KeysRequest { id, partition, buckets, after, bytes_max: KEYS_BYTES_MAX };
+                let request = KeysRequest { id, partition, buckets, after, paging, bytes_max: KEYS_BYTES_MAX };
                 replica.store().list_keys(request, &mut effects);
                 cell
             }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use shoal_protocol::id::{KeyspaceId, Partition};
 use shoal_protocol::object::Digest;
 use shoal_protocol::peer::{PeerRequest, PeerResponse};
-use shoal_protocol::repair::{BUCKETS_COUNT, RepairAnswer, RepairAsk, bucket_of};
+use shoal_protocol::repair::{BUCKETS_COUNT, KeyPaging, RepairAnswer, RepairAsk, bucket_of};
 
 use super::objects::{Merging, Objects};
 use super::rate_limit::Moved;
@@ -96,17 +96,34 @@ pub(super) struct Descent {
 #[derive(Debug)]
 enum DescentStage {
     Nodes { level: u8, nodes: Vec<u16>, pair: AnswerPair<Vec<u64>> },
-    Keys { buckets: Vec<u16>, pair: AnswerPair<KeyListing> },
-    Objects { rest: Vec<u16>, objects: Objects },
+    Keys { left: UnlistedKeys, pair: AnswerPair<KeyListing> },
+    Objects { left: UnlistedKeys, objects: Objects },
     Stream(RowStream),
     Over { is_clean: bool },
 }
 
-/// Keys of some buckets. Keys of buckets after `through` are missing.
+/// The keys that must still be compared.
+#[derive(Debug, Default)]
+struct UnlistedKeys {
+    buckets: Vec<u16>,
+    /// The last row that was compared, if the first bucket takes several pages.
+    after: Option<RowKey>,
+}
+
+/// Keys of some buckets, up to an end.
 #[derive(Debug)]
 struct KeyListing {
     keys: BTreeMap<RowKey, Digest>,
     through: u16,
+    /// The last row, if the list ends inside the bucket `through`.
+    cut_after: Option<RowKey>,
+}
+
+impl KeyListing {
+    /// Returns the end of the list, in an order in which shorter lists come first.
+    const fn end(&self) -> (u16, bool, Option<&RowKey>) {
+        (self.through, self.cut_after.is_none(), self.cut_after.as_ref())
+    }
 }
 
 impl Descent {
@@ -141,10 +158,13 @@ impl Descent {
                     request: Box::new(PeerRequest::Repair(ask)),
                 })
             }
-            DescentStage::Keys { buckets, pair } => {
+            DescentStage::Keys { left: UnlistedKeys { buckets, after }, pair } => {
                 let side = pair.unasked()?;
-                let since = self.since;
-                let ask = RepairAsk::Keys { partition, buckets: buckets.clone(), since };
+                let (buckets, paging) = match after {
+                    Some(after) => (buckets[..1].to_vec(), KeyPaging::After(Box::new(after.place()))),
+                    None => (buckets.clone(), KeyPaging::FirstPage),
+                };
+                let ask = RepairAsk::Keys { partition, buckets, since: self.since, paging };
                 Some(DescentStep::Ask {
                     side,
                     question: DescentQuestion::Keys,
@@ -190,14 +210,15 @@ impl Descent {
             (
                 DescentStage::Keys { pair, .. },
                 DescentQuestion::Keys,
-                PeerResponse::Repair(RepairAnswer::Keys { keys, through }),
+                PeerResponse::Repair(RepairAnswer::Keys { keys, through, cut_after }),
             ) => {
                 let bytes = |key: &RowKey| key.as_bytes().len() + size_of::<Digest>();
                 let partition = self.partition;
                 let keys: BTreeMap<_, _> =
                     keys.into_iter().map(|(place, digest)| (RowKey::new(partition, &place), digest)).collect();
                 let moved = Moved { bytes: keys.keys().map(bytes).sum::<usize>() as u64, objects: 0 };
-                if let Some((here, there)) = pair.answered(side, KeyListing { keys, through }) {
+                let cut_after = cut_after.map(|place| RowKey::new(partition, &place));
+                if let Some((here, there)) = pair.answered(side, KeyListing { keys, through, cut_after }) {
                     self.compare_keys(here, there);
                 }
                 moved
@@ -285,35 +306,51 @@ impl Descent {
         } else if level < LEAVES {
             self.stage = DescentStage::Nodes { level, nodes: differing, pair: AnswerPair::default() };
         } else {
-            self.stage = DescentStage::Keys { buckets: differing, pair: AnswerPair::default() };
+            self.stage = DescentStage::Keys {
+                left: UnlistedKeys { buckets: differing, after: None },
+                pair: AnswerPair::default(),
+            };
         }
     }
 
     fn compare_keys(&mut self, here: KeyListing, there: KeyListing) {
-        let DescentStage::Keys { buckets, .. } = &self.stage else { return };
-        let through = here.through.min(there.through);
-        let rest: Vec<u16> = buckets.iter().filter(|bucket| **bucket > through).copied().collect();
+        let DescentStage::Keys { left: UnlistedKeys { buckets, after }, .. } = &self.stage else { return };
+        let (through, _, cut_after) = here.end().min(there.end());
+        let is_left = |bucket: &u16| *bucket > through || *bucket == through && cut_after.is_some();
+        let left =
+            UnlistedKeys { buckets: buckets.iter().copied().filter(is_left).collect(), after: cut_after.cloned() };
+        let goes_on = match &left.after {
+            Some(_) => left.buckets.first() == Some(&through) && left.after > *after,
+            None => left.buckets.len() < buckets.len(),
+        };
         let was_asked = |key: &RowKey| buckets.binary_search(&bucket_of(&key.place())).is_ok();
-        if rest.len() == buckets.len() || !here.keys.keys().chain(there.keys.keys()).all(was_asked) {
+        if !goes_on || !here.keys.keys().chain(there.keys.keys()).all(was_asked) {
             self.give_up();
             return;
         }
-        let [here, there] = [here, there].map(|listed| {
-            listed.keys.into_iter().filter(|(key, _)| bucket_of(&key.place()) <= through).collect::<BTreeMap<_, _>>()
-        });
-        self.stage =
-            DescentStage::Objects { rest, objects: Objects::between(here, there, self.since.is_some(), self.merging) };
+
+        // Both lists are cut to the rows that both cover. An older node lists a bucket from its start.
+        let is_covered = |key: &RowKey| {
+            let bucket = bucket_of(&key.place());
+            let is_before_end =
+                bucket < through || bucket == through && left.after.as_ref().is_none_or(|last| key <= last);
+            is_before_end && Some(key) > after.as_ref()
+        };
+        let [here, there] =
+            [here, there].map(|listed| listed.keys.into_iter().filter(|(key, _)| is_covered(key)).collect());
+        let objects = Objects::between(here, there, self.since.is_some(), self.merging);
+        self.stage = DescentStage::Objects { left, objects };
         self.finish_objects();
     }
 
-    /// Once all objects are compared, continues with the buckets that did not fit into the last answer.
+    /// Once all objects are compared, continues with the keys that did not fit into the last answer.
     fn finish_objects(&mut self) {
-        let DescentStage::Objects { rest, objects } = &mut self.stage else { return };
+        let DescentStage::Objects { left, objects } = &mut self.stage else { return };
         let Some(is_clean) = objects.verdict() else { return };
-        self.stage = if rest.is_empty() || !is_clean {
+        self.stage = if left.buckets.is_empty() || !is_clean {
             DescentStage::Over { is_clean }
         } else {
-            DescentStage::Keys { buckets: std::mem::take(rest), pair: AnswerPair::default() }
+            DescentStage::Keys { left: std::mem::take(left), pair: AnswerPair::default() }
         };
     }
 }

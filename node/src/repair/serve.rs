@@ -12,7 +12,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use shoal_protocol::healing::Amount;
 use shoal_protocol::id::{Lsn, Partition};
 use shoal_protocol::peer::{PeerResponse, Refusal};
-use shoal_protocol::repair::{BUCKETS_COUNT, BUCKETS_MAX, NODES_MAX, ROOTS_MAX, RepairAnswer, RepairAsk, Root};
+use shoal_protocol::repair::{
+    BUCKETS_COUNT, BUCKETS_MAX, KeyPaging, NODES_MAX, ROOTS_MAX, RepairAnswer, RepairAsk, Root,
+};
 
 use super::tree::{Tree, empty};
 use crate::storage::{BucketKeys, CellId, CellPlace, PartitionDigests};
@@ -46,6 +48,7 @@ pub enum ServeEffect<T> {
         buckets: BTreeSet<u16>,
         /// Return only rows that changed after this lsn.
         after: Option<Lsn>,
+        paging: KeyPaging,
     },
 }
 
@@ -195,10 +198,16 @@ impl<T: Clone> RowServer<T> {
                 self.unread.push_back((id, partition));
                 About::Nodes { partition, level, nodes }
             }
-            RepairAsk::Keys { partition, buckets, since } => {
+            RepairAsk::Keys { partition, buckets, since, paging } => {
                 let had = self.had.get(&partition).into_iter().flatten();
                 let after = had.rev().find(|(root, _)| Some(*root) == since).map(|(_, through)| *through);
-                out.push(ServeEffect::Keys { question: id, partition, buckets: buckets.into_iter().collect(), after });
+                out.push(ServeEffect::Keys {
+                    question: id,
+                    partition,
+                    buckets: buckets.into_iter().collect(),
+                    after,
+                    paging,
+                });
                 About::Keys { partition }
             }
         };
@@ -284,14 +293,15 @@ impl<T: Clone> RowServer<T> {
     /// Handles the keys that a question asked for.
     pub fn keys_read(&mut self, id: QuestionId, keys: BucketKeys, out: &mut Vec<ServeEffect<T>>) {
         let Some(OpenQuery { from, .. }) = self.questions.remove(&id) else { return };
-        let BucketKeys { keys, through, damaged, .. } = keys;
+        let BucketKeys { keys, through, cut_after, damaged } = keys;
         if !damaged.is_empty() {
             // The list is incomplete. The peer compares the partition again later, when the row is restored.
             let response = PeerResponse::Refused(Refusal::NotSynced);
             return out.push(ServeEffect::Answer { to: from, response });
         }
         let keys = keys.into_iter().map(|(key, digest)| (key.place(), digest)).collect();
-        let response = PeerResponse::Repair(RepairAnswer::Keys { keys, through });
+        let cut_after = cut_after.map(|key| Box::new(key.place()));
+        let response = PeerResponse::Repair(RepairAnswer::Keys { keys, through, cut_after });
         out.push(ServeEffect::Answer { to: from, response });
     }
 
@@ -603,7 +613,8 @@ mod tests {
             matches!(&out[..], [ServeEffect::Answer { response: PeerResponse::Refused(Refusal::Malformed), .. }])
         };
         let nodes = |nodes| RepairAsk::Nodes { partition: partition(1), level: 0, nodes };
-        let keys = |buckets| RepairAsk::Keys { partition: partition(1), buckets, since: None };
+        let keys =
+            |buckets| RepairAsk::Keys { partition: partition(1), buckets, since: None, paging: KeyPaging::FirstPage };
         assert!(malformed(&mut server, roots_of(vec![1; ROOTS_MAX + 1])));
         assert!(malformed(&mut server, nodes(vec![1, 1])) && malformed(&mut server, nodes((0..300).collect())));
         assert!(malformed(&mut server, keys(vec![])) && malformed(&mut server, keys(vec![BUCKETS_COUNT])));

@@ -1,6 +1,8 @@
 //! Tests of `Repair` and `RowServer` together: two or three nodes, each with a map of objects in place of a store,
 //! become equal.
 
+mod side;
+
 use std::collections::VecDeque;
 
 use proptest::prelude::*;
@@ -10,12 +12,13 @@ use shoal_protocol::id::{Actor, Lsn, RefillCount};
 use shoal_protocol::object::{Digest, DigestKey, Element, Mint, Operation, bind, merge};
 use shoal_protocol::peer::ReplicaRequest;
 use shoal_protocol::peer::{Applied, Refusal, StoreGeneration};
-use shoal_protocol::repair::{RepairAsk, bucket_of};
+use shoal_protocol::repair::{KeyPaging, RepairAsk, bucket_of};
 use shoal_protocol::time::Hlc;
 
 use bytes::Bytes;
 use shoal_protocol::id::{Class, KeyspaceId};
 
+use self::side::Side;
 use super::*;
 use crate::storage::{BucketDigest, BucketKeys, PartitionDigests, RowKey, VerifyReport};
 
@@ -27,17 +30,6 @@ type Objects = BTreeMap<RowKey, Object>;
 
 /// The index of the side that asks, and its id for the question.
 type Asker = (usize, RequestId);
-
-/// A node. All of its data is synced.
-struct Side {
-    repair: Repair,
-    server: RowServer<Asker>,
-    objects: Objects,
-    pulled: Vec<(Partition, NodeId)>,
-    is_synced: bool,
-    /// The key of an object that does not fit into a frame.
-    too_long: Option<Place>,
-}
 
 struct Rig {
     sides: Vec<Side>,
@@ -72,80 +64,6 @@ fn object(dots: impl IntoIterator<Item = u64>) -> Object {
 }
 
 const DIGEST_KEY: DigestKey = DigestKey([3; 32]);
-
-impl Side {
-    fn new(index: usize, objects: Objects) -> Self {
-        let config = RepairConfig { bytes_per_s: 1 << 40, objects_per_s: 1 << 40, ..RepairConfig::default() };
-        let repair = Repair::new(NODES[index], config, [index as u8; 32]);
-        Self { repair, server: RowServer::new(1), objects, pulled: Vec::new(), is_synced: true, too_long: None }
-    }
-
-    fn digests(&self, partition: Partition) -> PartitionDigests {
-        let mut buckets: BTreeMap<u16, BucketDigest> = BTreeMap::new();
-        for (key, object) in self.objects.iter().filter(|(key, _)| key.partition() == partition) {
-            let bucket = buckets.entry(bucket_of(&key.place())).or_default();
-            bucket.count += 1;
-            bucket.sum = bucket.sum.wrapping_add(object.digest(&DIGEST_KEY, &key.place()).0);
-        }
-        let rows_count = buckets.values().map(|bucket| u64::from(bucket.count)).sum();
-        PartitionDigests {
-            buckets: buckets.into_iter().collect(),
-            rows_count,
-            recomputed: false,
-            through: Lsn(0),
-            at: Default::default(),
-        }
-    }
-
-    /// Returns what the node's replica answers.
-    fn answer(&mut self, request: &PeerRequest) -> PeerResponse {
-        match request {
-            PeerRequest::Replica(ReplicaRequest::Get { place, .. }) if self.too_long.as_ref() == Some(place) => {
-                PeerResponse::Refused(Refusal::Request(RequestError::Limit {
-                    limit: "frame".into(),
-                    actual: 2,
-                    max: 1,
-                }))
-            }
-            PeerRequest::Replica(ReplicaRequest::Scan(_)) if self.too_long.is_some() => {
-                PeerResponse::TooLong { key: Bytes::new(), bytes: u32::MAX, collection: Bytes::new() }
-            }
-            PeerRequest::Replica(ReplicaRequest::Get { place, have, .. }) => {
-                let object = self.objects.get(&RowKey::new(place.partition(CLASS), place)).cloned().unwrap_or_default();
-                let digest = object.digest(&DIGEST_KEY, place);
-                if *have == Some(digest) {
-                    PeerResponse::Same
-                } else {
-                    PeerResponse::State { object: object.encode(), digest }
-                }
-            }
-            PeerRequest::Replica(ReplicaRequest::Apply { place, delta, .. }) => {
-                let key = RowKey::new(place.partition(CLASS), place);
-                self.objects.entry(key).or_default().merge_into(&Object::decode(delta).unwrap());
-                self.server.changed(crate::storage::CellId::HOME, None);
-                let store = StoreGeneration { generation: 0, incarnation: Actor(1), refill: RefillCount(0) };
-                PeerResponse::Applied(Applied { store, cell: 0, lsn: Default::default(), known: Vec::new() })
-            }
-            PeerRequest::Replica(ReplicaRequest::Scan(scan)) => {
-                let after = scan.after.as_ref().map(|(collection, key)| {
-                    let place = Place { keyspace: scan.keyspace, collection: collection.clone(), key: key.clone() };
-                    RowKey::new(scan.partition, &place)
-                });
-                let of = |key: &RowKey| key.partition() == scan.partition && key.keyspace() == scan.keyspace;
-                let rows = self.objects.iter().filter(|(key, _)| of(key) && Some(*key) > after.as_ref());
-                let mut rows: Vec<_> =
-                    rows.map(|(key, object)| (key.place().collection, key.place().key, object.encode())).collect();
-                // Small pages, so that there are several.
-                let finished = rows.len() <= 2;
-                rows.truncate(2);
-                PeerResponse::Rows { rows, finished }
-            }
-            PeerRequest::Replica(_) | PeerRequest::Repair(_) | PeerRequest::Node(_) => {
-                panic!("repair asks no replica for {request:?}")
-            }
-        }
-    }
-}
 
 impl Rig {
     fn new<const COUNT: usize>(objects: [Objects; COUNT]) -> Self {
@@ -256,18 +174,8 @@ impl Rig {
                     let digests = self.sides[at].digests(partition);
                     self.sides[at].server.digests_read(partition, &digests, &mut effects);
                 }
-                ServeEffect::Keys { question, partition, buckets, .. } => {
-                    // The list ends early, as a long one would.
-                    let through = *buckets.iter().nth(buckets.len() / 2).unwrap();
-                    let of = |key: &RowKey| {
-                        let bucket = bucket_of(&key.place());
-                        key.partition() == partition && bucket <= through && buckets.contains(&bucket)
-                    };
-                    let listed = self.sides[at].objects.iter().filter(|(key, _)| of(key));
-                    let digest = |(key, object): (&RowKey, &Object)| -> (RowKey, Digest) {
-                        (key.clone(), object.digest(&DIGEST_KEY, &key.place()))
-                    };
-                    let keys = BucketKeys { keys: listed.map(digest).collect(), damaged: Vec::new(), through };
+                ServeEffect::Keys { question, partition, buckets, paging, .. } => {
+                    let keys = self.sides[at].list(partition, &buckets, &paging);
                     self.sides[at].server.keys_read(question, keys, &mut effects);
                 }
             }
@@ -315,6 +223,23 @@ proptest! {
         prop_assert_eq!(&rig.sides[1].objects, &expected);
         prop_assert_eq!(rig.sides[0].repair.figures().exchanges_count, 1);
         prop_assert!(rig.sides[0].repair.clean().all(|(_, _, clean)| clean.at.is_some()));
+    }
+}
+
+#[test]
+fn the_keys_of_one_bucket_are_compared_page_by_page_also_with_an_older_node() {
+    let places = (0..).map(|number| Place { collection: "c".into(), ..place(number) });
+    let keys = places.filter(|place| place.keyspace == KEYSPACES[0] && bucket_of(place) == 7).take(30);
+    let keys: Vec<_> = keys.map(|place| RowKey::new(place.partition(CLASS), &place)).collect();
+    let every = |step: usize| keys.iter().step_by(step).map(|key| (key.clone(), object([step as u64]))).collect();
+
+    for page_rows in [Some(3), None] {
+        let mut rig = Rig::new([every(2), every(3)]);
+        rig.sides[1].page_rows = page_rows;
+        let expected = rig.joined();
+        rig.come(0);
+        assert!(rig.sides.iter().all(|side| side.objects == expected));
+        assert_eq!(rig.sides[0].repair.figures().exchanges_count, 1);
     }
 }
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use shoal_protocol::id::{Lsn, Partition};
+use shoal_protocol::repair::KeyPaging;
 
 use super::Store;
 use super::dropping::{DropId, DropRows};
@@ -35,7 +36,8 @@ pub struct KeysRequest {
     pub buckets: BTreeSet<u16>,
     /// List only rows that changed after this lsn, if the change feed reaches back that far.
     pub after: Option<Lsn>,
-    /// The list ends after the bucket with which it has this many bytes of keys and digests.
+    pub paging: KeyPaging,
+    /// Most bytes of keys and digests. One row is listed in any case, or without paging one bucket.
     pub bytes_max: usize,
 }
 

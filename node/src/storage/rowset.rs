@@ -124,6 +124,8 @@ pub struct BucketKeys {
     pub damaged: Vec<RowKey>,
     /// The last bucket listed. The caller must request the later ones again.
     pub through: u16,
+    /// The last row listed, if further rows of that bucket are left out.
+    pub cut_after: Option<RowKey>,
 }
 
 /// Result of verifying rows.

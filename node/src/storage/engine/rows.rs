@@ -20,6 +20,7 @@ mod feed;
 mod flush;
 mod forgetting;
 mod join;
+mod listing;
 mod marks;
 mod read;
 mod rebuild;

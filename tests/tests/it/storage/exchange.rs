@@ -1,13 +1,15 @@
 //! The data that repair relies on: a complete change feed, digests that match the rows, and bulk loads.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use shoal_node::storage::{
-    FeedId, FeedPage, FeedRequest, IngestId, KeysId, KeysRequest, RepairEvent, RowKey, StoreEvent,
+    BucketKeys, FeedId, FeedPage, FeedRequest, IngestId, KeysId, KeysRequest, RepairEvent, RowKey, StoreEvent,
 };
+use shoal_protocol::address::Place;
 use shoal_protocol::id::Lsn;
 use shoal_protocol::object::{Digest, Object};
-use shoal_protocol::repair::BUCKETS_COUNT;
+use shoal_protocol::repair::{BUCKETS_COUNT, KeyPaging, bucket_of};
 use shoal_tests::sim::disk::{SimDisk, Survival};
 
 use super::rig::{DIGEST_KEY, History, KEYS_COUNT, LWW, Rig, below, key, partition, random, verify};
@@ -118,16 +120,50 @@ fn a_follower_of_the_feed_has_the_current_state_of_every_object() {
 
 /// Returns the rows of a partition with their digests: all, or those that the feed lists after an lsn.
 fn list(rig: &mut Rig, after: Option<Lsn>) -> BTreeMap<RowKey, Digest> {
-    let id = KeysId(7);
-    let buckets = (0..BUCKETS_COUNT).collect();
-    rig.store
-        .list_keys(KeysRequest { id, partition: partition(), buckets, after, bytes_max: usize::MAX }, &mut rig.out);
+    let (buckets, paging) = ((0..BUCKETS_COUNT).collect(), KeyPaging::WholeBuckets);
+    let request = KeysRequest { id: KeysId(7), partition: partition(), buckets, after, paging, bytes_max: usize::MAX };
+    list_page(rig, request).keys.into_iter().collect()
+}
+
+fn list_page(rig: &mut Rig, request: KeysRequest) -> BucketKeys {
+    rig.store.list_keys(request, &mut rig.out);
     rig.settle();
     let at = rig.events.iter().position(|event| matches!(event, StoreEvent::Repair(RepairEvent::Keys { .. })));
     match rig.events.swap_remove(at.expect("the store answers each list request")) {
-        StoreEvent::Repair(RepairEvent::Keys { keys, .. }) => keys.keys.into_iter().collect(),
+        StoreEvent::Repair(RepairEvent::Keys { keys, .. }) => keys,
         other => unreachable!("expected a list, found {other:?}"),
     }
+}
+
+#[test]
+fn a_bucket_that_does_not_fit_into_one_list_comes_in_pages() {
+    let mut rig = Rig::open(&SimDisk::default()).unwrap();
+    let (example, delta) = History::default().next_delta(&mut random(0));
+    let places = (0..).map(|number: u32| Place { key: format!("{number:09}").into(), ..example.place() });
+    let places = places.filter(|place| bucket_of(place) < 3).take(120);
+    let rows: BTreeMap<_, _> = places.map(|place| (RowKey::new(partition(), &place), delta.encode())).collect();
+    rig.store.ingest(rows.clone().into_iter().collect(), &mut rig.out).expect("the store serves");
+    rig.settle();
+
+    let bytes_max = 10 * (rows.keys().next().unwrap().as_bytes().len() + size_of::<Digest>());
+    let mut page = |buckets: Range<u16>, paging| {
+        let (id, partition, buckets) = (KeysId(7), partition(), buckets.collect());
+        list_page(&mut rig, KeysRequest { id, partition, buckets, after: None, paging, bytes_max })
+    };
+    let whole = page(0..3, KeyPaging::WholeBuckets);
+    assert!(whole.keys.len() > 10 && (whole.through, whole.cut_after) == (0, None), "an older node gets whole buckets");
+
+    let mut listed = Vec::new();
+    for bucket in 0..3 {
+        let mut next = Some(page(bucket..3, KeyPaging::FirstPage));
+        while let Some(BucketKeys { keys, through, cut_after, .. }) = next {
+            assert!(keys.len() <= 10 && through == bucket);
+            listed.extend(keys.into_iter().map(|(key, _)| key));
+            next = cut_after.map(|last| page(bucket..bucket + 1, KeyPaging::After(Box::new(last.place()))));
+        }
+    }
+    listed.sort();
+    assert_eq!(listed, rows.into_keys().collect::<Vec<_>>());
 }
 
 #[test]

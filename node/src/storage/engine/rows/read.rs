@@ -1,23 +1,19 @@
-//! Reads: rows by key, pages of rows in order, and the keys of some buckets.
+//! Reads: rows by key, and pages of rows in order.
 //!
 //! Invariant: data with a wrong checksum is reported as damaged, never as content and never as missing.
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use shoal_protocol::object::{Digest, Object};
-use shoal_protocol::repair::bucket_of;
+use shoal_protocol::object::Object;
 
 use crate::storage::effect::{ScanRequest, StoreDone, StoreFailure};
 use crate::storage::engine::failed;
-use crate::storage::exchange::KeysRequest;
-use crate::storage::key::{RowKey, encode_partition};
+use crate::storage::key::RowKey;
 use crate::storage::row::Row;
-use crate::storage::rowset::{BucketKeys, LoadedRow, RowRead, ScannedRow, ScannedRows, StoredRow};
+use crate::storage::rowset::{LoadedRow, RowRead, ScannedRow, ScannedRows, StoredRow};
 
 use super::snapshot::Snapshot;
-use super::with_range;
 
 impl Snapshot {
     /// Reads rows, but leaves out long ones once it has read enough. Checking them takes time, for which other clients wait.
@@ -65,59 +61,11 @@ impl Snapshot {
     }
 }
 
-impl Snapshot {
-    /// Performs a `Keys`. Rows are in key order, not in the order of buckets. So this reads all rows of the
-    /// partition, or only the changed ones if the change feed lists them.
-    pub(in crate::storage) fn bucket_keys(&self, request: &KeysRequest) -> Result<BucketKeys, StoreFailure> {
-        let mut found: BTreeMap<u16, Vec<(RowKey, Digest)>> = BTreeMap::new();
-        let mut keys = BucketKeys { through: request.buckets.last().copied().unwrap_or(0), ..BucketKeys::default() };
-        let mut look = |key: RowKey, value: &[u8]| {
-            let bucket = bucket_of(&key.place());
-            if !request.buckets.contains(&bucket) {
-                return;
-            }
-            match Row::decode(key.as_bytes(), value) {
-                Some(row) if !row.partial => found.entry(bucket).or_default().push((key, row.digest)),
-                Some(_) | None => keys.damaged.push(key),
-            }
-        };
-        let changed = request.after.map(|after| self.changed(request.partition, after, CHANGED_MAX)).transpose()?;
-        if let Some(changed) = changed.flatten() {
-            for key in changed {
-                if let Some(value) = self.rows.get(key.as_bytes()).map_err(failed)? {
-                    look(key, value.value());
-                }
-            }
-        } else {
-            let prefix = encode_partition(request.partition);
-            for row in with_range(&prefix, |range| self.rows.range::<&[u8]>(range)).map_err(failed)? {
-                let (key, value) = row.map_err(failed)?;
-                if let Some(key) = RowKey::decode(key.value()) {
-                    look(key, value.value());
-                }
-            }
-        }
-        let mut bytes = 0;
-        for (bucket, rows) in found {
-            if bytes >= request.bytes_max {
-                break;
-            }
-            bytes += rows.iter().map(|(key, _)| key.as_bytes().len() + size_of::<Digest>()).sum::<usize>();
-            if bytes >= request.bytes_max {
-                keys.through = bucket;
-            }
-            keys.keys.extend(rows);
-        }
-        Ok(keys)
-    }
-}
+impl Snapshot {}
 
 /// Bytes after which a load reads only short rows. Checking nested maps of this length takes 30 ms.
 const LOADED_BYTES_MAX: usize = 128 << 10;
 const SHORT_ROW_BYTES: usize = 2 << 10;
-/// Most changed rows that are looked up one by one. Guess: for more, reading all rows in order is not more
-/// work.
-const CHANGED_MAX: usize = 1_000;
 
 fn read_row(key: &RowKey, value: &[u8]) -> RowRead {
     let stored = |row: &Row<'_>| {
