@@ -35,6 +35,7 @@ mod memory;
 mod meter;
 mod origins;
 mod outbox;
+mod packets;
 mod peers;
 pub(crate) mod private_files;
 mod rates;

@@ -21,6 +21,7 @@ use shoal_protocol::id::NodeId;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 
 use super::handshakes::WAITING_COUNT_MAX;
+use super::packets::CheckingTls;
 use super::secret::ClusterSecret;
 use super::tls::NodeTls;
 use super::windows::NARROW_BYTES;
@@ -77,7 +78,7 @@ pub(super) fn renew(endpoint: &quinn::Endpoint, sides: &Sides) {
 
 /// Creates the settings of all connections, for a socket with this receive window.
 pub(super) fn sides(tls: &NodeTls, window_bytes: u32) -> Sides {
-    let mut server = quinn::ServerConfig::with_crypto(tls.server.clone());
+    let mut server = quinn::ServerConfig::with_crypto(Arc::new(CheckingTls(tls.server.clone())));
     let mut to_all = transport(window_bytes, IDLE_SERVER);
     // The kind of the other end is known only after the handshake. Only gossip uses the datagrams.
     to_all.datagram_receive_buffer_size(Some(DATAGRAMS_BYTES_MAX));
@@ -173,7 +174,7 @@ impl HmacKey for ResetKey {
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 /// Largest UDP payload that is tried on a path. A GSO batch has ten of them and must stay below 65,507 bytes,
 /// or it is lost without an error.
-const MTU_BYTES_MAX: u16 = 6_500;
+pub(super) const MTU_BYTES_MAX: u16 = 6_500;
 /// First congestion window in bytes: ten packets (RFC 9002 §7.2) of the largest size. If they had the
 /// smallest size, a single probe for larger packets would nearly fill the window. Everything else would wait
 /// for a round trip, and a close could wait for ever.

@@ -14,6 +14,7 @@
 
 mod files;
 
+use std::any::Any;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -229,7 +230,12 @@ pub(super) struct PeerIdentity(Option<CertificateDer<'static>>);
 impl PeerIdentity {
     /// Returns the certificate at the other end of `connection`.
     pub(super) fn of(connection: &quinn::Connection) -> Self {
-        let chain = connection.peer_identity().and_then(|any| any.downcast::<Vec<CertificateDer<'static>>>().ok());
+        Self::of_chain(connection.peer_identity())
+    }
+
+    /// The same for the chain of certificates that QUIC's TLS returns.
+    pub(super) fn of_chain(chain: Option<Box<dyn Any>>) -> Self {
+        let chain = chain.and_then(|any| any.downcast::<Vec<CertificateDer<'static>>>().ok());
         Self(chain.and_then(|chain| chain.into_iter().next()))
     }
 

@@ -1,0 +1,185 @@
+//! Counts the memory that QUIC wastes on the packets of one connection.
+//!
+//! quinn counts a whole packet for each frame of a stream in it. When that is much more than the stream's data, it copies all
+//! pieces into a new buffer, and keeps that buffer as long as one of them is unread. So a client with many short or repeated
+//! frames can make it copy without end, and keep hundreds of such buffers.
+//! Shape: each stream has a count. A frame adds the length of its packet, and each new byte takes `NEW_BYTE_WORTH` away.
+//! Source: RFC 9000 §19 for the frames; `connection/assembler.rs` of quinn-proto 0.11.19. Units: bytes.
+//! Invariant: the count of a sender that fills its packets stays near 0, also if many of them are lost.
+
+use std::collections::BTreeMap;
+
+use bytes::Buf;
+use quinn_proto::VarInt;
+use quinn_proto::coding::Codec;
+
+/// The counts of all streams of a connection, by their id. The handshake's data has `None`.
+#[derive(Debug, Default)]
+pub(super) struct Waste(BTreeMap<Option<u64>, StreamWaste>);
+
+#[derive(Debug, Default)]
+struct StreamWaste {
+    /// The end of the data so far.
+    end: u64,
+    /// The bytes before `end` that have not arrived.
+    missing: u64,
+    wasted: u64,
+}
+
+/// A frame with data of a stream.
+struct StreamPiece {
+    stream: Option<u64>,
+    offset: u64,
+    len: u64,
+}
+
+impl Waste {
+    /// Counts a decrypted packet. Returns whether the connection may go on.
+    pub(super) fn admits(&mut self, packet: &[u8]) -> bool {
+        let mut frames = packet;
+        while !frames.is_empty() {
+            match read_frame(&mut frames) {
+                Some(Some(piece)) => self.0.entry(piece.stream).or_default().add(&piece, packet.len() as u64),
+                Some(None) => {}
+                None => return false,
+            }
+        }
+        self.0.len() <= STREAMS_COUNT_MAX
+            && self.0.values().map(|stream| stream.wasted).sum::<u64>() <= WASTED_BYTES_MAX
+    }
+}
+
+impl StreamWaste {
+    fn add(&mut self, piece: &StreamPiece, packet_bytes: u64) {
+        let end = piece.offset + piece.len;
+        self.missing += end.saturating_sub(self.end);
+        self.end = self.end.max(end);
+        // A repeated byte can pass for a missing one, but then that one counts as repeated.
+        let new = piece.len.min(self.missing);
+        self.missing -= new;
+        self.wasted = (self.wasted + packet_bytes).saturating_sub(NEW_BYTE_WORTH * new);
+    }
+}
+
+/// Reads a frame, and returns its data if it belongs to a stream. Returns `None` for a frame that quinn refuses, too.
+fn read_frame(frames: &mut &[u8]) -> Option<Option<StreamPiece>> {
+    let kind = number(frames)?;
+    match kind {
+        // CRYPTO
+        0x06 => {
+            let offset = number(frames)?;
+            return Some(Some(StreamPiece { stream: None, offset, len: skip_data(frames, true)? }));
+        }
+        // STREAM
+        0x08..=0x0f => {
+            let stream = Some(number(frames)?);
+            let offset = if kind & 0x04 == 0 { 0 } else { number(frames)? };
+            return Some(Some(StreamPiece { stream, offset, len: skip_data(frames, kind & 0x02 != 0)? }));
+        }
+        // PADDING, PING, HANDSHAKE_DONE, IMMEDIATE_ACK
+        0x00 | 0x01 | 0x1e | 0x1f => {}
+        // ACK, without and with the counts of ECN
+        0x02 | 0x03 => {
+            skip_numbers(frames, 2)?;
+            let ranges_count = number(frames)?;
+            skip_numbers(frames, 1 + 2 * ranges_count + if kind == 0x03 { 3 } else { 0 })?;
+        }
+        // Limits of flow control, the ends of streams, RETIRE_CONNECTION_ID and ACK_FREQUENCY have only numbers.
+        0x10 | 0x12..=0x14 | 0x16 | 0x17 | 0x19 => skip_numbers(frames, 1)?,
+        0x05 | 0x11 | 0x15 => skip_numbers(frames, 2)?,
+        0x04 => skip_numbers(frames, 3)?,
+        0xaf => skip_numbers(frames, 4)?,
+        // NEW_CONNECTION_ID
+        0x18 => {
+            skip_numbers(frames, 2)?;
+            let id_bytes = frames.try_get_u8().ok()?;
+            skip(frames, u64::from(id_bytes) + 16)?;
+        }
+        // PATH_CHALLENGE, PATH_RESPONSE
+        0x1a | 0x1b => skip(frames, 8)?,
+        // CONNECTION_CLOSE of QUIC, and of the application
+        0x1c | 0x1d => {
+            skip_numbers(frames, if kind == 0x1c { 2 } else { 1 })?;
+            skip_data(frames, true)?;
+        }
+        // NEW_TOKEN, DATAGRAM without and with a length
+        0x07 | 0x30 | 0x31 => _ = skip_data(frames, kind != 0x30)?,
+        _ => return None,
+    }
+    Some(None)
+}
+
+fn number(frames: &mut &[u8]) -> Option<u64> {
+    VarInt::decode(frames).ok().map(VarInt::into_inner)
+}
+
+fn skip_numbers(frames: &mut &[u8], count: u64) -> Option<()> {
+    (0..count).try_for_each(|_| number(frames).map(drop))
+}
+
+/// Skips data that has a length, or that fills the packet. Returns its length.
+fn skip_data(frames: &mut &[u8], has_length: bool) -> Option<u64> {
+    let len = if has_length { number(frames)? } else { frames.len() as u64 };
+    skip(frames, len).map(|()| len)
+}
+
+fn skip(frames: &mut &[u8], len: u64) -> Option<()> {
+    *frames = frames.get(usize::try_from(len).ok()?..)?;
+    Some(())
+}
+
+/// A packet with a short request has about as many bytes of acknowledgements and headers.
+const NEW_BYTE_WORTH: u64 = 3;
+/// The buffers that quinn keeps for this much waste take about a third of it.
+const WASTED_BYTES_MAX: u64 = 1 << 20;
+/// Most streams in the life of a connection. A browser opens five or six.
+const STREAMS_COUNT_MAX: usize = 32;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn frame(stream: u64, offset: u64, len: usize) -> Vec<u8> {
+        let mut frame = vec![0x0e];
+        [stream, offset, len as u64]
+            .into_iter()
+            .for_each(|number| VarInt::from_u64(number).unwrap().encode(&mut frame));
+        frame.resize(frame.len() + len, b'x');
+        frame
+    }
+
+    #[test]
+    fn short_requests_and_transfers_with_losses_go_on() {
+        let mut waste = Waste::default();
+        let ack = [0x02, 9, 0, 1, 0, 0, 0];
+        assert!((0..100_000).all(|n| waste.admits(&[&ack[..], &frame(0, 20 * n, 20)].concat())));
+
+        // Every second packet of a window is lost, and sent again afterwards.
+        let mut offsets = (0..2_500).step_by(2).chain((1..2_500).step_by(2)).map(|n| 2_000_000 + 1_200 * n);
+        assert!(offsets.all(|offset| waste.admits(&frame(0, offset, 1_200))));
+        assert_eq!(waste.0[&Some(0)].wasted, 0);
+    }
+
+    #[test]
+    fn many_frames_in_a_packet_end_the_connection() {
+        for repeated in [frame(0, 9, 1), vec![0x06, 1, 1, 0]] {
+            assert!(!Waste::default().admits(&[frame(0, 0, 3_000), repeated.repeat(430)].concat()));
+        }
+    }
+
+    #[test]
+    fn the_data_of_another_stream_does_not_pay_for_repeated_frames() {
+        let mut waste = Waste::default();
+        let mut is_admitted = |n: u64| waste.admits(&frame(2, 6_000 * n, 6_000)) && waste.admits(&frame(0, 0, 6_000));
+        assert!(!(0..200).all(&mut is_admitted));
+        assert!(!(0..100).all({
+            let mut waste = Waste::default();
+            move |stream| waste.admits(&frame(stream, 0, 1))
+        }));
+    }
+
+    #[test]
+    fn a_frame_that_cannot_be_read_hides_nothing() {
+        assert!(!Waste::default().admits(&[0x40, 0x77]) && !Waste::default().admits(&frame(0, 0, 9)[..8]));
+    }
+}
