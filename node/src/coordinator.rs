@@ -183,8 +183,8 @@ impl<T: Copy> Coordinator<T> {
 
     /// Returns whether requests wait for the next turn.
     #[must_use]
-    pub const fn has_backlog(&self) -> bool {
-        self.backlog.is_behind()
+    pub fn has_backlog(&self) -> bool {
+        self.backlog.is_behind() || self.shows.next_deadline().is_some()
     }
 
     /// Takes the time that the event loop has spent on the last input. Returns the client whose operation that input
@@ -239,11 +239,9 @@ impl<T: Copy> Coordinator<T> {
         if !matches!(response, PeerResponse::Admitted) {
             self.flow.answered(around.now.instant, ask, &mut self.unsent);
         }
-        for follower in self.shows.answered(ask) {
-            self.answered_one(around, follower, response.clone(), out);
-        }
+        self.shows.answered(ask, &response);
         self.answered_one(around, ask, response, out);
-        self.shared_rows = SharedRows::default();
+        self.serve_followers(around, out);
         self.start_waiting(around, out);
     }
 
@@ -309,7 +307,7 @@ impl<T: Copy> Coordinator<T> {
     pub fn next_deadline(&self) -> Option<Instant> {
         let timer = self.timers.first().map(|(at, _)| *at);
         let queues = [self.flow.next_deadline(), self.waiting.next_deadline(), self.backlog.next_deadline()];
-        queues.into_iter().chain([timer, self.abandoned.next_deadline()]).flatten().min()
+        queues.into_iter().chain([timer, self.abandoned.next_deadline(), self.shows.next_deadline()]).flatten().min()
     }
 
     /// Starts waiting requests when it is their turn, wakes operations, and ends those that are at their
@@ -317,6 +315,7 @@ impl<T: Copy> Coordinator<T> {
     pub fn tick(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
         self.abandoned.tick(around.now.instant);
         self.flow.tick(around.now.instant, &mut self.unsent);
+        self.serve_followers(around, out);
         while let Some(late) = self.backlog.pop(around.now.instant) {
             self.start_late(around, late, out);
         }

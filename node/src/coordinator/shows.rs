@@ -4,17 +4,20 @@
 //! Shape: the first question for an object is sent. While it is not answered, further questions for the same
 //! object *follow* it: they are not sent, and get its answer. If that answer is older than the change that a
 //! watch has heard of, the watch asks again. `shared_rows` merges the answers once for all watches.
+//! An answer can have thousands of followers. So they get it in portions, over several turns of the event loop.
 //! Invariant: a question never waits for one that may stay without an answer. When the first question is
 //! close to its deadline, the next one is sent, and takes over the followers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use shoal_protocol::address::Place;
 use shoal_protocol::id::{NodeId, PrincipalId, RequestId};
+use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::time::Instant;
 
-use super::Ask;
+use super::shared_rows::SharedRows;
+use super::{Ask, ClusterView, Coordinator, Effect};
 
 /// The questions for changed objects that are not answered yet.
 #[derive(Debug, Default)]
@@ -22,6 +25,10 @@ pub(super) struct Shows {
     /// The question that others can follow, for each node and object.
     leading: BTreeMap<(NodeId, Place), RequestId>,
     open: BTreeMap<RequestId, OpenShow>,
+    /// The answers that some followers have not got yet. They take turns.
+    due: VecDeque<(PeerResponse, VecDeque<RequestId>)>,
+    /// The current turn, and the followers that it has served.
+    served: (Instant, usize),
 }
 
 #[derive(Debug)]
@@ -72,14 +79,33 @@ impl Shows {
         true
     }
 
-    /// Returns the questions that follow `ask`. They have the same answer.
-    pub(super) fn answered(&mut self, ask: RequestId) -> Vec<RequestId> {
-        let Some(open) = self.open.remove(&ask) else { return Vec::new() };
+    /// Keeps the answer to `ask` for the questions that follow it.
+    pub(super) fn answered(&mut self, ask: RequestId, response: &PeerResponse) {
+        let Some(open) = self.open.remove(&ask) else { return };
         let object = (open.to, open.place);
         if self.leading.get(&object) == Some(&ask) {
             self.leading.remove(&object);
         }
-        open.followers
+        if !open.followers.is_empty() {
+            self.due.push_back((response.clone(), open.followers.into()));
+        }
+    }
+
+    /// Returns an answer with some of its followers; `None` if this turn has served enough of them.
+    fn next_portion(&mut self, now: Instant) -> Option<(PeerResponse, Vec<RequestId>)> {
+        let served_count = if self.served.0 == now { self.served.1 } else { 0 };
+        let (response, mut followers) = self.due.pop_front_if(|_| served_count < TURN_COUNT)?;
+        let portion: Vec<_> = followers.drain(..followers.len().min(PORTION_COUNT)).collect();
+        self.served = (now, served_count + portion.len());
+        if !followers.is_empty() {
+            self.due.push_back((response.clone(), followers));
+        }
+        Some((response, portion))
+    }
+
+    /// Returns when further followers get their answers.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        (!self.due.is_empty()).then(|| self.served.0 + Duration::from_micros(1))
     }
 
     /// Forgets the questions to `node`, because the connection to it is lost.
@@ -89,6 +115,20 @@ impl Shows {
     }
 }
 
+impl<T: Copy> Coordinator<T> {
+    /// Gives followers their answers, as far as this turn has time for them.
+    pub(super) fn serve_followers(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
+        while let Some((response, followers)) = self.shows.next_portion(around.now.instant) {
+            followers.into_iter().for_each(|follower| self.answered_one(around, follower, response.clone(), out));
+        }
+        self.shared_rows = SharedRows::default();
+    }
+}
+
+/// Followers that get an answer in one turn. Guess: about a millisecond.
+const TURN_COUNT: usize = 256;
+/// Followers that get an answer before the next answer has its turn.
+const PORTION_COUNT: usize = 64;
 /// Time that a question must have until its deadline so that others can follow it. Guess.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
 /// Expired questions are removed only when at least this many questions are open.
@@ -103,6 +143,11 @@ mod tests {
     use shoal_protocol::watch::WatchAsk;
 
     use super::*;
+
+    fn followers(shows: &mut Shows, ask: u64) -> Vec<RequestId> {
+        shows.answered(RequestId(ask), &PeerResponse::Same);
+        shows.next_portion(Instant(0)).map(|(_, followers)| followers).unwrap_or_default()
+    }
 
     fn show(to: NodeId, ask: RequestId, deadline: Instant) -> Ask<()> {
         let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: "k".into() };
@@ -128,8 +173,8 @@ mod tests {
         };
         assert!(ask(&mut shows, 1, "a", 1) && ask(&mut shows, 2, "a", 2) && ask(&mut shows, 1, "b", 3));
         assert!(!ask(&mut shows, 1, "a", 4) && !ask(&mut shows, 1, "a", 5));
-        assert_eq!(shows.answered(RequestId(1)), [4, 5].map(RequestId));
-        assert_eq!(shows.answered(RequestId(1)), []);
+        assert_eq!(followers(&mut shows, 1), [4, 5].map(RequestId));
+        assert_eq!(followers(&mut shows, 1), []);
         assert!(ask(&mut shows, 1, "a", 6), "it may have changed since");
         shows.lost(NodeId(1));
         assert!(ask(&mut shows, 1, "a", 7) && !ask(&mut shows, 2, "a", 8));
@@ -147,7 +192,7 @@ mod tests {
             shows.is_first(Instant(0), &question, &place, |first| first == RequestId(1))
         };
         assert_eq!([ask(1, 7), ask(2, 7), ask(3, 8), ask(4, 9)], [true, false, true, false]);
-        assert_eq!([1, 3].map(|first| shows.answered(RequestId(first))), [[RequestId(2)], [RequestId(4)]]);
+        assert_eq!([1, 3].map(|first| followers(&mut shows, first)), [[RequestId(2)], [RequestId(4)]]);
     }
 
     #[test]
@@ -160,8 +205,8 @@ mod tests {
             |now, number| shows.is_first(Instant(now), &show(NodeId(1), RequestId(number), late), &place(0), |_| false);
         assert!(ask(0, 1) && !ask(1, 2));
         assert!(ask(late.0, 3), "the first may never be answered");
-        assert_eq!(shows.answered(RequestId(1)), []);
-        assert_eq!(shows.answered(RequestId(3)), [RequestId(2)]);
+        assert_eq!(followers(&mut shows, 1), []);
+        assert_eq!(followers(&mut shows, 3), [RequestId(2)]);
 
         for number in 0..10 * OPEN_COUNT_MIN {
             let now = Instant(number as u64 * 1_000_000);

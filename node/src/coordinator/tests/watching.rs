@@ -198,3 +198,26 @@ fn a_watch_of_a_partition_keeps_equal_keys_of_two_collections_apart() {
     let collections: Vec<Bytes> = scene.changes().rows.into_iter().map(|row| row.collection).collect();
     assert_eq!(collections, ["z", "a"]);
 }
+
+#[test]
+fn a_thousand_watches_of_one_key_get_its_object_over_several_turns() {
+    let mut scene = Scene::new();
+    scene.deadline = Duration::from_secs(20);
+    let cursor = scene.cursor();
+    scene.asks.clear();
+    for _ in 0..1_000 {
+        scene.watch(cursor.clone());
+        scene.wait(1);
+    }
+    scene.answer_all(1, &changed(&[("k", 11)], 11, false));
+    scene.asks.clear();
+    scene.wait(5);
+
+    (1..=3).for_each(|node| _ = scene.answer_all(node, &shown(&put(1), 11)));
+    let answers_count = |scene: &Scene| scene.trace.matches("answer 9").count();
+    assert!(answers_count(&scene) <= 256 && scene.coordinator.has_backlog());
+    while scene.coordinator.has_backlog() {
+        scene.wait(1);
+    }
+    assert_eq!(answers_count(&scene), 1_000);
+}
