@@ -10,9 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use shoal_protocol::address::Place;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{Lsn, NodeId, Partition, RequestId};
+use shoal_protocol::id::{Lsn, NodeId, Partition, PrincipalId, RequestId};
 use shoal_protocol::member::Presence;
 use shoal_protocol::object::Object;
 use shoal_protocol::peer::{ApplyCause, NodeRequest, PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
@@ -113,10 +112,11 @@ impl Node {
     pub(super) fn check_hold(
         &mut self,
         turn: &mut Turn<'_>,
-        target: NodeId,
-        place: &Place,
+        key: HintKey<'_>,
         delta: &Bytes,
+        of: Option<PrincipalId>,
     ) -> Result<Partition, Refusal> {
+        let HintKey { target, place } = key;
         let class = self.class_of(place.keyspace)?;
         if !self.leases.is_proven() {
             return Err(Refusal::NotSynced);
@@ -137,14 +137,14 @@ impl Node {
         // Primaries refuse writes to objects above the limit, but none has checked this write. Without a
         // limit here, a hint could become too large for a message, and could never be delivered.
         let mut is_large = false;
-        let key = HintKey { target, place }.row_key(partition);
+        let key = key.row_key(partition);
         self.run_cell(turn, cell, |replica, _| is_large = replica.is_large(&key));
         if is_large {
             return Err(Refusal::Full);
         }
 
         let bytes = HINT_BYTES + place.collection.len() + place.key.len() + delta.len();
-        if self.repairs.handoff.admit(turn.now.instant, target, partition, bytes) {
+        if self.repairs.handoff.admit(turn.now.instant, (target, partition), of, bytes) {
             Ok(partition)
         } else {
             Err(Refusal::Full)

@@ -20,7 +20,7 @@ use super::{Asker, Effect, Node, PeerTag};
 use crate::departure;
 use crate::leases::{self, Claim};
 use crate::replica::Question;
-use crate::storage::hint_partition;
+use crate::storage::{HintKey, hint_partition};
 use crate::system::{SystemAsk, SystemInput};
 
 impl Node {
@@ -176,7 +176,7 @@ impl Node {
     /// their own.
     pub(super) fn serve(&mut self, turn: &mut Turn<'_>, from: Asker, deadline: Instant, request: ReplicaRequest) {
         let partition = if let ReplicaRequest::Hold { target, place, delta } = &request {
-            self.check_hold(turn, *target, place, delta)
+            self.check_hold(turn, HintKey { target: *target, place }, delta, from.principal())
         } else {
             self.class_of(request.keyspace()).map(|class| request.partition(class))
         };

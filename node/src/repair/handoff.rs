@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
-use shoal_protocol::id::{Lsn, NodeId, Partition};
+use shoal_protocol::id::{Lsn, NodeId, Partition, PrincipalId};
 use shoal_protocol::time::Instant;
 
 use super::delivery::{Delivery, OutgoingRow};
@@ -120,11 +120,11 @@ impl Handoff {
         self.missed_writes.keep(is_needed);
     }
 
-    /// Counts one more hint of `bytes` if the limits allow it. Returns whether they do.
-    pub fn admit(&mut self, now: Instant, target: NodeId, partition: Partition, bytes: usize) -> bool {
-        let fits = self.hints.admit(now, (target, partition), bytes);
+    /// Counts one more hint of `bytes`, for a target and a partition, if the limits allow it. Returns whether they do.
+    pub fn admit(&mut self, now: Instant, to: (NodeId, Partition), of: Option<PrincipalId>, bytes: usize) -> bool {
+        let fits = self.hints.admit(now, to, of, bytes);
         if fits {
-            self.wake_for(now, target);
+            self.wake_for(now, to.0);
         } else {
             self.figures.hints_refused += 1;
         }
@@ -492,7 +492,7 @@ mod tests {
         let (target, heir) = (NodeId(5), NodeId(8));
         let partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 7 };
         handoff.reach(now, BTreeSet::from([heir]));
-        assert!(handoff.admit(now, target, partition, 100));
+        assert!(handoff.admit(now, (target, partition), None, 100));
         assert!(later(&mut handoff, &mut now).is_empty());
 
         handoff.hand_on(now, true);
@@ -522,7 +522,7 @@ mod tests {
         let mut now = Instant(1_000_000);
         let (target, partition) = (NodeId(5), |index| Partition { class: Class { n: 3, r: 0, w: 0 }, index });
         handoff.reach(now, BTreeSet::from([target]));
-        assert!(handoff.admit(now, target, partition(0), 100));
+        assert!(handoff.admit(now, (target, partition(0)), None, 100));
         (1..9).for_each(|index| handoff.note_missed_write(now, target, partition(index), Lsn(0)));
 
         let [HandoffEffect::ReadFeed { job, .. }] = later(&mut handoff, &mut now)[..] else { panic!("no job") };

@@ -4,20 +4,23 @@
 //! Units: bytes as they arrived, including names. Later deltas for the same key are merged, so the rows can
 //! take less.
 //! Invariant: a hint counts from its admission until it was delivered and deleted, so the limits hold for
-//! each target and in total.
+//! each target and in total. Beyond them, principals with few hints have a reserve (`crate::budget::admits`).
 
 use std::collections::BTreeMap;
 
-use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::id::{NodeId, Partition, PrincipalId};
 use shoal_protocol::time::Instant;
 
 use super::handoff_effect::HandoffLimits;
+use crate::budget::admits;
 
 #[derive(Debug)]
 pub(super) struct Hints {
     held: BTreeMap<(NodeId, Partition), HeldHints>,
     bytes_by_target: BTreeMap<NodeId, u64>,
     bytes: u64,
+    /// The bytes that each principal has brought since a target last had no hints.
+    shares: BTreeMap<NodeId, BTreeMap<Option<PrincipalId>, u64>>,
     limits: HandoffLimits,
 }
 
@@ -31,17 +34,28 @@ pub(super) struct HeldHints {
 
 impl Hints {
     pub(super) fn new(limits: HandoffLimits) -> Self {
-        Self { held: BTreeMap::new(), bytes_by_target: BTreeMap::new(), bytes: 0, limits }
+        Self { held: BTreeMap::new(), bytes_by_target: BTreeMap::new(), bytes: 0, shares: BTreeMap::new(), limits }
     }
 
     /// Counts one more hint of `bytes` for `to`, if the limits allow it. Returns whether they do.
-    pub(super) fn admit(&mut self, now: Instant, to: (NodeId, Partition), bytes: usize) -> bool {
+    pub(super) fn admit(
+        &mut self,
+        now: Instant,
+        to: (NodeId, Partition),
+        of: Option<PrincipalId>,
+        bytes: usize,
+    ) -> bool {
+        let has_room = |max: usize, taken: u64, own: u64| {
+            let [taken, own] = [taken, own].map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+            bytes <= max && admits(max, taken, own, bytes)
+        };
+        let own = |shares: &BTreeMap<_, u64>| shares.get(&of).copied().unwrap_or(0);
         let of_target = self.bytes_by_target.get(&to.0).copied().unwrap_or(0);
-        let bytes = bytes as u64;
-        let fits = of_target + bytes <= self.limits.hint_bytes_per_target_max as u64
-            && self.bytes + bytes <= self.limits.hint_bytes_max as u64;
+        let fits = has_room(self.limits.hint_bytes_per_target_max, of_target, self.shares.get(&to.0).map_or(0, own))
+            && has_room(self.limits.hint_bytes_max, self.bytes, self.shares.values().map(own).sum());
         if fits {
-            self.count(to, HeldHints { count: 1, bytes, oldest: now });
+            self.count(to, HeldHints { count: 1, bytes: bytes as u64, oldest: now });
+            *self.shares.entry(to.0).or_default().entry(of).or_default() += bytes as u64;
         }
         fits
     }
@@ -71,6 +85,7 @@ impl Hints {
     /// Releases the bytes of hints that were delivered and deleted.
     pub(super) fn given(&mut self, target: NodeId, held: HeldHints) {
         self.uncount(target, held);
+        self.shares.retain(|target, _| self.bytes_by_target.contains_key(target));
     }
 
     /// Drops the counts of some partitions, for example because a store was opened again and is searched for
@@ -145,14 +160,27 @@ mod tests {
         let mut hints = Hints::new(limits);
         let at = |target| (NodeId(target), Partition { class: Class { n: 0x83, r: 0, w: 0 }, index: 1 });
         let now = Instant(1);
-        assert!(hints.admit(now, at(1), 60) && !hints.admit(now, at(1), 60) && hints.admit(now, at(1), 40));
-        assert!(!hints.admit(now, at(2), 60) && hints.admit(now, at(2), 50), "in total");
+        assert!(
+            hints.admit(now, at(1), None, 60)
+                && !hints.admit(now, at(1), None, 60)
+                && hints.admit(now, at(1), None, 40)
+        );
+        assert!(!hints.admit(now, at(2), None, 60) && hints.admit(now, at(2), None, 50), "in total");
         let held = hints.take(at(1)).unwrap();
-        assert!(!hints.admit(now, at(1), 10), "it is still here");
+        assert!(!hints.admit(now, at(1), None, 10), "it is still here");
         hints.put_back(at(1), held);
         assert_eq!((hints.bytes(), hints.pending().0), (150, 3));
         let held = hints.take(at(1)).unwrap();
         hints.given(NodeId(1), held);
-        assert!(hints.admit(now, at(1), 100) && hints.bytes() == 150);
+        assert!(hints.admit(now, at(1), None, 100) && hints.bytes() == 150);
+    }
+
+    #[test]
+    fn a_principal_that_has_filled_the_hints_leaves_a_reserve_to_others() {
+        let mut hints = Hints::new(HandoffLimits { hint_bytes_per_target_max: 3_200, ..HandoffLimits::default() });
+        let to = (NodeId(1), Partition { class: Class { n: 0x83, r: 0, w: 0 }, index: 1 });
+        let mut admit = |principal, bytes| hints.admit(Instant(1), to, Some(PrincipalId(principal)), bytes);
+        assert!(admit(1, 3_200) && !admit(1, 1));
+        assert!(admit(2, 100) && !admit(2, 1) && admit(3, 100));
     }
 }

@@ -18,7 +18,7 @@ const ROOMS: &[(&str, &[&str])] = &[
     ("coordinator", &["budget", "ring", "rules", "table"]),
     ("proposer", &["budget", "coordinator", "rules", "table"]),
     ("replica", &["rules", "storage"]),
-    ("repair", &["ring", "rules", "storage"]),
+    ("repair", &["budget", "ring", "rules", "storage"]),
     ("leases", &["storage", "system"]),
     ("transition", &["ring", "rules", "storage", "system"]),
     ("forgetting", &["repair", "ring", "rules", "storage", "system"]),

@@ -49,8 +49,8 @@ mod tests {
         let a = NodeId(1);
         let b = NodeId(2);
         let partition = |n| Partition { class: Class { n, r: 0, w: 0 }, index: 7 };
-        handoff.admit(now, a, partition(0x83), 100);
-        handoff.admit(now, a, partition(0x84), 50);
+        handoff.admit(now, (a, partition(0x83)), None, 100);
+        handoff.admit(now, (a, partition(0x84)), None, 50);
         handoff.note_missed_write(now, b, partition(3), Lsn(4));
         let later = now + Duration::from_secs(9);
         let hints = Amount { keys: 2, bytes: 150 };
