@@ -13,6 +13,7 @@
 //! requires one (`PeerIdentity`).
 
 mod files;
+mod short_chains;
 
 use std::any::Any;
 use std::path::PathBuf;
@@ -26,7 +27,7 @@ use rcgen::{
 };
 use rustls::client::{Resumption, verify_server_name};
 use rustls::crypto::CryptoProvider;
-use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{CipherSuite, NamedGroup, RootCertStore};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
@@ -34,6 +35,7 @@ use sha2::{Digest, Sha256};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::NodeId;
 
+use self::short_chains::ShortChains;
 use super::secret::{ClusterSecret, ClusterSecrets};
 use super::web_certificate::WebCertificates;
 pub(super) use files::wrong;
@@ -321,10 +323,7 @@ fn roots(trusted: &[ClusterCa]) -> Result<Arc<RootCertStore>, TlsError> {
 }
 
 fn server_config(roots: Arc<RootCertStore>, shown: CertificateResolver) -> Result<Arc<QuicServerConfig>, TlsError> {
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider())
-        .allow_unauthenticated()
-        .build()
-        .map_err(TlsError::new)?;
+    let verifier = Arc::new(ShortChains::new(roots).map_err(TlsError::new)?);
     let mut config = rustls::ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(TlsError::new)?
@@ -389,6 +388,8 @@ const ED25519_PKCS8_PREFIX: [u8; 16] =
 
 #[cfg(test)]
 mod tests {
+    use rustls::server::danger::ClientCertVerifier;
+
     use super::*;
 
     fn ca(byte: u8) -> ClusterCa {
@@ -417,10 +418,18 @@ mod tests {
     #[test]
     fn a_certificate_is_valid_for_a_clock_that_shows_1970() {
         let Issued { chain, .. } = ca(1).issue(Role::Node(NodeId(7))).unwrap();
-        let verifier =
-            WebPkiClientVerifier::builder_with_provider(roots(&[ca(1)]).unwrap(), provider()).build().unwrap();
+        let verifier = ShortChains::new(roots(&[ca(1)]).unwrap()).unwrap();
         let start = rustls_pki_types::UnixTime::since_unix_epoch(std::time::Duration::ZERO);
         verifier.verify_client_cert(&chain[0], &chain[1..], start).unwrap();
+    }
+
+    #[test]
+    fn a_long_chain_is_refused_although_it_is_valid() {
+        let Issued { chain, .. } = ca(1).issue(Role::Node(NodeId(7))).unwrap();
+        let verifier = ShortChains::new(roots(&[ca(1)]).unwrap()).unwrap();
+        let now = rustls_pki_types::UnixTime::since_unix_epoch(std::time::Duration::ZERO);
+        let is_accepted = |count| verifier.verify_client_cert(&chain[0], &vec![chain[1].clone(); count], now).is_ok();
+        assert_eq!([4, 5].map(is_accepted), [true, false]);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::CertifiedKey;
 use rustls::{Error, RootCertStore};
 use rustls_pki_types::pem::PemObject;
@@ -19,6 +19,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use shoal_protocol::id::NodeId;
 
 use super::super::clock::wall_time;
+use super::short_chains::ShortChains;
 use super::{CertificateBundle, Issued, TlsError, names, pin_of, provider};
 
 /// The files of a node's certificate.
@@ -83,8 +84,7 @@ fn verify(chain: &[CertificateDer<'static>], roots: Arc<RootCertStore>, node: No
         let name = ServerName::try_from(name).expect("hex digits and a constant suffix");
         by_dialers.verify_server_cert(own, between, &name, &[], now)?;
     }
-    let by_dialed = WebPkiClientVerifier::builder_with_provider(roots, provider()).build().map_err(fault)?;
-    by_dialed.verify_client_cert(own, between, now).map(drop)
+    ShortChains::new(roots)?.verify_client_cert(own, between, now).map(drop)
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
