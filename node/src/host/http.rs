@@ -160,7 +160,8 @@ async fn accept(listener: tokio::net::TcpListener, acceptor: HttpAcceptor) {
                 let (secure, routes, shares) = (secure.clone(), routes.clone(), Rc::clone(&shares));
                 spawn_local(async move {
                     let conversation = pin!(converse(stream, link, &secure, routes));
-                    let payer = || if address.is_some() { permit.payer() } else { Payer::Proxies };
+                    let is_known = || address.is_some() || permit.principal().is_some();
+                    let payer = || if is_known() { permit.payer() } else { Payer::Proxies };
                     let conversation = shares.charge(payer, conversation);
                     if let Either::Left((Err(error), _)) = select(pin!(conversation), pin!(permit.lost())).await {
                         debug!(%from, %error, "HTTP connection failed");

@@ -4,6 +4,8 @@
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 
+use socket2::SockRef;
+
 use super::endpoint;
 use super::server::StartError;
 
@@ -24,7 +26,7 @@ impl Sockets {
             tries -= 1;
             let udp = endpoint::bind(listen).map_err(|error| refused("UDP", listen, error))?;
             let address = udp.local_addr().map_err(|error| refused("UDP", listen, error))?;
-            match TcpListener::bind(address).and_then(|tcp| tcp.set_nonblocking(true).map(|()| tcp)) {
+            match listen_on(address) {
                 Ok(tcp) => return Ok(Self { udp, tcp }),
                 // The port was free for UDP, but not for TCP.
                 Err(_) if tries > 0 => {}
@@ -67,6 +69,13 @@ pub(super) fn open_files_max() -> usize {
     usize::MAX
 }
 
+fn listen_on(address: SocketAddr) -> io::Result<TcpListener> {
+    let listener = TcpListener::bind(address)?;
+    listener.set_nonblocking(true)?;
+    SockRef::from(&listener).listen(BACKLOG_COUNT)?;
+    Ok(listener)
+}
+
 fn refused(transport: &'static str, address: SocketAddr, error: io::Error) -> StartError {
     if error.kind() == io::ErrorKind::AddrInUse {
         StartError::PortInUse { transport, address }
@@ -77,3 +86,5 @@ fn refused(transport: &'static str, address: SocketAddr, error: io::Error) -> St
 
 /// Most attempts to find a port that is free for UDP and TCP. A second attempt is rarely needed.
 const FREE_PORT_TRIES: u32 = 32;
+/// Connections that wait to be accepted. With the usual 128, a burst makes others repeat their first packet after a second.
+const BACKLOG_COUNT: i32 = 4_096;
