@@ -362,12 +362,11 @@ impl<T: Clone> Replica<T> {
         out.push(ReplicaEffect::Failed(failure));
     }
 
-    /// Returns whether the object of `key` has reached the size limit of objects. If its row is not in
-    /// memory, the answer is `false`, and the row is read for the next call.
-    pub fn is_large(&mut self, key: &RowKey) -> bool {
+    /// Returns the bytes of the object of `key`; `None` if its row is not in memory. It is then read for the next call.
+    pub fn object_bytes(&mut self, key: &RowKey) -> Option<usize> {
         match self.store.visible(key, &mut self.store_effects) {
-            Visible::Ready(mut visible) => visible.bytes().len() >= self.limits.object_bytes_max,
-            Visible::Loading | Visible::Damaged | Visible::Failed => false,
+            Visible::Ready(mut visible) => Some(visible.bytes().len()),
+            Visible::Loading | Visible::Damaged | Visible::Failed => None,
         }
     }
 

@@ -136,15 +136,18 @@ impl Node {
 
         // Primaries refuse writes to objects above the limit, but none has checked this write. Without a
         // limit here, a hint could become too large for a message, and could never be delivered.
-        let mut is_large = false;
-        let key = key.row_key(partition);
-        self.run_cell(turn, cell, |replica, _| is_large = replica.is_large(&key));
-        if is_large {
+        let (key, mut stored_bytes) = (key.row_key(partition), None);
+        self.run_cell(turn, cell, |replica, _| stored_bytes = replica.object_bytes(&key));
+        let stored_bytes = stored_bytes.unwrap_or_else(|| self.repairs.handoff.hint_bytes_at_most(place));
+        // A hint without a principal was accepted earlier, and is handed on by a node that departs.
+        let bytes_max = self.config.limits.objects.object_bytes_max;
+        if stored_bytes >= bytes_max || of.is_some() && delta.len() > bytes_max {
             return Err(Refusal::Full);
         }
 
         let bytes = HINT_BYTES + place.collection.len() + place.key.len() + delta.len();
         if self.repairs.handoff.admit(turn.now.instant, (target, partition), of, bytes) {
+            self.repairs.handoff.note_hint_bytes(place, delta.len());
             Ok(partition)
         } else {
             Err(Refusal::Full)
@@ -408,3 +411,32 @@ const PAGE_BYTES: usize = 1 << 20;
 const HINT_BYTES: usize = 128;
 /// How long a node may take to store a delivered object. Shorter than the time after which a job is given up.
 const DELIVERY_DEADLINE: Duration = Duration::from_secs(10);
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::causality::Dot;
+    use shoal_protocol::id::Actor;
+    use shoal_protocol::object::{Mint, Object, Operation, Value, bind};
+    use shoal_protocol::time::Hlc;
+
+    use super::super::rig::{Rig, place_in};
+    use super::*;
+
+    #[test]
+    fn a_hint_stops_growing_also_while_its_row_is_not_in_memory() {
+        let mut rig = Rig::start(1);
+        let place = place_in(rig.keyspace(), 0, 1);
+        let mut hold = |n: u64, bytes: usize| {
+            let mint = Mint { dot: Dot { actor: Actor(1), n }, prev: n - 1, hlc: Hlc(1), total: None };
+            let add = Operation::AddSibling { value: Value::json("1".repeat(bytes)) };
+            let delta = bind(&add, &mint, &Object::default()).unwrap().encode();
+            // The effects are not performed, so the row is never read.
+            let mut effects = Vec::new();
+            let mut turn = rig.node.begin_turn(super::super::rig::now(), &mut effects);
+            let key = HintKey { target: NodeId(2), place: &place };
+            rig.node.check_hold(&mut turn, key, &delta, Some(PrincipalId(1))).is_ok()
+        };
+        assert!(!hold(1, 5 << 20), "no primary would take it");
+        assert_eq!([2, 3, 4].map(|n| hold(n, 3 << 20)), [true, true, false]);
+    }
+}

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use shoal_protocol::address::Place;
 use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
 use shoal_protocol::id::{Lsn, NodeId, Partition, PrincipalId};
 use shoal_protocol::time::Instant;
@@ -118,6 +119,17 @@ impl Handoff {
     /// handoff.
     pub fn retain_missed_writes(&mut self, is_needed: impl Fn(NodeId, Partition) -> bool) {
         self.missed_writes.keep(is_needed);
+    }
+
+    /// Notes the bytes of a delta that was admitted as a hint.
+    pub fn note_hint_bytes(&mut self, place: &Place, bytes: usize) {
+        self.hints.note_bytes(place, bytes);
+    }
+
+    /// Returns an upper bound of the bytes that were noted for a key and are not delivered yet.
+    #[must_use]
+    pub fn hint_bytes_at_most(&self, place: &Place) -> usize {
+        self.hints.bytes_at_most(place)
     }
 
     /// Counts one more hint of `bytes`, for a target and a partition, if the limits allow it. Returns whether they do.
@@ -277,7 +289,7 @@ impl Handoff {
         let target = job.target;
         let HintsPage { receivers, hold_for, .. } = page;
         let is_nobodys = receivers.is_empty() && !page.rows.is_empty();
-        let outgoing = page.rows.into_iter().flat_map(|row| {
+        let outgoing = page.rows.into_iter().filter(can_be_sent).flat_map(|row| {
             let outgoing = move |to: &NodeId| OutgoingRow { to: *to, hold_for, row: row.clone() };
             receivers.iter().map(outgoing).collect::<Vec<_>>()
         });
@@ -469,9 +481,17 @@ const RETRY: Duration = Duration::from_secs(2);
 /// A job without progress for this long is dropped. It is longer than any answer takes.
 const STUCK: Duration = Duration::from_secs(15);
 
+/// Returns whether a hint fits into a frame. Version 0.2.0 could store a longer one, which would hold up all others for ever.
+fn can_be_sent(row: &HandoffRow) -> bool {
+    let fits = row.delta.len() <= PAGE_OBJECT_BYTES_MAX as usize;
+    if !fits {
+        tracing::error!(place = ?row.place, bytes = row.delta.len(), "dropped a hint that is too long to be delivered");
+    }
+    fits
+}
+
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::address::Place;
     use shoal_protocol::id::{Class, KeyspaceId};
 
     use super::*;
@@ -500,7 +520,9 @@ mod tests {
         let [HandoffEffect::ReadHints { job, .. }] = effects[..] else { panic!("{effects:?}") };
 
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
-        let rows = vec![HandoffRow { place, delta: Bytes::new() }];
+        // A hint that does not fit into a frame is passed over.
+        let too_long = HandoffRow { place: place.clone(), delta: vec![0; PAGE_OBJECT_BYTES_MAX as usize + 1].into() };
+        let rows = vec![too_long, HandoffRow { place, delta: Bytes::new() }];
         let receivers = vec![heir];
         let hold_for = Some(target);
         let page = HintsPage { rows, receivers, hold_for, next: None, is_damaged: false, at: Lsn(9) };

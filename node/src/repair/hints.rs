@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 
+use shoal_protocol::address::Place;
 use shoal_protocol::id::{NodeId, Partition, PrincipalId};
 use shoal_protocol::time::Instant;
 
@@ -21,6 +22,8 @@ pub(super) struct Hints {
     bytes: u64,
     /// The bytes that each principal has brought since a target last had no hints.
     shares: BTreeMap<NodeId, BTreeMap<Option<PrincipalId>, u64>>,
+    /// The bytes of all deltas since there were no hints, added up for each slot of keys.
+    slots: BTreeMap<u64, usize>,
     limits: HandoffLimits,
 }
 
@@ -34,7 +37,14 @@ pub(super) struct HeldHints {
 
 impl Hints {
     pub(super) fn new(limits: HandoffLimits) -> Self {
-        Self { held: BTreeMap::new(), bytes_by_target: BTreeMap::new(), bytes: 0, shares: BTreeMap::new(), limits }
+        Self {
+            held: BTreeMap::new(),
+            bytes_by_target: BTreeMap::new(),
+            bytes: 0,
+            shares: BTreeMap::new(),
+            slots: BTreeMap::new(),
+            limits,
+        }
     }
 
     /// Counts one more hint of `bytes` for `to`, if the limits allow it. Returns whether they do.
@@ -58,6 +68,16 @@ impl Hints {
             *self.shares.entry(to.0).or_default().entry(of).or_default() += bytes as u64;
         }
         fits
+    }
+
+    /// Notes the bytes of a delta that was admitted for a key.
+    pub(super) fn note_bytes(&mut self, place: &Place, bytes: usize) {
+        *self.slots.entry(place.row_hash() % SLOTS_COUNT).or_default() += bytes;
+    }
+
+    /// Returns an upper bound of what this process has added to the hints for a key, without reading them.
+    pub(super) fn bytes_at_most(&self, place: &Place) -> usize {
+        self.slots.get(&(place.row_hash() % SLOTS_COUNT)).copied().unwrap_or(0)
     }
 
     /// Counts a hint that was stored before this process started.
@@ -86,6 +106,9 @@ impl Hints {
     pub(super) fn given(&mut self, target: NodeId, held: HeldHints) {
         self.uncount(target, held);
         self.shares.retain(|target, _| self.bytes_by_target.contains_key(target));
+        if self.bytes == 0 {
+            self.slots.clear();
+        }
     }
 
     /// Drops the counts of some partitions, for example because a store was opened again and is searched for
@@ -147,6 +170,9 @@ impl HeldHints {
         self.oldest
     }
 }
+
+/// With a full store of hints, a slot has far less than one object may have.
+const SLOTS_COUNT: u64 = 1 << 16;
 
 #[cfg(test)]
 mod tests {
