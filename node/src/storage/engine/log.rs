@@ -271,6 +271,9 @@ impl<F: StorageBackend> Log<F> {
             let kept_count = usize::from(!is_flushed || log.active.is_none());
             let spare = log.free.split_off(log.free.len().min(kept_count));
             spare.into_iter().try_for_each(|segment| disk.remove(&segment.name))?;
+            if is_flushed && log.unfinished.take().is_some() {
+                segment::clear_unfinished(disk)?;
+            }
             Ok(is_flushed)
         })
     }

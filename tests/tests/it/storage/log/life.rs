@@ -136,6 +136,7 @@ fn a_quiet_log_shrinks_to_one_segment_and_survives_a_crash_at_any_point() {
     let flushed_log = |disk: &SimDisk| {
         let (mut log, _) = open_whole(disk, 0, "new");
         (1..=30).for_each(|lsn| log.append(disk, &[record(lsn, 3_000)]).unwrap());
+        log.keep_ahead(disk).unwrap();
         log.release(disk, Lsn(29)).unwrap();
         assert!(!log.shrink(disk).unwrap(), "one record is not in the rows");
         assert_eq!(files(disk).unwrap().len(), 2);
@@ -146,7 +147,7 @@ fn a_quiet_log_shrinks_to_one_segment_and_survives_a_crash_at_any_point() {
     let mut log = flushed_log(&whole);
     let before = whole.operations();
     assert!(log.shrink(&whole).unwrap());
-    assert_eq!(files(&whole).unwrap().len(), 1);
+    assert_eq!(whole.files().len(), 1);
 
     for point in before + 1..=whole.operations() + 1 {
         let disk = SimDisk::default();
