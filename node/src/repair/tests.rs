@@ -67,7 +67,8 @@ const DIGEST_KEY: DigestKey = DigestKey([3; 32]);
 
 impl Rig {
     fn new<const COUNT: usize>(objects: [Objects; COUNT]) -> Self {
-        let partitions: BTreeSet<Partition> = (0..400).map(|number| key(number).partition()).collect();
+        let keys = (0..400).map(key).chain(objects.iter().flat_map(|side| side.keys().cloned()));
+        let partitions: BTreeSet<Partition> = keys.map(|key| key.partition()).collect();
         let mut rig = Self {
             sides: objects.into_iter().enumerate().map(|(index, objects)| Side::new(index, objects)).collect(),
             now: Instant(1_000_000_000),
