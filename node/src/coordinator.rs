@@ -20,6 +20,7 @@ mod batch;
 mod call;
 mod cluster_view;
 mod confirming;
+mod deferred;
 mod effect;
 mod figures;
 mod flow;
@@ -57,6 +58,7 @@ use self::backlog::Backlog;
 use self::call::ReplySlot;
 pub use self::call::{Call, OpId, Origin};
 pub use self::cluster_view::ClusterView;
+use self::deferred::DeferredAnswers;
 pub use self::effect::{Ask, Effect, MissedWrite};
 use self::figures::StepCounters;
 pub use self::figures::{CoordinatorFigures, Times};
@@ -100,6 +102,7 @@ pub struct Coordinator<T> {
     /// Scans that wait until the budget has room for a page.
     waiting: Waiting,
     abandoned: AbandonedPages,
+    deferred: DeferredAnswers,
     flow: Flow<T>,
     /// Questions that the node has not fetched with `poll_ask` yet.
     unsent: VecDeque<Ask<T>>,
@@ -166,6 +169,7 @@ impl<T: Copy> Coordinator<T> {
             served: None,
             waiting: Waiting::default(),
             abandoned: AbandonedPages::default(),
+            deferred: DeferredAnswers::default(),
             flow: Flow::new(),
             unsent: VecDeque::new(),
             shows: Shows::default(),
@@ -240,7 +244,9 @@ impl<T: Copy> Coordinator<T> {
             self.flow.answered(around.now.instant, ask, &mut self.unsent);
         }
         self.shows.answered(ask, &response);
-        self.answered_one(around, ask, response, out);
+        if let Some(response) = self.defer(around.now.instant, ask, response) {
+            self.answered_one(around, ask, response, out);
+        }
         self.serve_followers(around, out);
         self.start_waiting(around, out);
     }
@@ -307,7 +313,8 @@ impl<T: Copy> Coordinator<T> {
     pub fn next_deadline(&self) -> Option<Instant> {
         let timer = self.timers.first().map(|(at, _)| *at);
         let queues = [self.flow.next_deadline(), self.waiting.next_deadline(), self.backlog.next_deadline()];
-        queues.into_iter().chain([timer, self.abandoned.next_deadline(), self.shows.next_deadline()]).flatten().min()
+        let answers = [self.shows.next_deadline(), self.next_deferred().map(|(at, _)| at)];
+        queues.into_iter().chain(answers).chain([timer, self.abandoned.next_deadline()]).flatten().min()
     }
 
     /// Starts waiting requests when it is their turn, wakes operations, and ends those that are at their
@@ -316,6 +323,7 @@ impl<T: Copy> Coordinator<T> {
         self.abandoned.tick(around.now.instant);
         self.flow.tick(around.now.instant, &mut self.unsent);
         self.serve_followers(around, out);
+        self.serve_deferred(around, out);
         while let Some(late) = self.backlog.pop(around.now.instant) {
             self.start_late(around, late, out);
         }

@@ -123,6 +123,11 @@ impl<T: Copy> Backlog<T> {
         pause.1.extend(queue);
     }
 
+    /// Returns the end of a client's pause; a time in the past if it has none.
+    pub(super) fn paused_until(&self, principal: PrincipalId) -> Instant {
+        self.pausing.get(&principal).map_or(Instant(0), |(until, _)| *until)
+    }
+
     /// Drops the requests of callers that have gone.
     pub(super) fn forget(&mut self, is_gone: impl Fn(T) -> bool) {
         for queue in self.queues.values_mut().chain(self.pausing.values_mut().map(|(_, queue)| queue)) {

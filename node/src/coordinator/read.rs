@@ -169,8 +169,7 @@ impl Read {
         match (response, asked_with) {
             (PeerResponse::State { object, digest }, _) => {
                 // The object of this node's own replica was decoded there, and need not be checked again.
-                let is_own = from == cx.around.me;
-                if (is_own || Object::decode_shared(&object).is_ok()) && self.merge(object, digest).is_ok() {
+                if (from == cx.around.me || is_object(&object)) && self.merge(object, digest).is_ok() {
                     self.reply(cx, from, digest)
                 } else {
                     self.lost(cx, from)
@@ -429,6 +428,16 @@ impl Read {
         let usual_bytes = if self.have.is_some() { SHORT_BYTES } else { MEDIUM_BYTES };
         let bytes_max = cx.limit_for(node, self.room_bytes.unwrap_or(usual_bytes));
         cx.ask(node, ReplicaRequest::Get { place: self.place.clone(), have: self.have, bytes_max });
+    }
+}
+
+/// Checks the bytes that another replica has shown. Of a long object only the context is read, which this node must seal.
+/// Decoding all of it would take milliseconds, and the replica has verified its checksum.
+fn is_object(bytes: &Bytes) -> bool {
+    if bytes.len() <= SHORT_BYTES as usize {
+        Object::decode_shared(bytes).is_ok()
+    } else {
+        Object::context_in(bytes).is_ok()
     }
 }
 

@@ -37,3 +37,23 @@ fn waiting_reads_of_a_client_that_has_left_are_not_sent() {
     }
     assert_eq!(scene.asks, []);
 }
+
+#[test]
+fn long_answers_wait_while_their_client_pauses() {
+    let mut scene = flood();
+    let principal = scene.coordinator.budget.account(scene.principal).id();
+    scene.coordinator.pause(principal, scene.now.instant + Duration::from_millis(10));
+
+    let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+    let long = Operation::Put { value: Value::json("1".repeat(100_000)) };
+    let state = scene.state(&bind(&long, &mint, &Object::default()).unwrap());
+    for (ask, _) in std::mem::take(&mut scene.asks) {
+        scene.run(|coordinator, around, out| coordinator.answered(around, ask, state.clone(), out));
+    }
+    scene.wait(9);
+    assert!(scene.answered.is_none());
+
+    // Each turn handles one answer, and a read needs two.
+    (0..6).for_each(|_| scene.wait(1));
+    assert_eq!(scene.trace.matches("answer 9 got").count(), 3, "{}", scene.trace);
+}

@@ -1,0 +1,65 @@
+//! Long answers of replicas that wait while their client pauses.
+//!
+//! A pause keeps a client's requests from starting, but hundreds of them can be under way, and merging each of their answers
+//! can take milliseconds.
+//! Shape: after the pause, one answer of the client is handled in each turn, so that the next pause can begin in between.
+//! Invariant: the operation of a waiting answer has reserved memory for it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use shoal_protocol::id::{PrincipalId, RequestId};
+use shoal_protocol::peer::PeerResponse;
+use shoal_protocol::time::Instant;
+
+use super::flow::MEDIUM_BYTES;
+use super::op::Op;
+use super::{ClusterView, Coordinator, Effect};
+
+#[derive(Debug, Default)]
+pub(super) struct DeferredAnswers {
+    /// The answers of each client that has any, each with the time of its arrival.
+    lines: BTreeMap<PrincipalId, VecDeque<(Instant, RequestId, PeerResponse)>>,
+    served_at: Instant,
+}
+
+impl<T: Copy> Coordinator<T> {
+    /// Lets an answer wait if it must. Otherwise returns it.
+    pub(super) fn defer(&mut self, now: Instant, ask: RequestId, response: PeerResponse) -> Option<PeerResponse> {
+        if response.shown_bytes() > MEDIUM_BYTES as usize
+            && let Some(entry) = self.asks.get(&ask).and_then(|asked| self.ops.get(&asked.op))
+            && matches!(entry.op, Op::Read(_) | Op::Scan(_))
+            && entry.held.bytes() >= response.shown_bytes()
+            && let principal = entry.held.account().id()
+            && (self.backlog.paused_until(principal) > now || self.deferred.lines.contains_key(&principal))
+        {
+            self.deferred.lines.entry(principal).or_default().push_back((now, ask, response));
+            return None;
+        }
+        Some(response)
+    }
+
+    /// Handles one answer of a client whose pause has ended.
+    pub(super) fn serve_deferred(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
+        let now = around.now.instant;
+        let Some((_, principal)) = self.next_deferred().filter(|(at, _)| *at <= now) else { return };
+        let Some(mut line) = self.deferred.lines.remove(&principal) else { return };
+        self.deferred.served_at = now;
+
+        // The operations of some answers have ended meanwhile.
+        line.retain(|(_, ask, _)| self.asks.get(ask).is_some());
+        let first = line.pop_front();
+        self.deferred.lines.extend((!line.is_empty()).then_some((principal, line)));
+        if let Some((arrived, ask, response)) = first {
+            // The replica was not slow.
+            self.asks.get_mut(&ask).into_iter().for_each(|asked| asked.at = asked.at + now.since(arrived));
+            self.answered_one(around, ask, response, out);
+        }
+    }
+
+    /// Returns when the next waiting answer can be handled, and its client.
+    pub(super) fn next_deferred(&self) -> Option<(Instant, PrincipalId)> {
+        let ends = self.deferred.lines.keys().map(|principal| (self.backlog.paused_until(*principal), *principal));
+        ends.min().map(|(at, principal)| (at.max(self.deferred.served_at + Duration::from_micros(1)), principal))
+    }
+}
