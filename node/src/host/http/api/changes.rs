@@ -62,8 +62,9 @@ pub(super) async fn watch(
     let position = position.ok_or_else(|| Problem::request("last-event-id: it is damaged, or of another watch"))?;
     let account = caller.authorize(None).await?;
     let place = caller.site.keyspace_streams.account(account.name()).reserve(1).ok_or(NO_ROOM)?;
-    let memory =
-        account.reserve(STREAM_BYTES + POSITION_COPIES_COUNT * codec::encode(&position).len()).ok_or(NO_ROOM)?;
+    // The places limit this memory. A refusal would hit a client whose other streams just list their content.
+    let mut memory = account.hold();
+    memory.set(STREAM_BYTES + POSITION_COPIES_COUNT * codec::encode(&position).len());
 
     let asker = Arc::clone(&caller);
     let watching = KeyspaceWatching::new(position, move |question| Box::pin(ask(Arc::clone(&asker), question)));
