@@ -1,7 +1,7 @@
 //! The other members: their descriptions, the claims believed of them, and transport data.
 //!
 //! Invariants: at most `MEMBERS_COUNT_MAX` members; each has a description; a forgotten member returns only
-//! with an alive claim that is newer than the one known when it was forgotten.
+//! with an alive claim that it sends itself, or that is newer than the one known when it was forgotten.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -102,6 +102,11 @@ impl Roster {
                 claim.version.boot_nonce != known.boot_nonce || claim.version.incarnation > known.incarnation;
             claim.state != Liveness::Alive || !is_newer
         })
+    }
+
+    /// Lets claims about a forgotten member count again.
+    pub(crate) fn recall(&mut self, node: NodeId) {
+        self.forgotten.remove(&node);
     }
 
     /// Adds a member; returns false if the list is full.

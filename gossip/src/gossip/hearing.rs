@@ -42,7 +42,7 @@ impl Gossip {
         if claim.node == self.own.node() {
             return self.hear_of_own(now, &claim, out);
         }
-        let Some(record) = self.roster.find(claim.node) else { return self.hear_of_stranger(now, told, out) };
+        let Some(record) = self.roster.find(claim.node) else { return self.hear_of_stranger(now, told, way, out) };
 
         let believed = record.claim;
         let is_described = record.describes(claim.version);
@@ -141,7 +141,11 @@ impl Gossip {
     }
 
     /// Handles a claim about a member that is not in the list. The member is added once its description is here.
-    fn hear_of_stranger(&mut self, now: Instant, told: Told, out: &mut Vec<Output>) {
+    fn hear_of_stranger(&mut self, now: Instant, told: Told, way: Way, out: &mut Vec<Output>) {
+        // A member that was wrongly believed down may never have heard of that, and so has nothing to refute.
+        if way == Way::Direct && told.claim.state == Liveness::Alive {
+            self.roster.recall(told.claim.node);
+        }
         if self.roster.is_echo(&told.claim) {
             return;
         }

@@ -102,6 +102,20 @@ fn only_a_dead_member_can_be_forgotten_and_old_claims_do_not_bring_it_back() {
 }
 
 #[test]
+fn a_member_that_was_forgotten_while_it_ran_returns_when_it_speaks() {
+    let mut list = single();
+    let n1 = NodeId(1);
+    handle(&mut list, Instant(0), Input::Met(member(n1, 0)));
+    handle(&mut list, Instant(0), Input::Met(member(NodeId(2), 0)));
+    handle(&mut list, Instant(0), news(2, &[(Claim::new(n1, Liveness::Down, version(1, 0)), None)]));
+    assert_eq!(handle(&mut list, Instant(0), Input::Forget(n1)), [Output::Forgotten(n1)]);
+
+    let alive = (Claim::new(n1, Liveness::Alive, version(1, 0)), Some(DescriptionBytes::of(&member(n1, 0))));
+    handle(&mut list, Instant(1), news(1, &[alive]));
+    assert_eq!(list.liveness(n1), Liveness::Alive);
+}
+
+#[test]
 fn two_processes_with_one_id_are_told_about_each_other() {
     let mut one = gossip(&GossipConfig::default(), NodeId(1), 1, Instant(0), 1);
     let mut clone = gossip(&GossipConfig::default(), NodeId(1), 2, Instant(0), 2);
