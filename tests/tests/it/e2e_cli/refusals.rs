@@ -10,8 +10,9 @@ const OTHER_CA: &str = "sha256:00112233445566778899aabbccddeeff00112233445566778
 #[test]
 fn bad_requests_get_their_error_codes_and_change_nothing() {
     let dev = Dev::start();
-    dev.run(&["counter", "add", "app/t/counter"]).ok();
-    dev.run(&["counter", "add", "cache/counter"]).ok();
+    // Any replica may check a write, and one that lacks the earlier writes would accept it.
+    dev.run(&["counter", "add", "app/t/counter", "--w", "3"]).ok();
+    dev.run(&["counter", "add", "cache/counter", "--w", "3"]).ok();
     dev.run(&["get", "nowhere/a/b"]).fails("unknown_keyspace", 3);
     dev.run(&["put", "app/t/counter", "1"]).fails("wrong_type", 5);
     dev.run(&["put", "app/t/counter", "1", "--blind"]).fails("wrong_type", 5);
@@ -26,7 +27,7 @@ fn bad_requests_get_their_error_codes_and_change_nothing() {
     let deep: Vec<&str> = ["--field", "f"].repeat(9);
     dev.run(&[&["counter", "add", "app/t/deep"], &deep[..]].concat()).fails("limit", 1);
     for n in 0..64 {
-        dev.run(&["put", "app/t/siblings", &n.to_string(), "--blind"]).ok();
+        dev.run(&["put", "app/t/siblings", &n.to_string(), "--blind", "--w", "3"]).ok();
     }
     dev.run(&["put", "app/t/siblings", "64", "--blind"]).fails("limit", 1);
     dev.run(&["get", "app/t/big"]).fails("not_found", 3);
