@@ -214,10 +214,10 @@ impl<T: Copy> Coordinator<T> {
         &self.figures
     }
 
-    /// Returns the collections that clients of this node ask for most, the hottest first.
+    /// Returns the collections that the clients of these coordinators ask for most, the hottest first.
     #[must_use]
-    pub fn hottest(&self) -> Vec<HotCollection> {
-        self.hot.hottest()
+    pub fn hottest(all: &[&Self]) -> Vec<HotCollection> {
+        HotCollections::sum(all.iter().map(|one| &one.hot)).hottest()
     }
 
     /// Starts a request of a client. For a batch, see `start_batch`.

@@ -35,6 +35,7 @@ use shoal_protocol::id::NodeId;
 use shoal_protocol::peer::NodeRequest;
 use shoal_protocol::time::Instant;
 
+pub(crate) use self::acked::Acked;
 use self::confirmation::Confirmation;
 use self::doubles::Doubles;
 pub(crate) use self::effect::{Effect, LeaseCheck};
@@ -91,11 +92,6 @@ impl<T: Copy> Leases<T> {
             Input::Answered(LeaseCheck::Confirmation, answer) => self.confirmation_answered(now, view, answer, out),
             Input::Answered(LeaseCheck::Rival, answer) => self.rival_answered(answer, out),
             Input::Answered(LeaseCheck::Double, answer) => self.double_answered(answer),
-            Input::Acked { from, applied } => {
-                if let Some(process) = view.linked.get(&from) {
-                    self.witness.acked.note(*process, applied);
-                }
-            }
             Input::PeerDown(node) => {
                 self.forget_confirmation(node);
                 self.rivals.lose(node);
@@ -119,6 +115,11 @@ impl<T: Copy> Leases<T> {
                 self.confirm_anew(now, view, out);
             }
         }
+    }
+
+    /// Takes over the acks of other nodes. All that have arrived must be here before the next input.
+    pub(crate) fn take_acks(&mut self, acks: &mut Acked) {
+        self.witness.acked.take_over(acks);
     }
 
     /// Returns when the next `Tick` is due.

@@ -2,7 +2,8 @@
 //!
 //! Shape: the host (or the simulated world) calls `handle` with each `Input` and the time, and performs the
 //! `Effect`s in order. Inside the node, a queue carries messages between the rooms (`work`). The
-//! coordinator asks this node's own replica with the same messages as replicas on other nodes.
+//! coordinator asks this node's own replica with the same messages as replicas on other nodes. Requests for data are
+//! handled by *workers*, one for each event loop (`worker`).
 //! Invariants: the node uses no clock, sockets, files or ambient randomness, so one seed and one sequence of
 //! inputs give one sequence of effects. Until the cluster has a layout, every request for data is answered
 //! with `not_serving`.
@@ -26,9 +27,7 @@ mod lookups;
 mod membership;
 mod old_clients;
 mod operator;
-mod pauses;
 mod peers;
-mod proposer;
 mod refilling;
 mod repair;
 #[cfg(test)]
@@ -38,6 +37,8 @@ mod system;
 mod traced;
 mod transition;
 mod work;
+mod worker;
+mod workers;
 mod writers;
 
 use std::collections::BTreeMap;
@@ -47,7 +48,6 @@ use bytes::Bytes;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use shoal_gossip::{Gossip, GossipConfig, Input as GossipInput};
-use shoal_protocol::feature::Features;
 use shoal_protocol::id::{Actor, NodeId, PrincipalId, RequestId};
 use shoal_protocol::layout::NodeRole;
 use shoal_protocol::object::DigestKey;
@@ -55,27 +55,27 @@ use shoal_protocol::peer::{PeerCall, PeerRequest, PeerResponse, ReplicaRequest};
 use shoal_protocol::time::{Instant, Now};
 
 pub use self::access::{Caller, Principal};
-use self::calls::{NUMBER_BITS, PeerAnswer};
 use self::cells::Cells;
-use self::clients::ClientRequests;
 use self::cluster::ClusterState;
 pub use self::config::{NodeConfig, NodeLimits};
 pub use self::effect::Effect;
 use self::forgetting::FORGETTING_BLOB;
 pub use self::input::{ConnectionId, Input, LinkId, Parcel};
 use self::leases::LEASES_BLOB;
+use self::lookups::Lookups;
 use self::repair::Repairs;
 pub use self::traced::Traced;
 use self::work::Routing;
+pub use self::worker::{WORKERS_COUNT_MAX, Worker, WorkerId, WorkerLoad};
+pub use self::workers::Addressed;
+use self::workers::Workers;
 use crate::budget::Budget;
-use crate::coordinator::{self, ClusterView, Coordinator};
 use crate::departure::Departure;
 use crate::forgetting::{Forgetting, RecordError};
 use crate::leases::Leases;
 pub use crate::leases::LeasesError;
 use crate::operator::Gatherings;
 pub use crate::operator::Measures;
-use crate::proposer::ProposerInput;
 use crate::repair::{DeliveryId, RepairInput};
 use crate::replica::{REFILLS_BLOB, RefillsError};
 use crate::storage::{CellId, Recovered, Store};
@@ -100,6 +100,16 @@ pub(crate) struct PeerTag {
 impl PeerTag {
     const fn answer(self, response: PeerResponse) -> Effect {
         Effect::AnswerPeer { link: self.link, request: self.request, response }
+    }
+
+    /// Returns the origin of the request's questions to this node's replicas.
+    const fn asker(self, call: &PeerCall) -> Asker {
+        Asker::Peer {
+            link: self.link,
+            request: self.request,
+            principal: call.principal,
+            is_repair: call.view.is_none(),
+        }
     }
 }
 
@@ -182,13 +192,18 @@ pub enum StoredError {
 ///
 /// To stop the node, send [`Input::Drain`] and continue until [`Node::may_stop`]. Then send [`Input::Leave`] and
 /// continue until [`Node::has_left`].
+///
+/// With several workers, pass each effect through [`Node::address`]. To run them at the same time, see [`Node::lend_workers`].
 #[derive(Debug)]
 pub struct Node {
     config: NodeConfig,
     rng: ChaCha8Rng,
     cluster: ClusterState,
     cells: Cells,
-    clients: ClientRequests,
+    workers: Workers,
+    /// The memory limit for clients.
+    budget: Budget,
+    lookups: Lookups,
     repairs: Repairs,
     leases: Leases<PeerTag>,
     transition: Transition,
@@ -196,6 +211,8 @@ pub struct Node {
     departure: Departure,
     gatherings: Gatherings<ClientTag>,
     routing: Routing,
+    /// Whether `Effect::Traced` reports the questions to other nodes.
+    is_traced: bool,
 }
 
 impl Node {
@@ -233,10 +250,10 @@ impl Node {
 
         // Open the stores.
         let damaged: Vec<_> = recovered.iter().map(|recovered| recovered.damaged_records).collect();
-        let budget = config.limits.storage.shared_by(u8::try_from(recovered.len()).unwrap_or(u8::MAX));
+        let memory = config.limits.storage.shared_by(u8::try_from(recovered.len()).unwrap_or(u8::MAX));
         let open = |(cell, recovered)| {
             let mut effects = Vec::new();
-            let store = Store::new(budget, recovered, &mut effects);
+            let store = Store::new(memory, recovered, &mut effects);
             out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
             store
         };
@@ -249,11 +266,19 @@ impl Node {
         rng.fill_bytes(&mut repair_seed);
         let own = config.member(Vec::new(), Vec::new());
         let gossip = Gossip::new(GossipConfig::default(), own, gossip_seed, now.instant);
-        let first_request = rng.next_u64() >> (u64::BITS - NUMBER_BITS + 1);
+        let budget = Budget::new(config.limits.client_bytes_max);
         let mut node = Self {
             cluster: ClusterState::new(config.node, system, gossip, now),
-            cells: Cells::new(config.boot_nonce, stores, config.limits.objects, refills.as_deref())?,
-            clients: ClientRequests::new(first_request, &config.limits, repair_seed),
+            cells: Cells::new(
+                config.boot_nonce,
+                stores,
+                config.limits.objects,
+                config.workers_count,
+                refills.as_deref(),
+            )?,
+            workers: Workers::new(config.workers_count, rng.next_u64(), &budget, repair_seed),
+            budget,
+            lookups: Lookups::default(),
             repairs: Repairs::new(&config, damaged.len(), repair_seed),
             leases,
             transition: Transition::default(),
@@ -261,6 +286,7 @@ impl Node {
             departure: Departure::default(),
             gatherings: Gatherings::new(),
             routing: Routing::default(),
+            is_traced: false,
             rng,
             config,
         };
@@ -284,27 +310,22 @@ impl Node {
         self.cluster.peers.clocks.read(now)
     }
 
+    /// Does the same while the workers are lent. Returns `None` if the clock was set: then the node needs `on_time`.
+    #[must_use]
+    pub fn peek_time(&self, now: Now) -> Option<Now> {
+        self.cluster.peers.clocks.peek(now)
+    }
+
     /// Handles one input, and appends the effects to `out` in the order in which they must be performed.
     pub fn handle(&mut self, now: Now, input: Input, out: &mut Vec<Effect>) {
         match input {
             Input::Tick => self.tick(now, out),
-            Input::ClientCall { connection, request, caller, call } => {
-                let tag = ClientTag { connection, request };
-                self.routing.requests_count += 1;
-                if !caller.features.contains(Features::FORGETTING) {
-                    self.clients.old_clients.add(connection);
-                }
-                match self.admit_call(now, &caller, call) {
-                    Ok(call) => self.client_call(now, tag, call, out),
-                    Err(error) => clients::answer(tag, Err(error), out),
-                }
-            }
-            Input::ClientsGone { connections } => {
-                let is_gone = |tag: ClientTag| connections.contains(&tag.connection);
-                self.coordinate(now, out, |coordinator, _, _| coordinator.forget(now.instant, is_gone));
-                self.clients.lookups.forget(is_gone);
-                self.gatherings.forget(|tag| is_gone(*tag));
-                connections.iter().for_each(|connection| self.clients.old_clients.remove(*connection));
+            Input::ClientCall { .. }
+            | Input::ClientsGone { .. }
+            | Input::PeerCall { .. }
+            | Input::PeerAnswer { .. }
+            | Input::Stored { .. } => {
+                self.handle_in_worker(self.worker_for(&input).unwrap_or(WorkerId::FIRST), now, input, out);
             }
             Input::PeerUp { hello } => self.peer_up(now, hello, out),
             Input::PeerDown { node } => self.peer_down(now, node, out),
@@ -325,19 +346,12 @@ impl Node {
             Input::SeedFailed { seed, reason } => {
                 self.cluster.peers.failed_seeds.insert(seed, reason);
             }
-            Input::PeerCall { link, from, request, call } => {
-                self.peer_called(now, PeerTag { link, from, request }, call, out);
-            }
-            Input::PeerAnswer { from, request, response } => {
-                self.peer_answer(now, PeerAnswer { from, request, response }, out)
-            }
-            Input::Stored { cell, done } => {
-                let mut turn = self.begin_turn(now, out);
-                self.run_cell(&mut turn, cell, |replica, effects| replica.stored(now, done, effects));
-                self.route(turn);
-            }
         }
+        self.conclude(now, out);
+    }
 
+    /// Does what must follow every change of the node.
+    fn conclude(&mut self, now: Now, out: &mut Vec<Effect>) {
         if self.cluster.peers.clocks.take_jump() {
             out.push(Effect::TimeJumped);
         }
@@ -348,30 +362,31 @@ impl Node {
         }
     }
 
+    /// Returns the memory limit for clients, also while the workers are lent.
     #[must_use]
     pub const fn budget(&self) -> &Budget {
-        &self.clients.budget
+        &self.budget
     }
 
     /// Returns whether requests wait for the next turn of the event loop. Then the host must send a `Tick` at once.
     #[must_use]
     pub fn is_behind(&self) -> bool {
-        let is_cell_behind = self.cells.iter().any(|(_, cell)| cell.is_behind());
-        self.clients.coordinator.has_backlog() || self.clients.pauses.is_behind() || is_cell_behind
+        self.workers.iter().any(|(id, worker)| worker.is_behind(self.cells.of_worker(id)))
     }
 
     /// Returns when the host must send the next `Tick`.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
+        let of_workers = self.workers.iter().filter_map(|(id, worker)| worker.next_deadline(self.cells.of_worker(id)));
+        of_workers.chain(self.rooms_deadline()).min()
+    }
+
+    /// Returns when the node needs a `Tick` for something else than its workers, also while they are lent.
+    #[must_use]
+    pub fn rooms_deadline(&self) -> Option<Instant> {
         // The transition is missing here, because `handle` checks it after each input.
         let deadlines = [
-            self.clients.coordinator.next_deadline(),
-            self.clients.proposer.next_deadline(),
-            self.clients.lookups.next_deadline(),
-            self.clients.pauses.next_deadline(),
-            self.clients.old_clients.next_deadline(),
-            self.cells.next_deadline(),
-            self.cells.next_sweep(),
+            self.lookups.next_deadline(),
             self.cluster.system.next_deadline(),
             self.cluster.peers.gossip.next_deadline(),
             self.repairs.next_deadline(),
@@ -386,7 +401,7 @@ impl Node {
 
     /// Returns the durable incarnation of the home store.
     #[must_use]
-    pub fn incarnation(&self) -> Actor {
+    pub const fn incarnation(&self) -> Actor {
         self.cells.incarnation()
     }
 
@@ -398,27 +413,16 @@ impl Node {
 
     /// Lets each room do the work that is due.
     fn tick(&mut self, now: Now, out: &mut Vec<Effect>) {
-        self.coordinate(now, out, |coordinator, view, effects| coordinator.tick(view, effects));
-        if self.clients.proposer.next_deadline().is_some_and(|at| at <= now.instant) {
-            self.run_proposer(now, ProposerInput::Tick, out);
-        }
+        self.worker_ids().for_each(|id| self.handle_in_worker(id, now, Input::Tick, out));
         // A tick makes the system state check everything, and other rooms cause many ticks. So it
         // only gets those that it asked for.
         if self.cluster.system.next_deadline().is_some_and(|at| at <= now.instant) {
             self.notify_system(now, SystemInput::Tick, out);
         }
-        let mut turn = self.begin_turn(now, out);
-        for cell in (0..self.cells.count()).map(CellId) {
-            self.run_cell(&mut turn, cell, |replica, effects| replica.tick(now, effects));
-        }
-        self.route(turn);
         if self.forgetting.next_deadline() <= now.instant {
             self.run_forgetting(now, crate::forgetting::Input::Changed, out);
         }
-        self.sweep(now.instant, out);
         self.advance_lookups(now, out);
-        self.resume_paused(now, out);
-        self.clients.old_clients.tick(now.instant, out);
         if self.gatherings.next_deadline().is_some_and(|at| at <= now.instant) {
             self.run_operator(now, crate::operator::Input::Tick, out);
         }
@@ -426,18 +430,6 @@ impl Node {
         self.advance_handoff(now, out);
         self.repair(now, RepairInput::Tick, out);
         self.gossip(now, GossipInput::Tick, out);
-    }
-
-    /// Runs the coordinator and carries out its effects.
-    fn coordinate(
-        &mut self,
-        now: Now,
-        out: &mut Vec<Effect>,
-        run: impl FnOnce(&mut Coordinator<ClientTag>, ClusterView<'_>, &mut Vec<coordinator::Effect<ClientTag>>),
-    ) {
-        let mut turn = self.begin_turn(now, out);
-        self.run_coordinator(&mut turn, run);
-        self.route(turn);
     }
 
     /// Creates a request to another node.

@@ -112,6 +112,17 @@ pub struct ProposerFigures {
     pub unknown: u64,
 }
 
+impl std::iter::Sum for ProposerFigures {
+    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
+        all.fold(Self::default(), |sum, one| Self {
+            rounds: sum.rounds + one.rounds,
+            prepares: sum.prepares + one.prepares,
+            retries: sum.retries + one.retries,
+            unknown: sum.unknown + one.unknown,
+        })
+    }
+}
+
 /// The data that one input can use, and the effects that it causes.
 struct Moment<'a, T> {
     around: ClusterView<'a>,

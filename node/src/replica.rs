@@ -48,8 +48,8 @@ pub use self::voting::vote;
 
 use self::authors::Authors;
 use self::growth::Growth;
-pub(crate) use self::refills::REFILLS_BLOB;
 use self::refills::Refills;
+pub(crate) use self::refills::{DurableRefills, REFILLS_BLOB};
 use self::slowed::Slowed;
 use self::surplus::Surplus;
 use self::turns::Turns;

@@ -87,6 +87,18 @@ impl Cluster {
     /// # Errors
     /// `ClusterError`.
     pub async fn start_with(count: u16, limits: ServerLimits) -> Result<Self, ClusterError> {
+        Self::start_nodes(count, limits, 1).await
+    }
+
+    /// Starts `count` nodes that each have this number of processors and of stores, and waits until they serve.
+    ///
+    /// # Errors
+    /// `ClusterError`.
+    pub async fn start_on_processors(count: u16, processors: u8) -> Result<Self, ClusterError> {
+        Self::start_nodes(count, ServerLimits { disk: small_disk(), ..ServerLimits::default() }, processors).await
+    }
+
+    async fn start_nodes(count: u16, limits: ServerLimits, processors: u8) -> Result<Self, ClusterError> {
         let data = TempDir::new()?;
         let mut sockets = Vec::new();
         for index in 0..usize::from(count) {
@@ -113,7 +125,8 @@ impl Cluster {
             found_alone: count == 1,
             advertise_peer: Vec::new(),
             advertise_client: Vec::new(),
-            stores: None,
+            stores: Some(processors),
+            processors,
             web: WebConfig::default(),
             access: AccessConfig::open(),
             limits,

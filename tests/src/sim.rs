@@ -74,6 +74,8 @@ pub struct Options {
     pub story: Option<&'static Story>,
     /// Whether collections and keys are watched.
     pub watches: bool,
+    /// Whether each node has several workers, whose messages to each other take time.
+    pub workers: bool,
 }
 
 /// The result of a history.
@@ -139,6 +141,9 @@ impl Sim {
         }
         if options.consistent {
             scenario.make_consistent();
+        }
+        if options.workers {
+            (scenario.workers, scenario.stores) = (dice.pick(&[2, 3, 4]), dice.pick(&[1, 2, 3, 4]));
         }
         if let Some(story) = options.story {
             story.set(&mut scenario);

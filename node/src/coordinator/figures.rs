@@ -6,6 +6,7 @@
 //! timed, because a watch waits on purpose, and pages differ in size.
 
 use std::collections::BTreeMap;
+use std::iter::Sum;
 use std::time::Duration;
 
 use shoal_protocol::id::NodeId;
@@ -91,6 +92,25 @@ impl CoordinatorFigures {
     }
 }
 
+impl<'a> Sum<&'a Self> for CoordinatorFigures {
+    fn sum<I: Iterator<Item = &'a Self>>(all: I) -> Self {
+        let mut sum = Self::default();
+        for one in all {
+            sum.reads.add(&one.reads);
+            sum.writes.add(&one.writes);
+            sum.noted.add(&one.noted);
+            for (node, added) in &one.replicas {
+                let replica = sum.of(*node);
+                replica.answers.add(&added.answers);
+                replica.refused += added.refused;
+                replica.late += added.late;
+                replica.lost += added.lost;
+            }
+        }
+        sum
+    }
+}
+
 /// A histogram of durations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Times {
@@ -103,6 +123,11 @@ impl Times {
         let bucket = (0..BOUNDS_COUNT).take_while(|bucket| took > bound(*bucket)).count();
         self.counts[bucket] += 1;
         self.sum += took;
+    }
+
+    fn add(&mut self, other: &Self) {
+        self.counts.iter_mut().zip(other.counts).for_each(|(count, added)| *count += added);
+        self.sum += other.sum;
     }
 
     /// Returns the sum of all durations.

@@ -27,7 +27,7 @@ pub(super) struct HotCollections {
     requests_count: u64,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Counter {
     keyspace: KeyspaceId,
     collection: Bytes,
@@ -55,6 +55,23 @@ impl HotCollections {
                 (counter.count, counter.error) = (counter.count / 2, counter.error.div_ceil(2));
             }
         }
+    }
+
+    /// Adds up the counts of several coordinators, for a report.
+    pub(super) fn sum<'a>(all: impl Iterator<Item = &'a Self>) -> Self {
+        let mut sum = Self::default();
+        for one in all {
+            sum.requests_count += one.requests_count;
+            for added in &one.counters {
+                let is_its =
+                    |known: &&mut Counter| (known.keyspace, &known.collection) == (added.keyspace, &added.collection);
+                match sum.counters.iter_mut().find(is_its) {
+                    Some(known) => (known.count, known.error) = (known.count + added.count, known.error + added.error),
+                    None => sum.counters.push(added.clone()),
+                }
+            }
+        }
+        sum
     }
 
     /// Returns the collections with the largest shares, the hottest first.

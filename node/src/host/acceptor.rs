@@ -6,13 +6,13 @@
 //! connection ends if its handshake takes longer than `HANDSHAKE_WITHIN` or its hello longer than
 //! `HELLO_WITHIN`, or if another connection takes its permit.
 
-use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::future::pending;
 use std::net::IpAddr;
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
@@ -25,43 +25,55 @@ use tracing::{debug, info};
 
 use super::connection_limit::{ConnectionLimit, ConnectionPermit};
 use super::endpoint::{self, MEMBERS_CONNECTIONS_COUNT};
-use super::event::EventSender;
+use super::event::{Event, EventSender};
 use super::gossip::{Opened, gossip};
 use super::handshakes::HandshakeLine;
 use super::http::Web;
 use super::limits::ServerLimits;
 use super::links::{GOODBYE_WITHIN, HELLO_WITHIN, serve_client, serve_peer};
+use super::mail::IncomingGossip;
 use super::outbox::LinkEnd;
 use super::slots::FairSlot;
 use super::time_shares::{Payer, step};
 use super::tls::{ALPN_CLIENT, ALPN_GOSSIP, ALPN_PEER, ALPN_WEB, PeerIdentity};
 use super::web_transport;
 use super::windows::WindowPool;
+use crate::node::WorkerId;
 
-/// What the tasks of all incoming connections share.
+/// What the tasks of a loop's incoming connections share.
 pub(super) struct Acceptor {
-    web: Web,
-    sender: EventSender,
+    pub(super) web: Web,
+    pub(super) sender: EventSender,
+    pub(super) limits: AcceptorLimits,
+}
+
+/// The limits of the incoming connections of all loops. Clones share them.
+#[derive(Clone)]
+pub(super) struct AcceptorLimits {
     windows: WindowPool,
     for_clients: ConnectionLimit,
     for_members: ConnectionLimit,
     /// Addresses from which nodes of the cluster have connected.
-    members: RefCell<BTreeSet<IpAddr>>,
+    members: Arc<Mutex<BTreeSet<IpAddr>>>,
 }
 
-impl Acceptor {
-    /// Creates the acceptor for a socket with this receive window.
-    pub(super) fn new(web: Web, sender: EventSender, limits: &ServerLimits, window_bytes: u32) -> Self {
+impl AcceptorLimits {
+    /// Creates the limits for sockets with this receive window.
+    pub(super) fn new(limits: &ServerLimits, window_bytes: u32) -> Self {
         Self {
-            web,
-            sender,
             windows: WindowPool::new(limits.node.client_bytes_max / 2, window_bytes),
             for_clients: ConnectionLimit::new(limits.load.connections_max),
             for_members: ConnectionLimit::new(MEMBERS_CONNECTIONS_COUNT),
-            members: RefCell::default(),
+            members: Arc::default(),
         }
     }
 
+    fn members(&self) -> MutexGuard<'_, BTreeSet<IpAddr>> {
+        self.members.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Acceptor {
     /// Starts the task that accepts the connections of an endpoint.
     pub(super) fn start(self, endpoint: Endpoint) {
         Rc::clone(&self.sender.shares).spawn(Payer::Listeners, accept(endpoint, self));
@@ -86,8 +98,8 @@ async fn accept(endpoint: Endpoint, acceptor: Acceptor) {
 async fn admit(incoming: Incoming, turn: impl Future<Output = FairSlot>, acceptor: Rc<Acceptor>) {
     let slot = turn.await;
     let address = incoming.remote_address().ip();
-    let is_member = acceptor.members.borrow().contains(&address);
-    let limit = if is_member { &acceptor.for_members } else { &acceptor.for_clients };
+    let is_member = acceptor.limits.members().contains(&address);
+    let limit = if is_member { &acceptor.limits.for_members } else { &acceptor.limits.for_clients };
     let Some(permit) = limit.enter(Some(address)) else { return incoming.refuse() };
 
     // This is most of the handshake's work.
@@ -108,19 +120,20 @@ async fn serve(connecting: Connecting, acceptor: &Acceptor, permit: &ConnectionP
 }
 
 async fn converse(connection: &Connection, acceptor: &Acceptor, permit: &ConnectionPermit) {
-    let Acceptor { web, windows: pool, sender, members, .. } = acceptor;
+    let Acceptor { web, sender, limits } = acceptor;
     let from = connection.remote_address();
     let handshake = connection.handshake_data().and_then(|any| any.downcast::<HandshakeData>().ok());
     let alpn = handshake.and_then(|data| data.protocol).unwrap_or_default();
-    let windows = pool.of(connection, permit);
+    let windows = limits.windows.of(connection, permit);
     if alpn == ALPN_WEB {
         return web_transport::serve(connection, &web.origins, &windows, sender).await;
     }
 
-    if PeerIdentity::of(connection).is_nodes() {
-        pool.widen(connection);
+    let is_nodes = PeerIdentity::of(connection).is_nodes();
+    if is_nodes {
+        limits.windows.widen(connection);
         permit.belongs_to_node();
-        let mut members = members.borrow_mut();
+        let mut members = limits.members();
         // When the list is full, nodes at further addresses compete with clients for permits.
         if members.len() < MEMBERS_COUNT_MAX {
             members.insert(from.ip());
@@ -130,6 +143,11 @@ async fn converse(connection: &Connection, acceptor: &Acceptor, permit: &Connect
     let Ok(Ok((send, receive))) = timeout(HELLO_WITHIN, connection.accept_bi()).await else {
         return debug!(%from, "no stream opened");
     };
+    if alpn == ALPN_GOSSIP && is_nodes && sender.worker != WorkerId::FIRST {
+        let incoming = IncomingGossip { connection: connection.clone(), send, receive };
+        // The send fails only if the node is stopping, which needs no handling.
+        return drop(sender.send(Event::GossipOpened(Box::new(incoming))).await);
+    }
     let conversation = pin!(async {
         if alpn == ALPN_PEER {
             serve_peer(receive, send, PeerIdentity::of(connection), sender).await

@@ -30,13 +30,15 @@ use crate::table::Table;
 pub(super) struct Audit {
     auth: Auth,
     under_way: Table<(ConnectionId, RequestId), AuditedRequest>,
-    refusals: Family<[(&'static str, &'static str); 1], Counter>,
+    refusals: RefusalCounts,
     /// Limits the lines of each principal separately, so that the refusals of one cannot hide those of
     /// another.
     lines: Limiter<String, HashMapStateStore<String>>,
     /// Refusals without a line since the last line.
     untold_count: u64,
 }
+
+type RefusalCounts = Family<[(&'static str, &'static str); 1], Counter>;
 
 #[derive(Debug)]
 struct AuditedRequest {
@@ -50,12 +52,21 @@ struct AuditedRequest {
 impl Audit {
     /// Counts refusals in the metric `refusals`.
     pub(super) fn new(auth: Auth, registry: &mut Registry) -> Self {
-        let refusals = Family::<_, Counter>::default();
+        let refusals = RefusalCounts::default();
         // The counters exist from the start, so that monitoring notices the first refusal as an increase.
         for code in ["forbidden", "unauthenticated"] {
             refusals.get_or_create(&[("code", code)]).inc_by(0);
         }
         registry.register("refusals", "Refused connections and requests", refusals.clone());
+        Self::counting_in(auth, refusals)
+    }
+
+    /// Creates the audit of another event loop, which counts in the same metric.
+    pub(super) fn another(&self) -> Self {
+        Self::counting_in(self.auth, self.refusals.clone())
+    }
+
+    fn counting_in(auth: Auth, refusals: RefusalCounts) -> Self {
         let lines = RateLimiter::hashmap_with_clock(Quota::per_second(LINES_PER_S), ManualClock::default());
         Self { auth, under_way: Table::default(), refusals, lines, untold_count: 0 }
     }

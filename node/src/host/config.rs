@@ -30,6 +30,7 @@ use super::peers::ADDRESSES_COUNT_MAX;
 use super::secret::{ClusterSecrets, node_id};
 use super::tls::{CertificateFiles, NodeIdentity, TlsError};
 use super::tracer::{TraceConfig, TraceSettings};
+pub use crate::node::WORKERS_COUNT_MAX;
 pub use crate::storage::CELLS_COUNT_MAX;
 use crate::system::JoinMode;
 
@@ -103,6 +104,9 @@ pub struct Settings {
     /// directory is created, and can be omitted later [default: 1].
     #[cfg_attr(feature = "cli", arg(long, value_name = "COUNT"))]
     pub stores: Option<u8>,
+    /// Number of event loops, each on a thread of its own. Give a new node as many `stores` [default: 1].
+    #[cfg_attr(feature = "cli", arg(long, value_name = "COUNT"))]
+    pub processors: Option<u8>,
     /// Directory with files that the node serves under `/shoal/`. They override the browser client and the demo
     /// in the program.
     #[cfg_attr(feature = "cli", arg(long, value_name = "DIR"))]
@@ -210,6 +214,7 @@ impl Settings {
             advertise_peer: self.advertise_peer.unwrap_or_default(),
             advertise_client: self.advertise_client.unwrap_or_default(),
             stores: self.stores,
+            processors: self.processors.unwrap_or(1),
             web: WebConfig { dir: self.web_dir, origins: self.web_origins.unwrap_or_default(), certificate: https },
             access: AccessConfig { auth, trusted_proxies, token_audience: self.token_audience },
             limits: self.limits.resolve(ServerLimits::for_memory(memory::available_bytes())),
@@ -253,6 +258,8 @@ pub struct ServerConfig {
     pub advertise_client: Vec<String>,
     /// Number of stores; `None` keeps the number of the data directory, or creates one store.
     pub stores: Option<u8>,
+    /// Number of event loops.
+    pub processors: u8,
     pub web: WebConfig,
     pub access: AccessConfig,
     pub limits: ServerLimits,
@@ -300,6 +307,9 @@ impl ServerConfig {
         }
         if self.stores.is_some_and(|stores| !(1..=CELLS_COUNT_MAX).contains(&stores)) {
             return Err(ConfigError::BadStores);
+        }
+        if !(1..=WORKERS_COUNT_MAX).contains(&self.processors) {
+            return Err(ConfigError::BadProcessors);
         }
 
         // Other machines may reach the node only if it has a secret and checks tokens.

@@ -1,4 +1,4 @@
-//! The connections of a node, except those for gossip, and the delivery of answers and requests to them.
+//! The connections of an event loop, except those for gossip, and the delivery of answers and requests to them.
 //!
 //! Shape: there is an outbox for each client connection, each incoming link of a node and each dialed peer. A
 //! message to a connection that has ended is dropped; the node learns of the end by `ClientsGone` or
@@ -22,11 +22,11 @@ use super::event::Answered;
 use super::links::frame_limit;
 use super::outbox::{FrameTooLong, Outbox};
 use crate::budget::Hold;
-use crate::node::{ConnectionId, LinkId};
+use crate::node::{ConnectionId, LinkId, WorkerId};
 
 /// The connections on which both ends have sent their hello.
-#[derive(Default)]
 pub(super) struct Connections {
+    worker: WorkerId,
     clients: BTreeMap<ConnectionId, Rc<Outbox>>,
     links: BTreeMap<LinkId, IncomingLink>,
     peers: BTreeMap<NodeId, OutgoingLink>,
@@ -47,6 +47,11 @@ struct OutgoingLink {
 }
 
 impl Connections {
+    pub(super) fn new(worker: WorkerId) -> Self {
+        let (clients, links, peers, http_requests) = Default::default();
+        Self { worker, clients, links, peers, http_requests, http_requests_count: 0 }
+    }
+
     pub(super) fn add_client(&mut self, connection: ConnectionId, outbox: Rc<Outbox>) {
         self.clients.insert(connection, outbox);
     }
@@ -56,9 +61,8 @@ impl Connections {
         self.clients.remove(&connection).is_some()
     }
 
-    /// Adds a link on which a node sends requests. All connections to an earlier process of that node are
-    /// closed, because they are dead even if no error has shown it yet.
-    pub(super) fn add_link(&mut self, link: LinkId, from: NodeId, boot_nonce: u64, outbox: Rc<Outbox>) {
+    /// Closes all connections to earlier processes of a node. They are dead even if no error has shown it yet.
+    pub(super) fn supersede(&self, from: NodeId, boot_nonce: u64) {
         let earlier = self.links.values().filter(|asker| asker.from == from && asker.boot_nonce != boot_nonce);
         earlier.for_each(|asker| asker.outbox.kill());
         if let Some(peer) = self.peers.get(&from)
@@ -66,6 +70,10 @@ impl Connections {
         {
             peer.outbox.kill();
         }
+    }
+
+    /// Adds a link on which a node sends requests.
+    pub(super) fn add_link(&mut self, link: LinkId, from: NodeId, boot_nonce: u64, outbox: Rc<Outbox>) {
         self.links.insert(link, IncomingLink { from, boot_nonce, outbox });
     }
 
@@ -85,7 +93,7 @@ impl Connections {
     /// Adds an HTTP request that waits for an answer. Returns the ids under which the node will answer it.
     pub(super) fn expect(&mut self, waiting: oneshot::Sender<Answered>) -> (ConnectionId, RequestId) {
         self.http_requests_count += 1;
-        let connection = ConnectionId(HTTP_CONNECTION_BIT | self.http_requests_count);
+        let connection = ConnectionId(HTTP_CONNECTION_BIT | self.worker.connection_id(self.http_requests_count));
         self.http_requests.insert(connection, waiting);
         (connection, RequestId(0))
     }

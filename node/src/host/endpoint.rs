@@ -27,15 +27,30 @@ use super::tls::NodeTls;
 use super::windows::NARROW_BYTES;
 
 /// Binds the socket and requests the buffers that full speed needs. If the kernel grants less, the receive
-/// window is smaller.
-pub(super) fn bind(listen: SocketAddr) -> io::Result<UdpSocket> {
+/// window is smaller. `is_shared`: another socket of this node has the port.
+pub(super) fn bind(listen: SocketAddr, is_shared: bool) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(listen), Type::DGRAM, Some(Protocol::UDP))?;
+    if is_shared {
+        share_port(&socket)?;
+    }
     // Errors are ignored, because a small buffer only makes the node slower.
     let _ = socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES);
     let _ = socket.set_send_buffer_size(SOCKET_BUFFER_BYTES);
     socket.set_nonblocking(true)?;
     socket.bind(&listen.into())?;
     Ok(socket.into())
+}
+
+/// Lets further sockets use the port of this one. The kernel then gives all packets from one address and port to the same socket.
+#[cfg(target_os = "linux")]
+pub(super) fn share_port(socket: &Socket) -> io::Result<()> {
+    socket.set_reuse_port(true)
+}
+
+/// Fails, because other systems do not spread the packets over the sockets.
+#[cfg(not(target_os = "linux"))]
+pub(super) fn share_port(_: &Socket) -> io::Result<()> {
+    Err(io::Error::new(io::ErrorKind::Unsupported, "several `processors` need Linux"))
 }
 
 /// The QUIC settings that contain this node's certificate. When they change, existing connections keep the
@@ -54,10 +69,10 @@ pub(super) struct DialerSides {
     pub(super) gossip: quinn::ClientConfig,
 }
 
-/// Starts QUIC on a bound socket. The `acceptor` takes its incoming connections.
+/// Starts QUIC on a bound socket. With `sides` it accepts connections, which the `acceptor` takes.
 pub(super) fn open(
     socket: UdpSocket,
-    sides: &Sides,
+    sides: Option<&Sides>,
     secret: &ClusterSecret,
     node: NodeId,
 ) -> io::Result<quinn::Endpoint> {
@@ -68,7 +83,7 @@ pub(super) fn open(
     config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(connection_ids)));
     config.max_udp_payload_size(MTU_BYTES_MAX).expect("6,500 is above QUIC's least of 1,200");
 
-    quinn::Endpoint::new(config, Some(sides.server.clone()), socket, Arc::new(quinn::TokioRuntime))
+    quinn::Endpoint::new(config, sides.map(|sides| sides.server.clone()), socket, Arc::new(quinn::TokioRuntime))
 }
 
 /// Uses another certificate for new incoming connections.

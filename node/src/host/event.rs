@@ -19,14 +19,15 @@ use tokio::sync::{mpsc, oneshot};
 use super::access::PresentedCredentials;
 use super::gossip::GossipLink;
 use super::http::RequestName;
-use super::limits::{LinkLimits, LoadLimits};
+use super::limits::{LinkLimits, ServerLimits};
 use super::load::{Load, RemoteKind};
+use super::mail::IncomingGossip;
 use super::meter::RequestTimes;
 use super::outbox::{LinkEnd, Outbox};
 use super::slots::FairSlots;
 use super::time_shares::TimeShares;
 use crate::budget::{Account, Hold};
-use crate::node::{ConnectionId, Input, LinkId, Measures, Principal};
+use crate::node::{ConnectionId, Input, LinkId, Measures, Principal, WorkerId};
 
 /// The answer to an HTTP request. The `Hold` counts the answer in the client's share of the memory until the
 /// client has read it.
@@ -74,6 +75,8 @@ pub(super) enum Event {
     },
     /// A node that had dialed this one has disconnected.
     LinkGone { link: LinkId },
+    /// A node has opened a gossip connection at another loop than the first one.
+    GossipOpened(Box<IncomingGossip>),
     /// The hellos on a gossip connection are exchanged. If the answer is `Ok`, gossip follows.
     GossipUp { hello: PeerHello, link: Rc<GossipLink>, verdict: oneshot::Sender<Result<(), RequestError>> },
     /// The connection of a `GossipUp` has ended.
@@ -97,8 +100,10 @@ pub(super) enum Event {
 pub(super) struct EventSender {
     events: mpsc::Sender<Event>,
     limits: LinkLimits,
-    load: Rc<Load>,
+    load: Arc<Load>,
     request_times: RequestTimes,
+    /// The worker of the loop.
+    pub(super) worker: WorkerId,
     ids: Rc<Cell<u64>>,
     /// The threads that decode large requests.
     pub(super) decoder: FairSlots,
@@ -106,19 +111,34 @@ pub(super) struct EventSender {
     pub(super) shares: Rc<TimeShares>,
 }
 
+/// What the connections of all loops share. Clones share it, too.
+#[derive(Clone)]
+pub(super) struct LinkResources {
+    limits: LinkLimits,
+    load: Arc<Load>,
+    pub(super) request_times: RequestTimes,
+    decoder: FairSlots,
+}
+
+impl LinkResources {
+    pub(super) fn new(limits: &ServerLimits) -> Self {
+        let (load, decoder) = (Arc::new(Load::new(limits.load)), FairSlots::with_spare(1));
+        Self { limits: limits.link, load, request_times: RequestTimes::new(), decoder }
+    }
+}
+
 impl EventSender {
     /// Creates the channel. Returns both of its ends.
-    pub(super) fn new(limits: LinkLimits, load: LoadLimits) -> (Self, mpsc::Receiver<Event>) {
+    pub(super) fn new(worker: WorkerId, shared: LinkResources) -> (Self, mpsc::Receiver<Event>) {
         let (events, receiver) = mpsc::channel(EVENTS_COUNT_MAX);
-        let load = Rc::new(Load::new(load));
-        let request_times = RequestTimes::new();
-        let (decoder, shares) = (FairSlots::with_spare(1), TimeShares::start());
-        (Self { events, limits, load, request_times, ids: Rc::default(), decoder, shares }, receiver)
+        let LinkResources { limits, load, request_times, decoder } = shared;
+        let (ids, shares) = (Rc::default(), TimeShares::start());
+        (Self { events, limits, load, request_times, worker, ids, decoder, shares }, receiver)
     }
 
     /// Creates the outbox of a new connection.
     pub(super) fn outbox(&self, side: RemoteKind) -> Rc<Outbox> {
-        Rc::new(Outbox::new(self.limits, Rc::clone(&self.load), side))
+        Rc::new(Outbox::new(self.limits, Arc::clone(&self.load), side))
     }
 
     /// Returns the times and outcomes of client requests.
@@ -129,7 +149,7 @@ impl EventSender {
     /// Returns a number that no other connection of this process has.
     pub(super) fn next_id(&self) -> u64 {
         self.ids.set(self.ids.get() + 1);
-        self.ids.get()
+        self.worker.connection_id(self.ids.get())
     }
 
     /// Sends a message to the event loop, and waits while the channel is full.

@@ -20,9 +20,11 @@ use shoal_protocol::frame::{FrameKind, PEER_FRAME_BYTES_MAX};
 use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::peer::PeerHello;
 
+use super::acceptor::close;
 use super::event::{Event, EventSender};
 use super::links::{Frames, PEER_HELLO_BYTES_MAX, decode, expect, run, send_frame};
 use super::load::RemoteKind;
+use super::mail::IncomingGossip;
 use super::outbox::{LinkEnd, Outbox};
 use super::tls::PeerIdentity;
 use crate::node::{Input, Parcel};
@@ -178,6 +180,13 @@ pub(super) async fn gossip(
         let _ = sender.send(Event::GossipGone { node, id }).await;
     }
     (met.get().is_some(), end)
+}
+
+/// Exchanges gossip on a connection that another event loop has accepted, until it ends.
+pub(super) async fn take_over(incoming: Box<IncomingGossip>, sender: EventSender) {
+    let IncomingGossip { connection, send, receive } = *incoming;
+    let (_, end) = gossip(&connection, send, receive, Opened::There, &sender).await;
+    close(&connection, &end).await;
 }
 
 /// Exchanges the hellos and returns that of the other end. If the other end has opened the connection, the

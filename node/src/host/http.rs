@@ -5,7 +5,7 @@
 //! docs/decisions/0023.
 //! Invariants: a connection without a WebSocket ends at most two minutes after its first byte or the end of
 //! its handshake (`secure`, `connection`), however slowly the other end sends or reads. It ends sooner if
-//! another connection takes its permit. Except for long work (`beside`), all code here runs on the node's own thread.
+//! another connection takes its permit. Except for long work (`beside`), all code here runs on the thread of an event loop.
 
 mod api;
 mod beside;
@@ -29,8 +29,6 @@ mod tests;
 mod upload;
 
 use std::error::Error;
-use std::io;
-use std::net::TcpListener;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::rc::Rc;
@@ -59,6 +57,7 @@ use super::sockets::open_files_max;
 use super::time_shares::{Payer, TimeShares, step};
 use super::web_certificate::WebCertificates;
 use crate::budget::Budget;
+use crate::node::WorkerId;
 use commands::{CommandSender, RouteCommand};
 pub(super) use files::Files;
 pub(super) use health::PREFIX;
@@ -104,38 +103,51 @@ pub(super) struct HttpSetup {
     pub(super) data_dir: PathBuf,
 }
 
-/// Serves HTTP connections until the node ends.
-///
-/// # Errors
-/// The listener cannot be used.
-pub(super) fn serve(listener: TcpListener, setup: HttpSetup, web: Web, sender: EventSender) -> io::Result<()> {
-    let HttpSetup { secure, access, files: site_files, mut measured, connections_max, data_dir } = setup;
-    let listener = tokio::net::TcpListener::from_std(listener)?;
-    let (commands, receiver) = CommandSender::new();
-    // WebSockets use at most half of the process's files, and HTTP connections a quarter. The rest is for
-    // data and other nodes.
-    let files = open_files_max();
-    let limit = ConnectionLimit::new(connections_max.min(files / 2));
-    sender.request_times().register(&mut measured);
-    let shares = Rc::clone(&sender.shares);
-    spawn_local(receive(receiver, sender));
-    let site = Arc::new(Site {
-        web,
-        files: site_files,
-        commands,
-        long_work: FairSlots::with_spare(LONG_WORK_COUNT_MAX),
-        short_work: FairSlots::new(1),
-        keyspace_streams: Budget::new(KEYSPACE_STREAMS_COUNT_MAX),
-        limit,
-        measured,
-        history: history::RecentSamples::default(),
-    });
-    spawn_local(history::record(Arc::clone(&site), data_dir));
-    let routes = routes(site);
-    let limit = ConnectionLimit::new(CONNECTIONS_COUNT_MAX.min(connections_max).min(files / 4));
-    let acceptor = HttpAcceptor { secure, access, routes, limit, shares: Rc::clone(&shares) };
-    shares.spawn(Payer::Listeners, accept(listener, acceptor));
-    Ok(())
+/// What the HTTP servers of all event loops share.
+pub(super) struct HttpServer {
+    secure: Secure,
+    access: AccessConfig,
+    /// The permits for connections that are not WebSockets.
+    limit: ConnectionLimit,
+    /// Each loop gets a copy with its own `commands` and `short_work`.
+    site: Site,
+    data_dir: PathBuf,
+}
+
+impl HttpServer {
+    pub(super) fn new(setup: HttpSetup, web: Web) -> Self {
+        let HttpSetup { secure, access, files, measured, connections_max, data_dir } = setup;
+        // WebSockets use at most half of the process's files, and HTTP connections a quarter. The rest is for
+        // data and other nodes.
+        let open_files = open_files_max();
+        let site = Site {
+            web,
+            files: Arc::new(files),
+            commands: CommandSender::new().0,
+            long_work: FairSlots::with_spare(LONG_WORK_COUNT_MAX),
+            short_work: FairSlots::new(1),
+            keyspace_streams: Budget::new(KEYSPACE_STREAMS_COUNT_MAX),
+            limit: ConnectionLimit::new(connections_max.min(open_files / 2)),
+            measured: Arc::new(measured),
+            history: Arc::default(),
+        };
+        let limit = ConnectionLimit::new(CONNECTIONS_COUNT_MAX.min(connections_max).min(open_files / 4));
+        Self { secure, access, limit, site, data_dir }
+    }
+
+    /// Serves HTTP connections on this thread until the node ends.
+    pub(super) fn serve(&self, listener: tokio::net::TcpListener, sender: EventSender) {
+        let (commands, receiver) = CommandSender::new();
+        let site = Arc::new(Site { commands, short_work: FairSlots::new(1), ..self.site.clone() });
+        if sender.worker == WorkerId::FIRST {
+            spawn_local(history::record(Arc::clone(&site), self.data_dir.clone()));
+        }
+        let shares = Rc::clone(&sender.shares);
+        spawn_local(receive(receiver, sender));
+        let (secure, access, limit) = (self.secure.clone(), self.access.clone(), self.limit.clone());
+        let acceptor = HttpAcceptor { secure, access, routes: routes(site), limit, shares: Rc::clone(&shares) };
+        shares.spawn(Payer::Listeners, accept(listener, acceptor));
+    }
 }
 
 /// What the task that accepts connections gives to each of them.

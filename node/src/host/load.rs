@@ -7,7 +7,7 @@
 //! Invariant: a request is refused only while others are open. So a request above the limit is delayed, but never
 //! impossible.
 
-use std::cell::{Cell, RefCell};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use shoal_protocol::error::RequestError;
@@ -23,9 +23,14 @@ use crate::table::Table;
 #[derive(Debug)]
 pub(super) struct Load {
     limits: LoadLimits,
-    requests: Cell<usize>,
+    counted: Mutex<CountedBytes>,
+}
+
+#[derive(Debug, Default)]
+struct CountedBytes {
+    total: usize,
     /// The bytes of each principal that has any. `None` stands for the nodes' own work.
-    shares: RefCell<Table<Option<PrincipalId>, usize>>,
+    shares: Table<Option<PrincipalId>, usize>,
 }
 
 /// The other end of a connection.
@@ -39,16 +44,16 @@ pub(super) enum RemoteKind {
 
 impl Load {
     pub(super) fn new(limits: LoadLimits) -> Self {
-        Self { limits, requests: Cell::new(0), shares: RefCell::default() }
+        Self { limits, counted: Mutex::default() }
     }
 
     /// Counts a request, if there is room for it.
     pub(super) fn admit(&self, principal: Option<PrincipalId>, bytes: usize) -> bool {
-        let mut shares = self.shares.borrow_mut();
+        let CountedBytes { total, shares } = &mut *self.counted.lock().unwrap_or_else(PoisonError::into_inner);
         let own = shares.get(&principal).copied().unwrap_or(0);
-        let has_room = admits(self.limits.replica_request_bytes_max, self.requests.get(), own, bytes);
+        let has_room = admits(self.limits.replica_request_bytes_max, *total, own, bytes);
         if has_room {
-            self.requests.set(self.requests.get() + bytes);
+            *total += bytes;
             shares.insert(principal, own + bytes);
         }
         has_room
@@ -56,8 +61,8 @@ impl Load {
 
     /// Releases the bytes of a request that was answered, or whose connection has ended.
     pub(super) fn settled(&self, principal: Option<PrincipalId>, bytes: usize) {
-        self.requests.set(self.requests.get() - bytes);
-        let mut shares = self.shares.borrow_mut();
+        let CountedBytes { total, shares } = &mut *self.counted.lock().unwrap_or_else(PoisonError::into_inner);
+        *total -= bytes;
         match shares.get_mut(&principal) {
             Some(own) if *own > bytes => *own -= bytes,
             Some(_) | None => _ = shares.remove(&principal),

@@ -13,7 +13,7 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::io;
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -34,7 +34,7 @@ use crate::table::Table;
 /// The writing side of one connection.
 pub(super) struct Outbox {
     limits: LinkLimits,
-    load: Rc<Load>,
+    load: Arc<Load>,
     side: RemoteKind,
     inner: RefCell<Inner>,
     /// Notified when there is something to write.
@@ -147,7 +147,7 @@ pub(super) struct FrameTooLong {
 }
 
 impl Outbox {
-    pub(super) fn new(limits: LinkLimits, load: Rc<Load>, side: RemoteKind) -> Self {
+    pub(super) fn new(limits: LinkLimits, load: Arc<Load>, side: RemoteKind) -> Self {
         let (inner, queued, written, dead) = Default::default();
         Self { limits, load, side, inner, queued, written, dead }
     }
@@ -429,7 +429,7 @@ mod tests {
         LinkLimits { in_flight_count_max: 2, in_flight_bytes_max: 100, outbox_bytes_max: 1_000, stalled_ms_max: 10 };
 
     fn outbox() -> Outbox {
-        Outbox::new(LIMITS, Rc::new(Load::new(LoadLimits::default())), RemoteKind::Client)
+        Outbox::new(LIMITS, Arc::new(Load::new(LoadLimits::default())), RemoteKind::Client)
     }
 
     #[test]
@@ -509,17 +509,17 @@ mod tests {
 
     #[tokio::test(flavor = "current_thread")]
     async fn connections_of_one_principal_share_its_room_and_give_it_back_when_they_end() {
-        let load = Rc::new(Load::new(LoadLimits::default()));
+        let load = Arc::new(Load::new(LoadLimits::default()));
         let budget = Budget::new(100);
         let client = || {
-            let outbox = Outbox::new(LIMITS, Rc::clone(&load), RemoteKind::Client);
+            let outbox = Outbox::new(LIMITS, Arc::clone(&load), RemoteKind::Client);
             outbox.bill(&budget.account("ada"));
             outbox
         };
         let (one, other, third) = (client(), client(), client());
         assert_eq!(one.admit(None, RequestId(1), 60), Admission::Admitted);
         assert_eq!(other.admit(None, RequestId(1), 41), Admission::NodeOverloaded);
-        let node = Outbox::new(LIMITS, Rc::clone(&load), RemoteKind::Peer);
+        let node = Outbox::new(LIMITS, Arc::clone(&load), RemoteKind::Peer);
         assert_eq!(node.admit(None, RequestId(1), 41), Admission::Admitted);
         drop(one);
         assert_eq!(other.admit(None, RequestId(1), 41), Admission::Admitted);
@@ -553,7 +553,7 @@ mod tests {
 
     #[test]
     fn a_node_keeps_its_connection_with_more_unread_data_than_a_client() {
-        let load = Rc::new(Load::new(LoadLimits::default()));
+        let load = Arc::new(Load::new(LoadLimits::default()));
         let node = Outbox::new(LIMITS, load, RemoteKind::Peer);
         for request in 0..2 {
             assert!(!node.is_behind());

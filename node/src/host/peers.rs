@@ -1,4 +1,4 @@
-//! Dials other nodes, and keeps one outgoing connection to every known node.
+//! Dials other nodes, and keeps one outgoing connection of an event loop to every known node.
 //!
 //! Shape: one task for each seed finds the node at its addresses. One task for each known node keeps a link
 //! to it. Names are resolved again at each attempt, and all their addresses are tried, because addresses
@@ -31,7 +31,7 @@ use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
 use super::acceptor::close;
-use super::address_book::AddressBook;
+use super::address_book::{AddressBook, Addresses};
 use super::endpoint::DialerSides;
 use super::event::{Event, EventSender};
 use super::gossip::{Opened, gossip};
@@ -45,7 +45,8 @@ pub(super) struct PeerLinks {
     dialer: Dialer,
     own: NodeId,
     known: BTreeMap<NodeId, Rc<KnownPeer>>,
-    book: AddressBook,
+    /// Only the first loop keeps it.
+    book: Option<AddressBook>,
     rng: ChaCha8Rng,
 }
 
@@ -63,9 +64,14 @@ struct KnownPeer {
 }
 
 impl PeerLinks {
-    /// Begins to keep links to the nodes in the address book.
-    pub(super) fn new(dialer: Dialer, own: NodeId, seed: [u8; 32], book: AddressBook) -> Self {
-        let remembered = book.known().clone();
+    /// Begins to keep links to the nodes that were `remembered` in the address book.
+    pub(super) fn new(
+        dialer: Dialer,
+        own: NodeId,
+        seed: [u8; 32],
+        remembered: Addresses,
+        book: Option<AddressBook>,
+    ) -> Self {
         let known = BTreeMap::new();
         let rng = ChaCha8Rng::from_seed(seed);
         let mut peers = Self { dialer, own, known, book, rng };
@@ -89,7 +95,7 @@ impl PeerLinks {
             return;
         }
         let known = self.know(member.node);
-        if known.member.replace(Some(member.clone())).is_none() {
+        if known.member.replace(Some(member.clone())).is_none() && self.book.is_some() {
             info!(node = %member.node, name = member.name, addresses = ?member.advertise_peer, "found a node");
         }
         known.remembered.take();
@@ -97,7 +103,9 @@ impl PeerLinks {
             known.found_at.replace(found_at.map(str::to_owned));
         }
         known.wake.notify_one();
-        self.book.note(member.node, known.addresses());
+        if let Some(book) = &mut self.book {
+            book.note(member.node, known.addresses());
+        }
     }
 
     /// Returns the entry of a node. If it is new, begins to keep a link to the node.
@@ -130,6 +138,11 @@ impl PeerLinks {
     /// Uses another certificate for new connections.
     pub(super) fn renew(&self, sides: DialerSides) {
         self.dialer.sides.replace(sides);
+    }
+
+    /// Returns the endpoint from which this loop dials.
+    pub(super) const fn endpoint(&self) -> &Endpoint {
+        &self.dialer.endpoint
     }
 
     /// Stops dialing.

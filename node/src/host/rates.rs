@@ -9,6 +9,7 @@
 
 use std::cell::Cell;
 use std::num::NonZeroU32;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use governor::clock::Clock;
@@ -25,9 +26,14 @@ use crate::node::Principal;
 /// The buckets of all principals.
 #[derive(Debug)]
 pub(super) struct Rates {
-    buckets: Limiter<String, HashMapStateStore<String>>,
+    buckets: Mutex<Buckets>,
     /// Most operations that a full bucket allows at once.
     burst: u32,
+}
+
+#[derive(Debug)]
+struct Buckets {
+    limiter: Limiter<String, HashMapStateStore<String>>,
     /// When there are this many buckets, those of idle principals are removed.
     sweep_at: usize,
 }
@@ -37,8 +43,8 @@ impl Rates {
         let per_s = count(limits.operations_per_s);
         let burst = per_s.max(count(limits.burst));
         let quota = Quota::per_second(per_s).allow_burst(burst);
-        let buckets = RateLimiter::hashmap_with_clock(quota, ManualClock::default());
-        Self { buckets, burst: burst.get(), sweep_at: BUCKETS_COUNT_MIN }
+        let limiter = RateLimiter::hashmap_with_clock(quota, ManualClock::default());
+        Self { buckets: Mutex::new(Buckets { limiter, sweep_at: BUCKETS_COUNT_MIN }), burst: burst.get() }
     }
 
     /// Counts a client's request, if the limit allows it now.
@@ -47,7 +53,7 @@ impl Rates {
     /// `RateLimited` if the client must wait; `Limit` if the batch has more items than can ever arrive at
     /// once.
     pub(super) fn admit(
-        &mut self,
+        &self,
         now: Instant,
         principal: &Principal,
         request: &ClientRequest,
@@ -59,24 +65,25 @@ impl Rates {
     ///
     /// # Errors
     /// `RateLimited` if the client must wait.
-    pub(super) fn admit_one(&mut self, now: Instant, principal: &Principal) -> Result<(), RequestError> {
+    pub(super) fn admit_one(&self, now: Instant, principal: &Principal) -> Result<(), RequestError> {
         self.take(now, principal, NonZeroU32::MIN)
     }
 
-    fn take(&mut self, now: Instant, principal: &Principal, count: NonZeroU32) -> Result<(), RequestError> {
+    fn take(&self, now: Instant, principal: &Principal, count: NonZeroU32) -> Result<(), RequestError> {
         if principal.credential.is_none() {
             return Ok(());
         }
-        self.buckets.clock().set(now);
-        if self.buckets.len() >= self.sweep_at {
-            self.buckets.retain_recent();
-            self.sweep_at = (2 * self.buckets.len()).max(BUCKETS_COUNT_MIN);
+        let Buckets { limiter, sweep_at } = &mut *self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
+        limiter.clock().set(now);
+        if limiter.len() >= *sweep_at {
+            limiter.retain_recent();
+            *sweep_at = (2 * limiter.len()).max(BUCKETS_COUNT_MIN);
         }
         let actual = count.get().into();
         let max = self.burst.into();
         let too_long = |_| RequestError::Limit { limit: "batch".into(), actual, max };
-        self.buckets.check_key_n(&principal.name, count).map_err(too_long)?.map_err(|not_until| {
-            let wait = not_until.wait_time_from(self.buckets.clock().now());
+        limiter.check_key_n(&principal.name, count).map_err(too_long)?.map_err(|not_until| {
+            let wait = not_until.wait_time_from(limiter.clock().now());
             let retry_after_ms = u32::try_from(wait.as_micros().div_ceil(1_000)).unwrap_or(u32::MAX).max(1);
             RequestError::RateLimited { retry_after_ms }
         })
@@ -144,7 +151,7 @@ mod tests {
 
     #[test]
     fn each_name_has_its_own_bucket_and_is_told_when_it_has_room_again() {
-        let mut rates = Rates::new(RateLimits { operations_per_s: 10, burst: 20 });
+        let rates = Rates::new(RateLimits { operations_per_s: 10, burst: 20 });
         let [ada, bob] = ["user ada", "user bob"].map(named);
         for _ in 0..20 {
             assert_eq!(rates.admit(at(5), &ada, &ClientRequest::Cluster(ClusterRequest::Status)), Ok(()));
@@ -160,7 +167,7 @@ mod tests {
 
     #[test]
     fn a_batch_counts_as_its_items_and_one_that_never_fits_is_told_so() {
-        let mut rates = Rates::new(RateLimits { operations_per_s: 10, burst: 20 });
+        let rates = Rates::new(RateLimits { operations_per_s: 10, burst: 20 });
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
         let item = BatchItem::Get(Get { place, r: None, min_ctx: None });
         let batch = |count| ClientRequest::Batch(vec![item.clone(); count]);
@@ -173,7 +180,7 @@ mod tests {
 
     #[test]
     fn names_that_have_been_quiet_are_forgotten() {
-        let mut rates = Rates::new(RateLimits { operations_per_s: 10, burst: 10 });
+        let rates = Rates::new(RateLimits { operations_per_s: 10, burst: 10 });
         for number in 0..10 * BUCKETS_COUNT_MIN as u64 {
             assert_eq!(
                 rates.admit(
@@ -184,6 +191,7 @@ mod tests {
                 Ok(())
             );
         }
-        assert!(rates.buckets.len() <= BUCKETS_COUNT_MIN, "{}", rates.buckets.len());
+        let count = rates.buckets.lock().unwrap().limiter.len();
+        assert!(count <= BUCKETS_COUNT_MIN, "{count}");
     }
 }

@@ -29,7 +29,7 @@ impl Renewer {
         let (sides, _) = self.renewal.sides()?;
         if let Some(control) = self.control.upgrade() {
             // If the node has ended, there is nothing to do.
-            let _ = control.send(Control::Renew(Box::new(sides))).await;
+            let _ = control.send(Control::Renew(Arc::new(sides))).await;
         }
         Ok(())
     }

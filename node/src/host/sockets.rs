@@ -15,6 +15,14 @@ pub(crate) struct Sockets {
     pub(super) tcp: TcpListener,
 }
 
+/// The sockets of one event loop.
+pub(super) struct LoopSockets {
+    pub(super) udp: UdpSocket,
+    pub(super) tcp: TcpListener,
+    /// A port from which only this loop dials. On a shared port, the answers could reach another loop.
+    pub(super) dialing: Option<UdpSocket>,
+}
+
 impl Sockets {
     /// Binds both sockets. Port 0 chooses a port that is free for both.
     ///
@@ -24,7 +32,7 @@ impl Sockets {
         let mut tries = if listen.port() == 0 { FREE_PORT_TRIES } else { 1 };
         loop {
             tries -= 1;
-            let udp = endpoint::bind(listen).map_err(|error| refused("UDP", listen, error))?;
+            let udp = endpoint::bind(listen, false).map_err(|error| refused("UDP", listen, error))?;
             let address = udp.local_addr().map_err(|error| refused("UDP", listen, error))?;
             match listen_on(address) {
                 Ok(tcp) => return Ok(Self { udp, tcp }),
@@ -33,6 +41,26 @@ impl Sockets {
                 Err(error) => return Err(refused("TCP", address, error)),
             }
         }
+    }
+
+    /// Returns sockets for `count` event loops. The first socket was bound alone, so the port was free; and a second process
+    /// that begins in the same way still fails.
+    pub(super) fn divide(self, count: u8) -> io::Result<Vec<LoopSockets>> {
+        let Self { udp, tcp } = self;
+        if count == 1 {
+            return Ok(vec![LoopSockets { udp, tcp, dialing: None }]);
+        }
+        let address = udp.local_addr()?;
+        endpoint::share_port(&SockRef::from(&udp))?;
+        let others = (1..count).map(|_| endpoint::bind(address, true)).collect::<io::Result<Vec<_>>>()?;
+        // The rest of a handshake that has begun already would reach another socket. Its sender repeats the first packet.
+        (0..EARLY_PACKETS_MAX).take_while(|_| udp.recv(&mut [0]).is_ok()).for_each(drop);
+
+        let mut any_port = address;
+        any_port.set_port(0);
+        let of_loop =
+            |udp| Ok(LoopSockets { udp, tcp: tcp.try_clone()?, dialing: Some(endpoint::bind(any_port, false)?) });
+        [udp].into_iter().chain(others).map(of_loop).collect()
     }
 
     /// Returns the address that the sockets have.
@@ -88,3 +116,5 @@ fn refused(transport: &'static str, address: SocketAddr, error: io::Error) -> St
 const FREE_PORT_TRIES: u32 = 32;
 /// Connections that wait to be accepted. With the usual 128, a burst makes others repeat their first packet after a second.
 const BACKLOG_COUNT: i32 = 4_096;
+/// Most packets that are dropped because they came before all sockets were bound.
+const EARLY_PACKETS_MAX: usize = 4_096;

@@ -92,11 +92,6 @@ impl Tracer {
         Self::default()
     }
 
-    /// Whether a collector is configured.
-    pub(super) const fn is_active(&self) -> bool {
-        self.0.is_some()
-    }
-
     /// Begins the span of a client's request. `name` is set for HTTP requests.
     pub(super) fn began(
         &mut self,

@@ -16,20 +16,30 @@ use shoal_protocol::peer::Applied;
 use super::Claim;
 
 #[derive(Debug, Default)]
-pub(super) struct Acked {
+pub(crate) struct Acked {
     /// The process that sent the last ack, and the lsn in that ack.
     last: BTreeMap<(Actor, u8), (u64, Lsn)>,
 }
 
 impl Acked {
     /// Notes an ack of a process.
-    pub(super) fn note(&mut self, process: u64, applied: &Applied) {
-        let store = (applied.store.incarnation, applied.cell);
+    pub(crate) fn note(&mut self, process: u64, applied: &Applied) {
+        self.note_lsn((applied.store.incarnation, applied.cell), process, applied.lsn);
+    }
+
+    /// Moves the acks of `later` here.
+    pub(super) fn take_over(&mut self, later: &mut Self) {
+        for (store, (process, lsn)) in std::mem::take(&mut later.last) {
+            self.note_lsn(store, process, lsn);
+        }
+    }
+
+    fn note_lsn(&mut self, store: (Actor, u8), process: u64, lsn: Lsn) {
         if self.last.len() >= STORES_COUNT_MAX && !self.last.contains_key(&store) {
             self.last.clear();
         }
-        let last = self.last.entry(store).or_insert((process, applied.lsn));
-        *last = if last.0 == process { (process, last.1.max(applied.lsn)) } else { (process, applied.lsn) };
+        let last = self.last.entry(store).or_insert((process, lsn));
+        *last = if last.0 == process { (process, last.1.max(lsn)) } else { (process, lsn) };
     }
 
     /// Returns whether an earlier process has acknowledged a write that the claimant lacks.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_protocol::id::{Lsn, NodeId};
 use shoal_protocol::layout::Layout;
 use shoal_protocol::member::StoreLease;
-use shoal_protocol::peer::{Applied, PeerResponse, Refusal};
+use shoal_protocol::peer::{PeerResponse, Refusal};
 
 use super::{Effect, LeaseCheck};
 use crate::storage::{CellId, Store};
@@ -22,11 +22,6 @@ pub(crate) enum Input<'a, T> {
     /// Another node asks whether it may mint under its leases.
     Claimed(Claim<T>),
     Answered(LeaseCheck, LeaseAnswer<'a>),
-    /// Another node has acknowledged a write.
-    Acked {
-        from: NodeId,
-        applied: &'a Applied,
-    },
     /// A node cannot be reached any more.
     PeerDown(NodeId),
     /// The last `Effect::Persist` is durable.

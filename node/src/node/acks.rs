@@ -36,7 +36,7 @@ impl Node {
     pub(super) fn own_store_generation(&self, partition: Partition) -> StoreGeneration {
         let incarnation = self.cells.incarnation();
         let generation = self.cluster.system.store_generation().map_or(0, |store| store.generation);
-        let refill = self.cells.home().refill_count(self.config.node, partition, incarnation);
+        let refill = self.cells.refills().count(self.config.node, partition, incarnation);
         StoreGeneration { generation, incarnation, refill }
     }
 
@@ -45,7 +45,7 @@ impl Node {
         let newest = self.cluster.system.store_generation_of(node)?;
         // A store that comes back from a copy has a new generation, and may have forgotten its refill counts.
         let is_newest = |noted: &StoreGeneration| StoreGeneration { refill: newest.refill, ..*noted } == newest;
-        let store = self.cells.home().noted_store_generation(node, partition).filter(is_newest).unwrap_or(newest);
+        let store = self.cells.refills().latest(node, partition).filter(is_newest).unwrap_or(newest);
         (store.generation > 0 || store.refill.0 > 0).then_some(store)
     }
 

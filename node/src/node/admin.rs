@@ -1,6 +1,7 @@
 //! Requests that change keyspaces, layouts or credentials. A change is passed to the system state, and the client is
 //! answered when the state has accepted or refused it. Requests to show or list keyspaces are answered at once.
 
+use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{ClientResponse, KeyspaceInfo, KeyspaceRequest, KeyspaceSpec};
 use shoal_protocol::cluster::LayoutChange;
 use shoal_protocol::error::RequestError;
@@ -24,8 +25,7 @@ impl Node {
         out: &mut Vec<Effect>,
     ) {
         let Call { rights, deadline, request, .. } = call;
-        let is_readable =
-            |info: &KeyspaceInfo| !info.spec.is_consistent() || !self.clients.old_clients.has(tag.connection);
+        let is_old = self.workers.get(self.worker_of_client(tag.connection)).old_clients.has(tag.connection);
         let command = match request {
             KeyspaceRequest::Create { name, spec } => match self.check_understood(&spec) {
                 Ok(()) => KeyspaceCommand::Create { name, spec },
@@ -33,14 +33,9 @@ impl Node {
             },
             KeyspaceRequest::Set { name, change } => KeyspaceCommand::Set { name, change },
             KeyspaceRequest::Drop { name } => KeyspaceCommand::Drop { name },
-            KeyspaceRequest::Show { name } => {
-                let too_new = || RequestError::BadRequest { reason: "this keyspace needs a newer client".into() };
-                let shown = self.cluster.system.show_keyspace(name);
-                let shown = shown.and_then(|info| Some(info).filter(is_readable).ok_or_else(too_new));
-                return clients::answer(tag, shown.map(ClientResponse::Keyspace), out);
-            }
+            KeyspaceRequest::Show { name } => return clients::answer(tag, self.show_keyspace(name, is_old), out),
             KeyspaceRequest::List => {
-                let listed = self.keyspaces_for(&rights).into_iter().filter(is_readable).collect();
+                let listed = self.keyspaces_for(&rights).into_iter().filter(|info| is_readable(info, is_old)).collect();
                 return clients::answer(tag, Ok(ClientResponse::Keyspaces(listed)), out);
             }
         };
@@ -48,6 +43,15 @@ impl Node {
         let request = self.routing.calls.fresh(Owner::System);
         self.routing.system_calls.changes.insert(request, tag);
         self.notify_system(now, SystemInput::Change(KeyspaceCall { request, deadline, command }), out);
+    }
+
+    /// Describes a keyspace to a client. `is_old`: the client has version 0.1.0.
+    pub(super) fn show_keyspace(&self, name: KeyspaceName, is_old: bool) -> Result<ClientResponse, RequestError> {
+        let info = self.cluster.system.show_keyspace(name)?;
+        if !is_readable(&info, is_old) {
+            return Err(RequestError::BadRequest { reason: "this keyspace needs a newer client".into() });
+        }
+        Ok(ClientResponse::Keyspace(info))
     }
 
     /// Checks that all members understand these settings. An older one would refuse the whole system state.
@@ -107,9 +111,12 @@ impl Node {
     }
 }
 
+fn is_readable(info: &KeyspaceInfo, is_old_client: bool) -> bool {
+    !info.spec.is_consistent() || !is_old_client
+}
+
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::address::KeyspaceName;
     use shoal_protocol::client::ClientRequest;
     use shoal_protocol::object::Conflict;
 

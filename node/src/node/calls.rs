@@ -50,7 +50,7 @@ impl From<CallId> for RequestId {
 
 impl CallId {
     /// Reads the id in an answer; `None` if no part of this node has sent the request.
-    fn read(request: RequestId) -> Option<Self> {
+    pub(super) fn read(request: RequestId) -> Option<Self> {
         let owner = OWNERS.into_iter().find(|owner| *owner as u64 == request.0 >> NUMBER_BITS)?;
         Some(Self { owner, number: request.0 & (u64::MAX >> (u64::BITS - NUMBER_BITS)) })
     }
@@ -78,35 +78,15 @@ impl CallNumbers {
 }
 
 impl Node {
-    /// Passes a peer's answer to the part of this node that sent the request.
-    pub(super) fn peer_answer(&mut self, now: Now, answer: PeerAnswer, out: &mut Vec<Effect>) {
-        let PeerAnswer { from, request, .. } = answer;
-        let Some(CallId { owner, number }) = CallId::read(request) else { return };
+    /// Passes a peer's answer to the room that sent the request.
+    pub(super) fn peer_answer(&mut self, now: Now, id: CallId, answer: PeerAnswer, out: &mut Vec<Effect>) {
+        let (CallId { owner, number }, from) = (id, answer.from);
         let about_leases =
             |check| leases::Input::Answered(check, LeaseAnswer { from, number, response: &answer.response });
 
         match owner {
-            Owner::Coordinator => {
-                self.trace_answer(request, &answer.response, out);
-                if let PeerResponse::Applied(applied) | PeerResponse::Minted { applied, .. } = &answer.response {
-                    self.notify_leases(now, leases::Input::Acked { from, applied }, out);
-                }
-                self.coordinate(now, out, |coordinator, view, effects| {
-                    coordinator.answered(view, request, answer.response, effects);
-                });
-            }
             Owner::Repair => {
                 self.repair(now, RepairInput::Answered { ask: RequestId(number), response: answer.response }, out)
-            }
-            Owner::Proposer => {
-                if let PeerResponse::Voted(voted) = &answer.response {
-                    self.notify_leases(now, leases::Input::Acked { from, applied: &voted.applied }, out);
-                }
-                self.run_proposer(
-                    now,
-                    ProposerInput::Answered { ask: RequestId(number), response: answer.response },
-                    out,
-                );
             }
             Owner::System => self.system_answered(now, answer, out),
             Owner::Leases => self.notify_leases(now, about_leases(LeaseCheck::Confirmation), out),
@@ -117,7 +97,8 @@ impl Node {
                 self.run_operator(now, operator::Input::Answered { from, number, response: answer.response }, out)
             }
             Owner::Handoff => self.handoff_answered(now, answer, out),
-            Owner::Drain => {}
+            // The workers take the answers for their coordinators and proposers.
+            Owner::Drain | Owner::Coordinator | Owner::Proposer => {}
         }
     }
 
@@ -131,7 +112,11 @@ impl Node {
                     });
                 }
                 Owner::Repair => self.repair(now, RepairInput::PeerDown(node), out),
-                Owner::Proposer => self.run_proposer(now, ProposerInput::PeerDown(node), out),
+                Owner::Proposer => {
+                    self.in_each_worker(now, out, |worker, turn| {
+                        worker.run_proposer(turn, ProposerInput::PeerDown(node))
+                    });
+                }
                 Owner::System => self.system_lost(now, node, out),
                 Owner::Leases => self.notify_leases(now, leases::Input::PeerDown(node), out),
                 Owner::Lookups => self.lookups_lost(now, node, out),

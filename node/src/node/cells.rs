@@ -4,6 +4,7 @@
 //! partition, and a completed storage effect to the cell that it names. The *home cell* (number 0) also keeps
 //! the node's blobs, such as the system state and refill counts. The incarnation of its store is the node's
 //! incarnation, which acks, hellos and views name. Every cell mints under the incarnation of its own store.
+//! Of W workers, number w owns the cells c with c mod W = w.
 //! Source: docs/design/storage.md#cells.
 //! Invariants: there is at least one cell, and the number of cells never changes. A cell with failed storage
 //! refuses requests, and the others continue.
@@ -15,18 +16,23 @@ use shoal_protocol::healing::Amount;
 use shoal_protocol::id::{Actor, Partition, ViewId};
 use shoal_protocol::member::StoreLease;
 use shoal_protocol::object::Limits;
-use shoal_protocol::time::Instant;
 
 use super::work::Work;
-use super::{Asker, Effect};
+use super::worker::WorkerWork;
+use super::{Asker, Effect, WorkerId};
 use crate::operator::StoreFigures;
-use crate::replica::{RefillsError, Repaired, Replica};
-use crate::storage::{CellId, CellPlace, DiskSpace, Memory, PersistTicket, Store, WriteVolume};
+use crate::replica::{DurableRefills, RefillsError, Repaired, Replica};
+use crate::storage::{CellId, CellPlace, Memory, PersistTicket, Store, WriteVolume};
 
 #[derive(Debug)]
 pub(super) struct Cells {
-    /// In the order of their numbers.
-    cells: Vec<Replica<Asker>>,
+    /// The cells of each worker, in the order of their numbers. A worker that is lent has taken them along.
+    groups: Vec<Vec<Replica<Asker>>>,
+    count: u8,
+    workers_count: u8,
+    /// Copies from the home cell, which the acks of all workers need.
+    incarnation: Actor,
+    refills: DurableRefills,
     /// The view that waiting requests were checked against.
     view: Option<ViewId>,
     /// New incarnations of stores that are not durable yet.
@@ -43,45 +49,91 @@ impl Cells {
         process: u64,
         stores: Vec<Store>,
         limits: Limits,
+        workers_count: u8,
         refills: Option<&[u8]>,
     ) -> Result<Self, RefillsError> {
         assert!(!stores.is_empty(), "a node has a home store");
         // Only the home cell writes the refill counts, but every cell needs the floors to mint.
-        let cell = |store| Replica::new(process, store, limits, refills);
-        Ok(Self {
-            cells: stores.into_iter().map(cell).collect::<Result<_, _>>()?,
-            view: None,
-            renewing: BTreeMap::new(),
-        })
+        let count = u8::try_from(stores.len()).unwrap_or(u8::MAX);
+        let mut groups: Vec<Vec<_>> = (0..workers_count).map(|_| Vec::new()).collect();
+        for (cell, store) in (0..).map(CellId).zip(stores) {
+            let WorkerId(worker) = WorkerId::of_cell(cell, workers_count);
+            groups[usize::from(worker)].push(Replica::new(process, store, limits, refills)?);
+        }
+        let home = &groups[0][0];
+        let (incarnation, refills) = (home.store().leases().incarnation, home.refills().clone());
+        Ok(Self { groups, count, workers_count, incarnation, refills, view: None, renewing: BTreeMap::new() })
     }
 
-    pub(super) fn count(&self) -> u8 {
-        u8::try_from(self.cells.len()).unwrap_or(u8::MAX)
+    pub(super) const fn count(&self) -> u8 {
+        self.count
     }
 
+    pub(super) fn id_of(&self, partition: Partition) -> CellId {
+        CellPlace::of(partition, self.count)
+    }
+
+    pub(super) const fn worker_of(&self, cell: CellId) -> WorkerId {
+        WorkerId::of_cell(cell, self.workers_count)
+    }
+
+    /// Returns the place of a cell among those of its worker.
+    pub(super) fn position(&self, cell: CellId) -> usize {
+        usize::from(cell.0 / self.workers_count)
+    }
+
+    pub(super) fn ids_of(&self, worker: WorkerId) -> impl Iterator<Item = CellId> + use<> {
+        (worker.0..self.count).step_by(self.workers_count.into()).map(CellId)
+    }
+
+    pub(super) fn of_worker(&self, worker: WorkerId) -> &[Replica<Asker>] {
+        &self.groups[usize::from(worker.0)]
+    }
+
+    pub(super) fn of_worker_mut(&mut self, worker: WorkerId) -> &mut [Replica<Asker>] {
+        &mut self.groups[usize::from(worker.0)]
+    }
+
+    pub(super) fn lend(&mut self, worker: WorkerId) -> Vec<Replica<Asker>> {
+        std::mem::take(&mut self.groups[usize::from(worker.0)])
+    }
+
+    /// Takes the cells of a worker back. The home cell passes work to the node whenever it changes what is copied here, so
+    /// the copies are renewed before it handles another input.
+    pub(super) fn put_back(&mut self, worker: WorkerId, cells: Vec<Replica<Asker>>) {
+        if worker == WorkerId::FIRST {
+            self.incarnation = cells[0].store().leases().incarnation;
+            self.refills.follow(cells[0].refills());
+        }
+        self.groups[usize::from(worker.0)] = cells;
+    }
+
+    /// Returns all cells in the order of their numbers.
     pub(super) fn iter(&self) -> impl Iterator<Item = (CellId, &Replica<Asker>)> {
-        (0..).map(CellId).zip(&self.cells)
+        (0..self.count).map(|number| (CellId(number), self.get(CellId(number))))
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (CellId, &mut Replica<Asker>)> {
-        (0..).map(CellId).zip(&mut self.cells)
+        let (count, step) = (self.count, usize::from(self.workers_count));
+        (0..).zip(&mut self.groups).flat_map(move |(first, cells)| (first..count).step_by(step).map(CellId).zip(cells))
     }
 
     pub(super) fn of(&mut self, partition: Partition) -> (CellId, &mut Replica<Asker>) {
-        let cell = CellPlace::of(partition, self.count());
+        let cell = self.id_of(partition);
         (cell, self.get_mut(cell))
     }
 
     pub(super) fn get(&self, cell: CellId) -> &Replica<Asker> {
-        &self.cells[usize::from(cell.0)]
+        &self.of_worker(self.worker_of(cell))[self.position(cell)]
     }
 
     pub(super) fn get_mut(&mut self, cell: CellId) -> &mut Replica<Asker> {
-        &mut self.cells[usize::from(cell.0)]
+        let position = self.position(cell);
+        &mut self.of_worker_mut(self.worker_of(cell))[position]
     }
 
-    pub(super) fn home(&self) -> &Replica<Asker> {
-        self.get(CellId::HOME)
+    fn replicas(&self) -> impl Iterator<Item = &Replica<Asker>> {
+        self.iter().map(|(_, replica)| replica)
     }
 
     /// Writes a blob to the home store. `ReplicaEffect::Persisted` follows with the ticket.
@@ -93,8 +145,13 @@ impl Cells {
     }
 
     /// Returns the durable incarnation of the home store.
-    pub(super) fn incarnation(&self) -> Actor {
-        self.home().store().leases().incarnation
+    pub(super) const fn incarnation(&self) -> Actor {
+        self.incarnation
+    }
+
+    /// Returns the refill counts that are durable in the home store.
+    pub(super) const fn refills(&self) -> &DurableRefills {
+        &self.refills
     }
 
     /// Returns whether a store waits for a new incarnation to become durable.
@@ -103,22 +160,12 @@ impl Cells {
     }
 
     pub(super) fn any_serves(&self) -> bool {
-        self.cells.iter().any(|cell| cell.store().is_serving())
-    }
-
-    /// Returns the highest pressure of all stores. A write is admitted before its cell is known.
-    pub(super) fn pressure(&self) -> f32 {
-        self.cells.iter().map(|cell| cell.store().pressure()).fold(0.0, f32::max)
-    }
-
-    /// Returns the space on the fullest disk.
-    pub(super) fn room(&self) -> DiskSpace {
-        self.cells.iter().map(|cell| cell.store().room()).max().unwrap_or_default()
+        self.replicas().any(|cell| cell.store().is_serving())
     }
 
     /// Returns the number of requests that wait in all cells together.
     pub(super) fn waiting_count(&self) -> usize {
-        self.cells.iter().map(Replica::waiting_count).sum()
+        self.replicas().map(Replica::waiting_count).sum()
     }
 
     /// Returns the incarnation and the end of the dot lease of each store, the home store first.
@@ -127,28 +174,28 @@ impl Cells {
             let leases = cell.store().leases();
             StoreLease { incarnation: leases.incarnation, lease_end: leases.dots_end }
         };
-        self.cells.iter().map(lease).collect()
+        self.replicas().map(lease).collect()
     }
 
     /// Returns the figures of all cells together.
     pub(super) fn figures(&self) -> StoreFigures {
         let mut sum = StoreFigures {
             count: self.count(),
-            failed_count: self.cells.iter().filter(|cell| !cell.store().is_serving()).count(),
+            failed_count: self.replicas().filter(|cell| !cell.store().is_serving()).count(),
             waiting_count: self.waiting_count(),
-            pressure: self.pressure(),
-            disk_space: self.room(),
-            writes_near_limits: self.cells.iter().map(Replica::writes_near_limits).sum(),
+            pressure: self.replicas().map(|cell| cell.store().pressure()).fold(0.0, f32::max),
+            disk_space: self.replicas().map(|cell| cell.store().room()).max().unwrap_or_default(),
+            writes_near_limits: self.replicas().map(Replica::writes_near_limits).sum(),
             written: WriteVolume::default(),
             log_bytes: 0,
             memory: Memory::default(),
             repaired: Repaired::default(),
             keyspaces: BTreeMap::new(),
             forgotten: Amount::default(),
-            reclaimable_bytes: self.cells.iter().map(|cell| cell.store().stock().reclaimable_bytes).sum(),
+            reclaimable_bytes: self.replicas().map(|cell| cell.store().stock().reclaimable_bytes).sum(),
         };
 
-        for cell in &self.cells {
+        for cell in self.replicas() {
             let (written, log_bytes) = cell.store().written();
             sum.written.add(&written);
             sum.log_bytes += log_bytes;
@@ -163,24 +210,18 @@ impl Cells {
         sum
     }
 
-    pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.cells.iter().filter_map(Replica::next_deadline).min()
-    }
-
-    pub(super) fn next_sweep(&self) -> Option<Instant> {
-        self.cells.iter().filter_map(|cell| cell.store().next_sweep()).min()
-    }
-
     /// Sets the view that requests are checked against. If it has changed, waiting writes are refused, because
     /// they were checked against an older one.
     pub(super) fn serve_under(&mut self, view: ViewId, out: &mut VecDeque<Work>) {
         if self.view.replace(view) == Some(view) {
             return;
         }
+        let workers_count = self.workers_count;
         for (id, cell) in self.iter_mut() {
             let mut effects = Vec::new();
             cell.view_changed(&mut effects);
-            out.extend(effects.into_iter().map(|effect| Work::Replica(id, effect)));
+            let worker = WorkerId::of_cell(id, workers_count);
+            out.extend(effects.into_iter().map(|effect| Work::Worker(worker, WorkerWork::Replica(id, effect))));
         }
     }
 }

@@ -80,6 +80,16 @@ impl Clocks {
             self.own.shows = shows;
             self.compare();
         }
+        self.corrected(now)
+    }
+
+    /// Returns the same as `read` without taking the reading; `None` if the clock was set, which `read` must see.
+    pub(super) fn peek(&self, now: Now) -> Option<Now> {
+        let step_ms = at_zero(now.wall, now.instant).abs_diff(self.own.shows);
+        (step_ms <= STEP_MS).then(|| self.corrected(now))
+    }
+
+    const fn corrected(&self, now: Now) -> Now {
         Now { wall: WallTime(now.wall.0.saturating_add_signed(-self.ahead_ms)), ..now }
     }
 

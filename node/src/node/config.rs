@@ -35,6 +35,8 @@ pub struct NodeConfig {
     pub join: JoinMode,
     /// A random number that identifies this process.
     pub boot_nonce: u64,
+    /// The number of workers, from 1 to `WORKERS_COUNT_MAX`.
+    pub workers_count: u8,
     /// Returns the number of allocations of this process, if the host counts them. The status shows it.
     pub allocations: Option<fn() -> u64>,
     pub limits: NodeLimits,

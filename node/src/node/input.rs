@@ -10,7 +10,7 @@ use shoal_protocol::peer::{PeerCall, PeerHello, PeerResponse};
 use super::Caller;
 use crate::storage::{CellId, StoreDone};
 
-/// Identifies a client's connection within this process.
+/// Identifies a client's connection within this process. `WorkerId::connection_id` makes the ids of each worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId(pub u64);
 
@@ -42,7 +42,7 @@ pub enum Input {
     },
     /// Clients have gone, so their requests need no answers. The node looks at all open requests once.
     ClientsGone {
-        /// The connections that have ended.
+        /// The connections that have ended. They belong to one worker.
         connections: BTreeSet<ConnectionId>,
     },
     /// A connection to another node was opened. Requests can be sent to it from now on.

@@ -34,6 +34,7 @@ impl Node {
 
     /// Passes an input to the leases, and performs the effects.
     pub(super) fn notify_leases(&mut self, now: Now, input: leases::Input<'_, PeerTag>, out: &mut Vec<Effect>) {
+        self.worker_ids().for_each(|id| self.leases.take_acks(&mut self.workers.get_mut(id).acked));
         let mut effects = Vec::new();
         let view = leases_view(&self.config, &self.cluster, &self.cells);
         self.leases.handle(now.instant, &view, input, &mut effects);

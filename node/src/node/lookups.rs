@@ -134,8 +134,8 @@ impl Node {
     /// Lets a request wait until other nodes were asked about the keyspaces that it names.
     pub(super) fn look_up(&mut self, now: Now, tag: ClientTag, call: Call<ClientRequest>, out: &mut Vec<Effect>) {
         let deadline = call.deadline;
-        self.clients.lookups.next.push(Lookup { tag, _counted: CountedRequest::new(&call.account), call });
-        match &mut self.clients.lookups.round {
+        self.lookups.next.push(Lookup { tag, _counted: CountedRequest::new(&call.account), call });
+        match &mut self.lookups.round {
             Some(round) => round.look_at = round.look_at.min(deadline),
             None => self.advance_lookups(now, out),
         }
@@ -143,7 +143,7 @@ impl Node {
 
     /// Begins a round for the requests in `next`: asks all reachable nodes to compare their system state.
     fn begin_round(&mut self, now: Now, out: &mut Vec<Effect>) {
-        self.clients.lookups.open = std::mem::take(&mut self.clients.lookups.next);
+        self.lookups.open = std::mem::take(&mut self.lookups.next);
         let fingerprint = self.cluster.system.state().fingerprint();
         let peers: Vec<NodeId> =
             self.cluster.peers.alive.iter().copied().filter(|node| *node != self.config.node).collect();
@@ -155,12 +155,12 @@ impl Node {
         }
         let heard = BTreeSet::from([self.config.node]);
         let until = now.instant + ROUND_MAX;
-        self.clients.lookups.round = Some(LookupRound { waiting, heard, until, look_at: until });
+        self.lookups.round = Some(LookupRound { waiting, heard, until, look_at: until });
     }
 
     /// Continues without a node that cannot be reached any more.
     pub(super) fn lookups_lost(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
-        self.clients.lookups.lose(node);
+        self.lookups.lose(node);
         self.advance_lookups(now, out);
     }
 
@@ -168,7 +168,7 @@ impl Node {
     pub(super) fn look_up_answered(&mut self, now: Now, answer: PeerAnswer, out: &mut Vec<Effect>) {
         let PeerAnswer { from, request, response } = answer;
         let is_heard = matches!(response, PeerResponse::System { .. } | PeerResponse::Same);
-        if !self.clients.lookups.answered(from, request, is_heard) {
+        if !self.lookups.answered(from, request, is_heard) {
             return;
         }
         if let PeerResponse::System { state } = response {
@@ -183,15 +183,15 @@ impl Node {
         loop {
             self.resolve_lookups(now, out);
             let is_over = |round: &LookupRound| round.waiting.is_empty() || round.until <= now.instant;
-            if !self.clients.lookups.open.is_empty() && !self.clients.lookups.round.as_ref().is_none_or(is_over) {
+            if !self.lookups.open.is_empty() && !self.lookups.round.as_ref().is_none_or(is_over) {
                 return;
             }
             // The last answers of a round may still have to become durable.
-            if !self.clients.lookups.open.is_empty() && !self.cluster.system.is_settled() {
+            if !self.lookups.open.is_empty() && !self.cluster.system.is_settled() {
                 return;
             }
-            self.clients.lookups.round = None;
-            if self.clients.lookups.next.is_empty() {
+            self.lookups.round = None;
+            if self.lookups.next.is_empty() {
                 return;
             }
             self.begin_round(now, out);
@@ -199,7 +199,7 @@ impl Node {
     }
 
     fn resolve_lookups(&mut self, now: Now, out: &mut Vec<Effect>) {
-        let Some(round) = &self.clients.lookups.round else { return };
+        let Some(round) = &self.lookups.round else { return };
         let is_over = round.waiting.is_empty() || round.until <= now.instant;
         let until = round.until;
         let for_name = self.heard(round, |ring| ring.layout().majority());
@@ -208,11 +208,12 @@ impl Node {
 
         // After the end of the round, its requests wait for the system state to become durable, which needs no timer.
         let mut look_at = if now.instant < until { until } else { now.instant + ROUND_MAX };
-        for asked in std::mem::take(&mut self.clients.lookups.open) {
+        for asked in std::mem::take(&mut self.lookups.open) {
             let AnswerCount { replied, needed } = if asked.is_for_name() { for_name } else { for_id };
             if !self.names_unknown(&asked.call.request) || (is_settled && replied >= needed) {
                 // A batch has counted as one request so far, and now becomes one for each of its items.
-                match self.check_requests_count(&asked.call.account) {
+                let id = self.worker_of_client(asked.tag.connection);
+                match self.in_worker(id, |worker| worker.check_requests_count(&asked.call.account)) {
                     Ok(()) => self.begin(now, asked.tag, asked.call, out),
                     Err(error) => clients::answer(asked.tag, Err(error), out),
                 }
@@ -220,19 +221,18 @@ impl Node {
                 clients::answer(asked.tag, Err(RequestError::Unavailable { replied, needed }), out);
             } else {
                 look_at = look_at.min(asked.call.deadline);
-                self.clients.lookups.open.push(asked);
+                self.lookups.open.push(asked);
             }
         }
 
         // Requests can also expire while they wait for the next round.
-        for asked in self.clients.lookups.next.extract_if(.., |asked| asked.call.deadline <= now.instant) {
+        for asked in self.lookups.next.extract_if(.., |asked| asked.call.deadline <= now.instant) {
             let AnswerCount { needed, .. } = if asked.is_for_name() { for_name } else { for_id };
             clients::answer(asked.tag, Err(RequestError::Unavailable { replied: 0, needed }), out);
         }
 
-        if let Some(round) = &mut self.clients.lookups.round {
-            round.look_at =
-                self.clients.lookups.next.iter().map(|asked| asked.call.deadline).fold(look_at, Instant::min);
+        if let Some(round) = &mut self.lookups.round {
+            round.look_at = self.lookups.next.iter().map(|asked| asked.call.deadline).fold(look_at, Instant::min);
         }
     }
 

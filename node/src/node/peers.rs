@@ -5,23 +5,21 @@
 //! is refused with `UnknownView`, and both nodes exchange their system state (docs/design/layouts.md#views).
 //! Requests of repair, handoff and operators, and requests to keep a hint, name no view and are served under any.
 
-use std::time::Duration;
-
 use shoal_protocol::client::PROTOCOL_VERSIONS;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{Class, KeyspaceId, SystemId, ViewId};
+use shoal_protocol::id::{Class, KeyspaceId, Partition, SystemId};
 use shoal_protocol::layout::Layout;
 use shoal_protocol::peer::{NodeRequest, PeerCall, PeerHello, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
-use shoal_protocol::time::{Instant, Now};
+use shoal_protocol::time::Instant;
 
 use super::clocks::ClockReport;
-use super::work::{Turn, refused};
-use super::{Asker, Effect, Node, PeerTag};
+use super::work::{Passed, Turn, refused};
+use super::{Asker, Node, PeerTag};
 use crate::departure;
 use crate::leases::{self, Claim};
 use crate::replica::Question;
-use crate::storage::{HintKey, hint_partition};
-use crate::system::{SystemAsk, SystemInput};
+use crate::storage::HintKey;
+use crate::system::SystemAsk;
 
 impl Node {
     /// Returns this node's description of itself, which it sends when it connects to another node.
@@ -75,41 +73,48 @@ impl Node {
         Ok(())
     }
 
-    /// Handles a request of another node.
-    pub(super) fn peer_call(&mut self, now: Now, peer: PeerTag, call: PeerCall, out: &mut Vec<Effect>) {
-        if !self.shares_horizon(&call) {
-            out.push(peer.answer(PeerResponse::Refused(Refusal::OtherEpoch)));
-            return self.notify_system(now, SystemInput::Differs(peer.from), out);
+    /// Handles a request of another node that is not for a replica.
+    pub(super) fn peer_call(&mut self, turn: &mut Turn<'_>, peer: PeerTag, call: PeerCall) {
+        // The worker has checked it, but the work that other workers have passed may have changed the horizon since.
+        if !self.admits_call(turn, peer, &call, self.cells.waiting_count()) {
+            return;
         }
-
-        let principal = call.principal;
-        let asker = Asker::Peer { link: peer.link, request: peer.request, principal, is_repair: call.view.is_none() };
+        let asker = peer.asker(&call);
         match call.request {
-            PeerRequest::Node(ask) => self.node_asked(now, peer, ask, out),
-            PeerRequest::Replica(ask) => {
-                if self.admits(now, peer, call.view, out) {
-                    let deadline = now.instant + Duration::from_millis(u64::from(call.deadline_ms));
-                    let mut turn = self.begin_turn(now, out);
-                    let left = self.write_space();
-                    match principal.map(|of| self.clients.writers.admit_replicated(now.instant, of, &ask, left)) {
-                        Some(Err(why)) => turn.work.push_back(refused(asker, why)),
-                        Some(Ok(())) | None => self.serve(&mut turn, asker, deadline, ask),
-                    }
-                    self.route(turn);
-                }
+            PeerRequest::Node(ask) => self.node_asked(turn, peer, ask),
+            PeerRequest::Repair(ask) if self.is_put_off(turn, peer.from, &ask) => {
+                turn.work.push_back(refused(asker, Refusal::Overloaded));
             }
-            PeerRequest::Repair(ask) => {
-                if self.admits(now, peer, call.view, out) {
-                    let mut turn = self.begin_turn(now, out);
-                    if self.is_put_off(&mut turn, peer.from, &ask) {
-                        turn.work.push_back(refused(asker, Refusal::Overloaded));
-                    } else {
-                        self.compare_asked(&mut turn, asker, ask);
-                    }
-                    self.route(turn);
-                }
-            }
+            PeerRequest::Repair(ask) => self.compare_asked(turn, asker, ask),
+            PeerRequest::Replica(_) => unreachable!("the worker serves requests for replicas"),
         }
+    }
+
+    /// Checks whether another node's request may be served, while `waiting_count` requests wait in the cells. If not,
+    /// refuses it.
+    pub(super) fn admits_call(
+        &self,
+        turn: &mut Turn<'_>,
+        peer: PeerTag,
+        call: &PeerCall,
+        waiting_count: usize,
+    ) -> bool {
+        let is_for_node = matches!(call.request, PeerRequest::Node(_));
+        let needs_cell = !is_for_node || matches!(call.request, PeerRequest::Node(NodeRequest::Refill { .. }));
+        let why = if !self.shares_horizon(call) {
+            Refusal::OtherEpoch
+        } else if !is_for_node && call.view.is_some_and(|view| view != self.cluster.system.view()) {
+            Refusal::UnknownView
+        } else if needs_cell && waiting_count >= self.config.limits.replica_requests_max {
+            Refusal::Overloaded
+        } else {
+            return true;
+        };
+        if why != Refusal::Overloaded {
+            turn.pass(Passed::Differs(peer.from));
+        }
+        turn.out.push(peer.answer(PeerResponse::Refused(why)));
+        false
     }
 
     /// Returns whether a request is served at this node's horizon. A view includes the horizon, and hints are sifted when they
@@ -120,7 +125,8 @@ impl Node {
     }
 
     /// Answers a peer without asking a replica.
-    fn node_asked(&mut self, now: Now, peer: PeerTag, ask: NodeRequest, out: &mut Vec<Effect>) {
+    fn node_asked(&mut self, turn: &mut Turn<'_>, peer: PeerTag, ask: NodeRequest) {
+        let (now, out) = (turn.now, &mut *turn.out);
         let response = match ask {
             NodeRequest::CompareSystem { fingerprint, wall, agreed_wall } => {
                 self.cluster.peers.clocks.heard(peer.from, ClockReport { wall, agreed: agreed_wall }, now.instant);
@@ -134,19 +140,9 @@ impl Node {
                 return self.notify_leases(now, leases::Input::Claimed(claim), out);
             }
             NodeRequest::Owe { target, partition, after } => {
-                let mut turn = self.begin_turn(now, out);
-                let response = self.missed_writes_reported(&mut turn, target, partition, after);
-                self.route(turn);
-                response
+                self.missed_writes_reported(turn, target, partition, after)
             }
-            NodeRequest::Refill { place, store } => {
-                if self.admits(now, peer, None, out) {
-                    let mut turn = self.begin_turn(now, out);
-                    self.refill_asked(&mut turn, peer, place, store);
-                    self.route(turn);
-                }
-                return;
-            }
+            NodeRequest::Refill { place, store } => return self.refill_asked(turn, peer, place, store),
             NodeRequest::Members => self.members_report(),
             NodeRequest::Report => self.repair_report(now.instant),
             NodeRequest::Drain => {
@@ -154,55 +150,35 @@ impl Node {
                 self.members_report()
             }
         };
-        out.push(peer.answer(response));
+        turn.out.push(peer.answer(response));
     }
 
-    /// Checks whether the replicas may answer a peer now. If not, refuses its request.
-    fn admits(&mut self, now: Now, peer: PeerTag, view: Option<ViewId>, out: &mut Vec<Effect>) -> bool {
-        let refused = |why: Refusal| peer.answer(PeerResponse::Refused(why));
-        if view.is_some_and(|view| view != self.cluster.system.view()) {
-            out.push(refused(Refusal::UnknownView));
-            self.notify_system(now, SystemInput::Differs(peer.from), out);
-            return false;
-        }
-        let is_overloaded = self.cells.waiting_count() >= self.config.limits.replica_requests_max;
-        if is_overloaded {
-            out.push(refused(Refusal::Overloaded));
-        }
-        !is_overloaded
-    }
-
-    /// Passes a request to the proposer, or to the cell of its partition if this node may serve it. Hints have partitions of
-    /// their own.
+    /// Passes a request to the worker with the cell of its partition. A hint is first checked against the limits of handoff.
     pub(super) fn serve(&mut self, turn: &mut Turn<'_>, from: Asker, deadline: Instant, request: ReplicaRequest) {
         let partition = if let ReplicaRequest::Hold { target, place, delta } = &request {
             self.check_hold(turn, HintKey { target: *target, place }, delta, from.principal())
         } else {
-            self.class_of(request.keyspace()).map(|class| request.partition(class))
+            self.partition_of(&request)
         };
-        let question =
-            |partition, request| Question { from, deadline, partition, principal: from.principal(), request };
-        match (partition, request) {
-            (Err(why), _) => turn.work.push_back(refused(from, why)),
-            (Ok(partition), request @ (ReplicaRequest::Hold { .. } | ReplicaRequest::Held { .. })) => {
-                self.ask_cell(turn, question(hint_partition(partition), request));
+        match partition {
+            Ok(partition) => {
+                let question = Question { from, deadline, partition, principal: from.principal(), request };
+                self.in_worker(self.worker_of(partition), |worker| worker.serve_question(turn, question));
             }
-            (Ok(partition), ReplicaRequest::Propose(proposal)) => {
-                self.notify_proposer(turn, self.proposed(from, deadline, partition, proposal));
-            }
-            (Ok(partition), request) => self.serve_partition(turn, question(partition, request)),
+            Err(why) => turn.work.push_back(refused(from, why)),
         }
     }
 
-    /// Passes a request for data to its cell, if the keyspace exists and this node may serve the partition.
-    pub(super) fn serve_partition(&mut self, turn: &mut Turn<'_>, question: Question<Asker>) {
-        match self.check_holder(&question) {
-            Ok(()) => self.ask_cell(turn, question),
-            Err(why) => turn.work.push_back(refused(question.from, why)),
-        }
+    /// Returns the partition of the data that a request names.
+    pub(super) fn partition_of(&self, request: &ReplicaRequest) -> Result<Partition, Refusal> {
+        self.class_of(request.keyspace()).map(|class| request.partition(class))
     }
 
-    fn check_holder(&self, Question { from, partition, request, .. }: &Question<Asker>) -> Result<(), Refusal> {
+    /// Checks that the keyspace of a question exists, and that this node may serve its partition.
+    pub(super) fn check_holder(
+        &self,
+        Question { from, partition, request, .. }: &Question<Asker>,
+    ) -> Result<(), Refusal> {
         // Hints are stored in partitions of other classes. So this also keeps them from being scanned.
         if partition.class != self.class_of(request.keyspace())? {
             return Err(Refusal::Malformed);
@@ -232,6 +208,8 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use shoal_protocol::causality::Context;
     use shoal_protocol::id::Actor;
     use shoal_protocol::object::{Object, Operation};

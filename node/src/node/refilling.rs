@@ -57,7 +57,7 @@ impl Node {
         }
 
         let home = self.cells.get_mut(CellId::HOME);
-        if home.noted_store_generation(peer.from, partition) >= Some(store) {
+        if home.refills().latest(peer.from, partition) >= Some(store) {
             return Ok(());
         }
         home.note_store_generation(peer.from, partition, store);

@@ -85,7 +85,8 @@ impl Node {
     /// Passes an input to repair, and adds the effects to the turn's queue.
     pub(super) fn notify_repair(&mut self, turn: &mut Turn<'_>, input: RepairInput) {
         let mut effects = Vec::new();
-        self.repairs.room.count_requests(turn.now.instant, self.routing.requests_count);
+        let requests_count = self.workers.iter().map(|(_, worker)| worker.requests_count).sum();
+        self.repairs.room.count_requests(turn.now.instant, requests_count);
         self.repairs.room.handle(turn.now.instant, input, &mut effects);
         turn.work.extend(effects.into_iter().map(Work::Repair));
     }
@@ -344,9 +345,8 @@ impl Node {
             // Repair asks about data only.
             PeerRequest::Node(_) => return,
         };
-        match self.class_of(request.keyspace()) {
-            Ok(class) => {
-                let partition = request.partition(class);
+        match self.partition_of(&request) {
+            Ok(partition) => {
                 self.ask_cell(turn, Question { from, deadline, partition, principal: None, request });
             }
             Err(why) => {
@@ -383,7 +383,7 @@ impl Node {
             if !cell.is_home() {
                 home.note_floor(*partition, floor);
             }
-            let RefillCount(count) = home.refill_count(me, *partition, incarnation);
+            let RefillCount(count) = home.refills().count(me, *partition, incarnation);
             let store = StoreGeneration { generation, incarnation, refill: RefillCount(count + 1) };
             home.note_store_generation(me, *partition, store);
         }

@@ -222,6 +222,7 @@ fn config() -> NodeConfig {
         seeds: Vec::new(),
         found_alone: true,
         boot_nonce: 1,
+        workers_count: 1,
         allocations: None,
         limits: NodeLimits::default(),
     }

@@ -12,9 +12,6 @@ use crate::storage::{CellId, is_hint_partition};
 impl Node {
     /// Lets the stores begin the sweeps that are due.
     pub(super) fn sweep(&mut self, now: Instant, out: &mut Vec<Effect>) {
-        if self.cells.next_sweep().is_none_or(|at| now < at) {
-            return;
-        }
         let passed = self.cluster.passed(now);
         // One store at a time compacts its file, because each copy takes space and the disk's time.
         let turn =

@@ -34,11 +34,11 @@ pub enum Traced {
 impl Node {
     /// Turns on `Effect::Traced` for the questions that clients' requests cause.
     pub fn trace(&mut self) {
-        self.clients.is_traced = true;
+        self.is_traced = true;
     }
 
     pub(super) fn trace_answer(&self, ask: RequestId, response: &PeerResponse, out: &mut Vec<Effect>) {
-        if self.clients.is_traced && !matches!(response, PeerResponse::Admitted) {
+        if self.is_traced && !matches!(response, PeerResponse::Admitted) {
             let is_refused = matches!(response, PeerResponse::Refused(_));
             out.push(Effect::Traced(Traced::Answered { ask, is_refused }));
         }

@@ -1,31 +1,32 @@
 //! Carries the effects of each room to the room or the host that they are for.
 //!
 //! Shape: while the node handles one input, a queue contains the effects that were not delivered yet.
-//! Delivering one can add others, so this goes on until only effects for the host are left. Only the coordinator,
-//! the proposer, the replicas and repair use the queue; the effects of other rooms are performed at once, in the file of that name.
+//! Delivering one can add others, so this goes on until only effects for the host are left. Only the workers
+//! and repair use the queue; the effects of other rooms are performed at once, in the file of that name.
 //!
 //! A function that takes a `Turn` adds to the caller's queue. A function that takes `now` and `out` begins a `Turn`
 //! of its own if it needs one, and has delivered everything when it returns. So one input can cause many `Turn`s;
 //! they are not the turns of the host's event loop.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
-use shoal_protocol::conditional::Voted;
-use shoal_protocol::peer::{ApplyCause, PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
-use shoal_protocol::time::Now;
+use shoal_protocol::client::ClientRequest;
+use shoal_protocol::id::NodeId;
+use shoal_protocol::peer::{PeerCall, PeerResponse, Refusal, ReplicaRequest};
+use shoal_protocol::time::{Instant, Now};
 
-use super::calls::CallNumbers;
+use super::calls::{CallId, CallNumbers, PeerAnswer};
 use super::system::SystemCalls;
 use super::transition::PendingLists;
-use super::{Asker, ClientTag, Effect, Node, Traced, traced};
-use crate::coordinator::{self, Ask, ClusterView, Coordinator};
+use super::worker::WorkerWork;
+use super::{Asker, ClientTag, ConnectionId, Effect, Input, Node, PeerTag, WorkerId};
+use crate::coordinator::Call;
 use crate::departure;
 use crate::forgetting;
 use crate::leases;
 use crate::operator;
-use crate::proposer::{ProposerEffect, ProposerInput};
 use crate::repair::{RepairEffect, RepairInput, ServeEffect};
-use crate::replica::{Question, Replica, ReplicaEffect};
+use crate::replica::ReplicaEffect;
 use crate::storage::{CellId, PersistTicket, RepairEvent, StoreEffect, is_hint_partition};
 use crate::system::SystemInput;
 use crate::transition;
@@ -45,19 +46,62 @@ impl Turn<'_> {
     pub(super) fn store(&mut self, cell: CellId, effects: impl IntoIterator<Item = StoreEffect>) {
         self.out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
     }
+
+    /// Adds work for the whole node to the end of the queue.
+    pub(super) fn pass(&mut self, work: Passed) {
+        self.work.push_back(Work::Passed(Box::new(work)));
+    }
+
+    /// Returns work that a worker has just taken to the front of the queue, because only the whole node can do it.
+    pub(super) fn pass_now(&mut self, work: Passed) {
+        self.work.push_front(Work::Passed(Box::new(work)));
+    }
+
+    /// Returns the queue, to be used again.
+    pub(super) fn into_queue(mut self) -> VecDeque<Work> {
+        self.work.shrink_to(QUEUE_KEPT_COUNT);
+        self.work
+    }
 }
 
 /// An effect of a room that was not delivered yet.
 #[derive(Debug)]
 pub(super) enum Work {
-    Coordinator(coordinator::Effect<ClientTag>),
-    Proposer(ProposerEffect<Asker>),
-    Replica(CellId, ReplicaEffect<Asker>),
+    Worker(WorkerId, WorkerWork),
+    Passed(Box<Passed>),
     Repair(RepairEffect),
     Serve(ServeEffect<Asker>),
 }
 
-/// The notes that lead answers of nodes and stores back to the part that asked, and the spare queues.
+/// Work that a worker cannot do, because it changes other rooms or other workers.
+#[derive(Debug)]
+pub(super) enum Passed {
+    /// An input about membership.
+    Input(Input),
+    /// An admitted request that is not about data, or names an unknown keyspace.
+    ClientCall(ClientTag, Call<ClientRequest>),
+    ClientsGone(BTreeSet<ConnectionId>),
+    /// Another node's request that is not for a replica.
+    PeerCall(PeerTag, PeerCall),
+    PeerAnswer(CallId, PeerAnswer),
+    Serve {
+        from: Asker,
+        deadline: Instant,
+        request: ReplicaRequest,
+    },
+    Answer {
+        to: Asker,
+        response: PeerResponse,
+    },
+    /// An effect of a replica that is no answer.
+    CellNews(CellId, ReplicaEffect<Asker>),
+    /// This node has another view than that one.
+    Differs(NodeId),
+    /// The sweep of a store is due.
+    Sweep,
+}
+
+/// The notes that lead answers of nodes and stores back to the part that asked.
 #[derive(Debug, Default)]
 pub(super) struct Routing {
     pub(super) calls: CallNumbers,
@@ -67,133 +111,59 @@ pub(super) struct Routing {
     /// The pending write of the record of forgetting.
     pub(super) record_write: Option<PersistTicket>,
     pub(super) lists: PendingLists,
-    /// The requests of clients, and the questions to replicas that were asked for clients.
-    pub(super) requests_count: u64,
-    queues: SpareQueues,
-}
-
-/// Queues that are empty between inputs. They are kept because nearly every input needs them, and would
-/// allocate them again.
-#[derive(Debug, Default)]
-struct SpareQueues {
-    work: VecDeque<Work>,
-    coordinator: Vec<coordinator::Effect<ClientTag>>,
-    replica: Vec<ReplicaEffect<Asker>>,
+    /// A queue that is empty between inputs.
+    spare_queue: VecDeque<Work>,
 }
 
 impl Node {
     /// Returns a turn with an empty queue, to be filled and passed to `route`.
     pub(super) fn begin_turn<'a>(&mut self, now: Now, out: &'a mut Vec<Effect>) -> Turn<'a> {
-        Turn { now, work: std::mem::take(&mut self.routing.queues.work), out }
+        Turn { now, work: std::mem::take(&mut self.routing.spare_queue), out }
     }
 
     /// Delivers effects until only those for the host are left.
     pub(super) fn route(&mut self, mut turn: Turn<'_>) {
-        loop {
-            while let Some(ask) = self.clients.coordinator.poll_ask() {
-                self.route_ask(&mut turn, ask);
-            }
-            let Some(next) = turn.work.pop_front() else { break };
+        while let Some(next) = turn.work.pop_front() {
             match next {
-                Work::Coordinator(effect) => self.route_coordinator(&mut turn, effect),
-                Work::Proposer(effect) => self.route_proposer(&mut turn, effect),
-                Work::Replica(cell, effect) => self.route_replica(&mut turn, cell, effect),
+                Work::Worker(id, _) => {
+                    turn.work.push_front(next);
+                    self.in_worker(id, |worker| worker.deliver(&mut turn));
+                    self.take_missed_writes(&mut turn, id);
+                }
+                Work::Passed(work) => self.route_passed(&mut turn, *work),
                 Work::Repair(effect) => self.route_repair(&mut turn, effect),
                 Work::Serve(effect) => self.route_serve(&mut turn, effect),
             }
         }
-        turn.work.shrink_to(ROOM_KEPT_COUNT);
-        self.routing.queues.work = turn.work;
+        self.routing.spare_queue = turn.into_queue();
     }
 
-    /// Runs the coordinator, and adds its effects to the turn's queue.
-    pub(super) fn run_coordinator(
-        &mut self,
-        turn: &mut Turn<'_>,
-        run: impl FnOnce(&mut Coordinator<ClientTag>, ClusterView<'_>, &mut Vec<coordinator::Effect<ClientTag>>),
-    ) {
-        let Some(view) = self.cluster.view(self.config.node, turn.now) else { return };
-        let effects = &mut self.routing.queues.coordinator;
-        run(&mut self.clients.coordinator, view, effects);
-        turn.work.extend(effects.drain(..).map(Work::Coordinator));
-        effects.shrink_to(ROOM_KEPT_COUNT);
-    }
-
-    /// Runs the replica of a cell. Its storage work goes to the host, and its other effects to the turn's queue.
-    pub(super) fn run_cell(
-        &mut self,
-        turn: &mut Turn<'_>,
-        cell: CellId,
-        run: impl FnOnce(&mut Replica<Asker>, &mut Vec<ReplicaEffect<Asker>>),
-    ) {
-        let effects = &mut self.routing.queues.replica;
-        let replica = self.cells.get_mut(cell);
-        run(replica, effects);
-        turn.store(cell, replica.store_effects());
-        turn.work.extend(effects.drain(..).map(|effect| Work::Replica(cell, effect)));
-        effects.shrink_to(ROOM_KEPT_COUNT);
-    }
-
-    /// Passes a question to the cell of its partition.
-    pub(super) fn ask_cell(&mut self, turn: &mut Turn<'_>, question: Question<Asker>) {
+    fn route_passed(&mut self, turn: &mut Turn<'_>, work: Passed) {
         let now = turn.now;
-        let (cell, _) = self.cells.of(question.partition);
-        self.routing.requests_count += u64::from(question.principal.is_some());
-        self.run_cell(turn, cell, |replica, effects| replica.ask(now, question, effects));
-    }
-
-    /// Passes a question of the coordinator to this node's replica, or to another node.
-    fn route_ask(&mut self, turn: &mut Turn<'_>, question: Ask<ClientTag>) {
-        let Ask { to, ask, deadline, request, partition, principal, horizon, caller } = question;
-        let is_read_repair = matches!(request, ReplicaRequest::Apply { cause: ApplyCause::ReadRepair, .. });
-        if is_read_repair && horizon != self.cluster.system.calendar().horizon {
-            return;
-        }
-        if self.clients.is_traced {
-            let what = traced::kind(&request);
-            let caller = (caller.connection, caller.request);
-            turn.out.push(Effect::Traced(Traced::Asked { ask, to, what, caller }));
-        }
-        let from = Asker::Coordinator { ask, principal };
-        if to != self.config.node {
-            let call = self.with_view(deadline.since(turn.now.instant), PeerRequest::Replica(request));
-            turn.out.push(Effect::Call { to, request: ask, call: PeerCall { principal, ..call } });
-        } else if let Some(partition) = partition {
-            self.serve_partition(turn, Question { from, deadline, partition, principal, request });
-        } else {
-            self.serve(turn, from, deadline, request);
+        match work {
+            Passed::Input(input) => self.handle(now, input, turn.out),
+            Passed::ClientCall(tag, call) => self.client_call(now, tag, call, turn.out),
+            Passed::ClientsGone(connections) => {
+                let is_gone = |tag: ClientTag| connections.contains(&tag.connection);
+                self.lookups.forget(is_gone);
+                self.gatherings.forget(|tag| is_gone(*tag));
+            }
+            Passed::PeerCall(peer, call) => self.peer_call(turn, peer, call),
+            Passed::PeerAnswer(id, answer) => self.peer_answer(now, id, answer, turn.out),
+            Passed::Serve { from, deadline, request } => self.serve(turn, from, deadline, request),
+            Passed::Answer { to, response } => self.answer_asker(turn, to, response),
+            Passed::CellNews(cell, news) => self.route_cell_news(turn, cell, news),
+            Passed::Differs(node) => self.notify_system(now, SystemInput::Differs(node), turn.out),
+            Passed::Sweep => self.sweep(now.instant, turn.out),
         }
     }
 
-    fn route_coordinator(&mut self, turn: &mut Turn<'_>, effect: coordinator::Effect<ClientTag>) {
-        match effect {
-            coordinator::Effect::Answer { to, result, held } => {
-                self.clients.old_clients.send(super::old_clients::Answer { to, result, held }, turn.out);
-            }
-            coordinator::Effect::MissedWrite(missed) => self.write_missed(turn, missed),
-            coordinator::Effect::Exchange { with } => {
-                self.notify_system(turn.now, SystemInput::Differs(with), turn.out)
-            }
-        }
-    }
-
-    fn route_replica(&mut self, turn: &mut Turn<'_>, cell: CellId, effect: ReplicaEffect<Asker>) {
-        match effect {
-            ReplicaEffect::Answer { to, response } => self.answer_asker(turn, to, response),
-            ReplicaEffect::Ack { to, partition, lsn, minted } => {
-                let ack = self.ack(partition, lsn, minted);
-                self.answer_asker(turn, to, ack);
-            }
-            ReplicaEffect::Voted { to, partition, lsn, vote } => {
-                let voted = Voted { vote, applied: self.applied(partition, lsn) };
-                self.answer_asker(turn, to, PeerResponse::Voted(Box::new(voted)));
-            }
-            ReplicaEffect::Dropped { to } => {
-                // The rooms of this node have deadlines for their questions.
-                if let Asker::Peer { link, request, .. } = to {
-                    turn.out.push(Effect::DropPeerCall { link, request });
-                }
-            }
+    fn route_cell_news(&mut self, turn: &mut Turn<'_>, cell: CellId, news: ReplicaEffect<Asker>) {
+        match news {
+            ReplicaEffect::Answer { .. }
+            | ReplicaEffect::Ack { .. }
+            | ReplicaEffect::Voted { .. }
+            | ReplicaEffect::Dropped { .. } => unreachable!("the cell's worker delivers answers"),
             ReplicaEffect::Leased => self.leased(turn.now, cell, turn.out),
             ReplicaEffect::Persisted(ticket) => {
                 self.system_persisted(turn.now, ticket, turn.out);
@@ -253,22 +223,18 @@ impl Node {
         }
     }
 
-    /// Passes an answer of this node's replica to the part of the node, or to the other node, that has asked.
+    /// Passes an answer to the part of the node, or to the other node, that has asked.
     pub(super) fn answer_asker(&mut self, turn: &mut Turn<'_>, to: Asker, response: PeerResponse) {
         match to {
             Asker::Peer { link, request, .. } => turn.out.push(Effect::AnswerPeer { link, request, response }),
-            Asker::Proposer { ask, .. } => self.notify_proposer(turn, ProposerInput::Answered { ask, response }),
+            Asker::Coordinator { ask, .. } | Asker::Proposer { ask, .. } => {
+                turn.work.push_front(Work::Worker(self.worker_of_ask(ask), WorkerWork::Answer { to, response }));
+            }
             Asker::Handoff(id) => self.handoff_delivered(turn, id, &response),
             Asker::Repair(ask) => self.notify_repair(turn, RepairInput::Answered { ask, response }),
             Asker::Gathering { number, .. } => {
                 let answered = operator::Input::Answered { from: self.config.node, number, response };
                 self.run_operator(turn.now, answered, turn.out);
-            }
-            Asker::Coordinator { ask, .. } => {
-                self.trace_answer(ask, &response, turn.out);
-                self.run_coordinator(turn, |coordinator, view, effects| {
-                    coordinator.answered(view, ask, response, effects);
-                });
             }
         }
     }
@@ -281,8 +247,8 @@ pub(super) fn refused(to: Asker, why: Refusal) -> Work {
 
 /// Returns an answer that needs no cell.
 pub(super) fn answered(to: Asker, response: PeerResponse) -> Work {
-    Work::Replica(CellId::HOME, ReplicaEffect::Answer { to, response })
+    Work::Passed(Box::new(Passed::Answer { to, response }))
 }
 
 /// Most elements for which an empty queue keeps memory. Guess: as many as a busy node needs for one input.
-const ROOM_KEPT_COUNT: usize = 256;
+pub(super) const QUEUE_KEPT_COUNT: usize = 256;

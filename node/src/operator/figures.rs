@@ -10,7 +10,7 @@ use shoal_protocol::id::KeyspaceId;
 use shoal_protocol::time::Instant;
 
 use super::{ReportView, StoreFigures};
-use crate::coordinator::{CoordinatorFigures, HotCollection};
+use crate::coordinator::{Coordinator, CoordinatorFigures, HotCollection};
 use crate::repair::Moved;
 use crate::replica::RepairCount;
 use crate::storage::{Census, DiskSpace, RowTally, SizedCollection};
@@ -36,14 +36,15 @@ impl<T: Copy> ReportView<'_, T> {
     /// Returns this node's figures.
     pub(crate) fn measures(&self, now: Instant) -> Measures {
         let name = |keyspace: KeyspaceId| self.view.system.keyspace_by_id(keyspace).map(|info| info.name.clone());
-        let hottest = self.coordinator.hottest().into_iter().filter_map(|hot| Some((name(hot.keyspace)?, hot)));
+        let hottest =
+            Coordinator::hottest(&self.coordinators).into_iter().filter_map(|hot| Some((name(hot.keyspace)?, hot)));
         // Each collection is in one partition, so none is listed twice.
         let mut largest: Vec<_> = self.repair.censuses().filter_map(Census::largest).collect();
         largest.sort_by_key(|one| Reverse(one.bytes));
         let largest = largest.into_iter().filter_map(|one| Some((name(one.keyspace)?, one.clone())));
         Measures {
             status: self.status(now),
-            requests: self.coordinator.figures().clone(),
+            requests: self.coordinators.iter().map(|one| one.figures()).sum(),
             hottest: hottest.collect(),
             largest: largest.take(LARGEST_COUNT).collect(),
             unverified_partitions_count: self.repair.unverified_count(),
@@ -63,12 +64,13 @@ impl<T: Copy> ReportView<'_, T> {
         let figures = room.figures();
         let joined = self.stores.repaired;
         let (left, all) = self.view.transition.counts();
+        let lingering_count: usize = self.coordinators.iter().map(|one| one.lingering_count()).sum();
         let pulls = room.pulls();
 
         RepairReport {
             compared: compared.collect(),
             owed: self.handoff.undelivered(now),
-            unsettled_count: (self.coordinator.lingering_count() + self.unconfirmed_notices_count) as u64,
+            unsettled_count: (lingering_count + self.unconfirmed_notices_count) as u64,
             repaired: vec![
                 (RepairCause::ReadRepair, amount(joined.read_repair)),
                 (RepairCause::Handoff, amount(joined.handoff)),
@@ -91,7 +93,7 @@ impl<T: Copy> ReportView<'_, T> {
     pub(super) fn figures(&self, now: Instant) -> Vec<(String, u64)> {
         let allocations = self.allocations.map(|read| ("allocations".to_owned(), read()));
         let mut figures = vec![
-            ("requests_in_flight".into(), self.coordinator.in_flight() as u64),
+            ("requests_in_flight".into(), self.coordinators.iter().map(|one| one.in_flight() as u64).sum()),
             ("client_held_bytes".into(), self.budget.held() as u64),
             ("replica_requests_waiting".into(), self.stores.waiting_count as u64),
             ("keyspaces".into(), self.view.system.keyspaces().len() as u64),

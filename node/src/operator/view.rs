@@ -63,7 +63,8 @@ pub(crate) struct ReportView<'a, T> {
     pub(crate) view: OperatorView<'a>,
     pub(crate) health: NodeHealth<'a>,
     pub(crate) stores: StoreFigures,
-    pub(crate) coordinator: &'a Coordinator<T>,
+    /// One for each worker.
+    pub(crate) coordinators: Vec<&'a Coordinator<T>>,
     pub(crate) proposer: ProposerFigures,
     pub(crate) budget: &'a Budget,
     pub(crate) repair: &'a Repair,

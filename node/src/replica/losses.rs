@@ -3,25 +3,19 @@
 //! Source: docs/design/repair.md#damaged-rows. Invariant: acks name a refill count only once it is durable
 //! here.
 
-use shoal_protocol::id::{Actor, NodeId, Partition, RefillCount};
+use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::object::Object;
 use shoal_protocol::peer::{Refusal, StoreGeneration};
 
+use super::refills::DurableRefills;
 use super::refills::{DotFloor, REFILLS_BLOB};
 use super::{Repaired, Replica, ReplicaEffect, refuse};
 use crate::storage::RowKey;
 
 impl<T: Clone> Replica<T> {
-    /// Returns how often this incarnation of a node has refilled a partition, as far as that is durable here.
-    #[must_use]
-    pub fn refill_count(&self, node: NodeId, partition: Partition, incarnation: Actor) -> RefillCount {
-        self.refills.count(node, partition, incarnation)
-    }
-
-    /// Returns the latest store generation of a node that is noted durably for a partition.
-    #[must_use]
-    pub fn noted_store_generation(&self, node: NodeId, partition: Partition) -> Option<StoreGeneration> {
-        self.refills.latest(node, partition)
+    /// Returns the refill counts that are durable here.
+    pub(crate) const fn refills(&self) -> &DurableRefills {
+        &self.refills.durable
     }
 
     /// Notes the store generation under which a node holds a partition, if it is later than the known one. Must be

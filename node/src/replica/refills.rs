@@ -9,6 +9,7 @@
 //! Counts and floors only grow.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -24,9 +25,33 @@ type RefillCounts = BTreeMap<(NodeId, Partition), StoreGeneration>;
 #[derive(Debug, Default)]
 pub(crate) struct Refills {
     noted: RefillCounts,
-    durable: RefillCounts,
+    pub(super) durable: DurableRefills,
     floors: BTreeMap<Partition, DotFloor>,
     writing: Option<PersistTicket>,
+}
+
+/// The refill counts that are durable. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DurableRefills(Arc<RefillCounts>);
+
+impl DurableRefills {
+    /// Returns how often this incarnation of a node has refilled a partition.
+    pub(crate) fn count(&self, node: NodeId, partition: Partition, incarnation: Actor) -> RefillCount {
+        let noted = self.0.get(&(node, partition));
+        noted.filter(|store| store.incarnation == incarnation).map_or_else(RefillCount::default, |c| c.refill)
+    }
+
+    /// Returns the latest store generation of a node that is noted for a partition.
+    pub(crate) fn latest(&self, node: NodeId, partition: Partition) -> Option<StoreGeneration> {
+        self.0.get(&(node, partition)).copied()
+    }
+
+    /// Becomes a clone of `other`, unless it is one already.
+    pub(crate) fn follow(&mut self, other: &Self) {
+        if !Arc::ptr_eq(&self.0, &other.0) {
+            self.clone_from(other);
+        }
+    }
 }
 
 /// The stored refill counts are damaged, or a newer version wrote them.
@@ -70,7 +95,8 @@ impl Refills {
         };
         let noted: RefillCounts =
             entries.into_iter().map(|(node, partition, store)| ((node, partition), store)).collect();
-        let opened = Self { durable: noted.clone(), noted, floors: floors.into_iter().collect(), writing: None };
+        let durable = DurableRefills(Arc::new(noted.clone()));
+        let opened = Self { durable, noted, floors: floors.into_iter().collect(), writing: None };
         if version == VERSION && opened.bytes() != stored {
             return Err(damaged("not canonical".into()));
         }
@@ -87,17 +113,6 @@ impl Refills {
     pub(crate) fn is_below_floor(&self, partition: Partition, highest: Dot) -> bool {
         let floor = self.floors.get(&partition).filter(|floor| floor.incarnation == highest.actor);
         floor.is_some_and(|floor| highest.n < floor.n)
-    }
-
-    /// Returns how often this incarnation of a node has refilled a partition, counting only durable entries.
-    pub(crate) fn count(&self, node: NodeId, partition: Partition, incarnation: Actor) -> RefillCount {
-        let noted = self.durable.get(&(node, partition));
-        noted.filter(|store| store.incarnation == incarnation).map_or_else(RefillCount::default, |c| c.refill)
-    }
-
-    /// Returns the latest store generation of a node that is noted durably for a partition.
-    pub(crate) fn latest(&self, node: NodeId, partition: Partition) -> Option<StoreGeneration> {
-        self.durable.get(&(node, partition)).copied()
     }
 
     /// Notes a store generation if it is later than the known one. Returns whether the counts must be written.
@@ -131,7 +146,7 @@ impl Refills {
     pub(crate) fn persisted(&mut self, ticket: PersistTicket) -> bool {
         let is_ours = self.writing.take_if(|open| *open == ticket).is_some();
         if is_ours {
-            self.durable = self.noted.clone();
+            self.durable = DurableRefills(Arc::new(self.noted.clone()));
         }
         is_ours
     }
@@ -161,14 +176,14 @@ mod tests {
         let mut refills = Refills::default();
         assert!(refills.note(NODE, PARTITION, store_generation(0, 5, 1)));
         refills.writing(PersistTicket(3));
-        assert_eq!(refills.count(NODE, PARTITION, Actor(5)), RefillCount(0));
+        assert_eq!(refills.durable.count(NODE, PARTITION, Actor(5)), RefillCount(0));
         assert!(!refills.persisted(PersistTicket(2)));
         assert!(refills.persisted(PersistTicket(3)));
-        assert_eq!(refills.count(NODE, PARTITION, Actor(5)), RefillCount(1));
+        assert_eq!(refills.durable.count(NODE, PARTITION, Actor(5)), RefillCount(1));
         let again = Refills::open(Some(&refills.bytes())).unwrap();
-        assert_eq!(again.count(NODE, PARTITION, Actor(5)), RefillCount(1));
-        assert_eq!(again.count(NODE, Partition { index: 8, ..PARTITION }, Actor(5)), RefillCount(0));
-        assert_eq!(again.count(NodeId(2), PARTITION, Actor(5)), RefillCount(0));
+        assert_eq!(again.durable.count(NODE, PARTITION, Actor(5)), RefillCount(1));
+        assert_eq!(again.durable.count(NODE, Partition { index: 8, ..PARTITION }, Actor(5)), RefillCount(0));
+        assert_eq!(again.durable.count(NodeId(2), PARTITION, Actor(5)), RefillCount(0));
     }
 
     #[test]
@@ -179,8 +194,8 @@ mod tests {
         assert!(refills.note(NODE, PARTITION, store_generation(1, 3, 0)));
         assert!(!refills.note(NODE, PARTITION, store_generation(0, 5, 9)));
         let again = Refills::open(Some(&refills.bytes())).unwrap();
-        assert_eq!(again.count(NODE, PARTITION, Actor(5)), RefillCount(0));
-        assert_eq!(again.durable.values().copied().collect::<Vec<_>>(), [store_generation(1, 3, 0)]);
+        assert_eq!(again.durable.count(NODE, PARTITION, Actor(5)), RefillCount(0));
+        assert_eq!(again.durable.0.values().copied().collect::<Vec<_>>(), [store_generation(1, 3, 0)]);
     }
 
     #[test]
@@ -195,7 +210,7 @@ mod tests {
         assert!(!again.is_below_floor(Partition { index: 8, ..PARTITION }, dot(5, 9)));
         let mut old = vec![VERSION_WITHOUT_FLOORS];
         old.extend_from_slice(&codec::encode(&StoredCounts(vec![(NODE, PARTITION, store_generation(0, 5, 2))])));
-        assert_eq!(Refills::open(Some(&old)).unwrap().count(NODE, PARTITION, Actor(5)), RefillCount(2));
+        assert_eq!(Refills::open(Some(&old)).unwrap().durable.count(NODE, PARTITION, Actor(5)), RefillCount(2));
     }
 
     #[test]

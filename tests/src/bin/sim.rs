@@ -51,6 +51,9 @@ struct Arguments {
     /// Let clients watch collections and keys.
     #[arg(long)]
     watches: bool,
+    /// Give each node several workers, as `--processors` does.
+    #[arg(long)]
+    workers: bool,
     /// Run this story instead of a random history.
     #[arg(long, value_parser = story)]
     story: Option<&'static Story>,
@@ -74,8 +77,9 @@ fn main() -> ExitCode {
 
 /// Runs the histories. Returns how many of them broke a rule.
 fn play(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
-    let Arguments { seed, count, jobs, steps, trace, mutant, mix, days, consistent, watches, story } = *arguments;
-    let options = Options { steps, trace, mutant, mix, days, consistent, watches, story };
+    let Arguments { seed, count, jobs, steps, trace, mutant, mix, days, consistent, watches, workers, story } =
+        *arguments;
+    let options = Options { steps, trace, mutant, mix, days, consistent, watches, workers, story };
     let jobs = jobs.or_else(|| thread::available_parallelism().ok().map(Into::into)).unwrap_or(1);
 
     let next = AtomicU64::new(0);

@@ -219,6 +219,7 @@ pub(super) fn quiet_with(nodes: usize, newcomers: usize, forgetting: ForgettingC
         nodes,
         newcomers,
         stores: 1,
+        workers: 1,
         network: NetworkProfile { delay_us: (500, 500), ..NetworkProfile::CALM },
         storage: StorageProfile {
             budget_bytes: 4 << 20,

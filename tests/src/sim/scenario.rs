@@ -27,6 +27,8 @@ pub struct Scenario {
     pub leavers: Vec<usize>,
     /// Stores of each node.
     pub stores: u8,
+    /// Workers of each node.
+    pub workers: u8,
     /// Clients.
     pub clients: usize,
     /// Operations that clients begin.
@@ -204,6 +206,7 @@ impl Scenario {
             handoff: HandoffLimits::default(),
             forgetting: ForgettingConfig::default(),
             stores: dice.pick(&[1, 1, 1, 2, 3]),
+            workers: 1,
             faults,
         }
     }

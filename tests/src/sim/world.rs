@@ -10,6 +10,7 @@ mod clients;
 mod compared;
 mod host;
 mod machines;
+mod mail;
 mod network;
 mod open_calls;
 mod overheard;
@@ -93,6 +94,7 @@ enum Event {
     Peer(Box<Parcel>),
     Gossip { from: usize, to: usize, parcel: GossipParcel },
     Client(Box<Letter>),
+    Mail { node: usize, boot: u32, input: Box<Input> },
     Gone { node: usize, boot: u32, client: usize, session: SessionGrant },
     Storage { node: usize, boot: u32, cell: CellId, step: StorageStep },
     Boot { node: usize },
@@ -370,6 +372,7 @@ impl World {
     fn waits_for(&self, event: &Event) -> Option<Instant> {
         let node = match event {
             Event::Tick { node, .. } | Event::Gone { node, .. } | Event::Storage { node, .. } => *node,
+            Event::Mail { node, .. } => *node,
             Event::Pulse { pair: (node, _) } | Event::Gossip { to: node, .. } => *node,
             Event::Peer(parcel) => parcel.to,
             Event::Client(letter) => letter.node,
@@ -395,6 +398,11 @@ impl World {
                 self.feed(to, Input::Gossip { from: self.hosts[from].config.node, parcel });
             }
             Event::Client(letter) => self.deliver_letter(*letter),
+            Event::Mail { node, boot, input } => {
+                if self.hosts[node].running() == Some(boot) {
+                    self.feed(node, *input);
+                }
+            }
             Event::Gone { node, boot, client, session } => self.hang_up(node, boot, client, session),
             Event::Storage { node, boot, cell, step } => {
                 if self.hosts[node].running() == Some(boot) {
@@ -422,6 +430,7 @@ impl World {
 
     fn perform(&mut self, node: usize, effects: Vec<Effect>) {
         for effect in effects {
+            let Some(effect) = self.mail_if_own(node, effect) else { continue };
             match effect {
                 Effect::AnswerClient { connection, request, result, held: _ } => {
                     self.answer_client(node, connection, request, result);

@@ -9,6 +9,7 @@ mod https;
 mod limits;
 mod meeting;
 mod members;
+mod processors;
 mod refusals;
 mod scope;
 mod start;

@@ -19,6 +19,7 @@ const MIX: Options = Options {
     days: false,
     consistent: false,
     watches: false,
+    workers: false,
     story: None,
 };
 
@@ -96,6 +97,15 @@ fn watchers_have_seen_the_final_state_of_every_key() {
         changes > 10_000 && restarts > 0,
         "the histories have too few events: {changes} changes, {restarts} restarts of watches"
     );
+}
+
+#[test]
+fn nodes_with_several_workers_keep_their_promises() {
+    let several = Options { workers: true, ..MIX };
+    must_happen(&play(0..60, several), &["messages between workers"]);
+    play(60..75, Options { watches: true, ..several });
+    play(75..90, Options { consistent: true, ..several });
+    play(90..95, Options { days: true, ..several });
 }
 
 /// In every tenth history, one session crowds a key.

@@ -244,7 +244,7 @@ fn a_collection_name_above_the_limit_is_not_remembered() {
     let place = Place { collection: vec![b'c'; 1 << 20].into(), ..place() };
     scene.start(DataRequest::Watch(watch::Watch { place, cursor: None, partition: None }));
     assert_eq!(scene.refusal(), "limit");
-    assert!(scene.coordinator.hottest().is_empty());
+    assert!(Coordinator::hottest(&[&scene.coordinator]).is_empty());
 }
 
 #[test]

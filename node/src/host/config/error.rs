@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use super::super::peers::ADDRESSES_COUNT_MAX;
 use super::super::secret::SecretError;
-use super::{CELLS_COUNT_MAX, NAME_BYTES_MAX};
+use super::{CELLS_COUNT_MAX, NAME_BYTES_MAX, WORKERS_COUNT_MAX};
 
 /// A setting is missing or wrong. Nothing was started.
 #[derive(Debug, thiserror::Error)]
@@ -68,6 +68,9 @@ pub enum ConfigError {
     /// The number of stores is 0 or too large.
     #[error("setting `stores` must be from 1 to {CELLS_COUNT_MAX}")]
     BadStores,
+    /// The number of processors is 0 or too large.
+    #[error("setting `processors` must be from 1 to {WORKERS_COUNT_MAX}")]
+    BadProcessors,
     /// A limit is 0, or larger than frames and codec can carry.
     #[error("setting `limits.{setting}` must be from 1 to {max}")]
     BadLimit {

@@ -31,6 +31,7 @@ impl fmt::Display for PrintedConfig<'_> {
             advertise_peer: Some(config.advertise_peer.clone()),
             advertise_client: Some(config.advertise_client.clone()),
             stores: config.stores,
+            processors: Some(config.processors),
             web_dir: config.web.dir.clone(),
             web_origins: Some(config.web.origins.clone()),
             auth: Some(config.access.auth),

@@ -48,9 +48,10 @@ pub(super) struct HttpConnection {
 }
 
 /// The state that all routes share.
+#[derive(Clone)]
 pub(super) struct Site {
     pub(super) web: Web,
-    pub(super) files: Files,
+    pub(super) files: Arc<Files>,
     pub(super) commands: CommandSender,
     /// Slots for long work, which runs beside the node's own thread.
     pub(super) long_work: FairSlots,
@@ -61,8 +62,8 @@ pub(super) struct Site {
     /// Permits for WebSockets.
     pub(super) limit: ConnectionLimit,
     /// Metrics that the host itself measures.
-    pub(super) measured: Registry,
-    pub(super) history: RecentSamples,
+    pub(super) measured: Arc<Registry>,
+    pub(super) history: Arc<RecentSamples>,
 }
 
 pub(super) fn routes(site: Arc<Site>) -> Router {

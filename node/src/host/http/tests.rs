@@ -2,13 +2,14 @@
 //! their work does not depend on the machine.
 
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 use socket2::{Domain, Socket, Type};
 use tokio::task::{LocalSet, yield_now};
 
 use super::*;
 use crate::host::config::Settings;
+use crate::host::event::LinkResources;
 use crate::host::secret::ClusterSecrets;
 use crate::host::tls::provider;
 
@@ -33,7 +34,8 @@ async fn client_and_crowd(first: &str) -> (Socket, Vec<Socket>) {
         data_dir: config.data_dir.clone(),
     };
     let web = Web::new(&config, Arc::new(WebCertificates::new(ClusterSecrets::public(), provider())));
-    serve(listener, setup, web, EventSender::new(config.limits.link, config.limits.load).0).unwrap();
+    let (sender, _) = EventSender::new(WorkerId::FIRST, LinkResources::new(&config.limits));
+    HttpServer::new(setup, web).serve(tokio::net::TcpListener::from_std(listener).unwrap(), sender);
 
     let connect = async |last: u8, request: &str| {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();

@@ -50,6 +50,8 @@ pub(super) struct Process {
     /// The process's monotonic clock at the beginning of the history.
     pub(super) zero: u64,
     pub(super) tick_at: Option<Instant>,
+    /// When the last message between its workers arrives.
+    pub(super) mail_at: Instant,
     /// Ticks in a row after which another one was due at once. A real host would loop.
     pub(super) vain_ticks_count: u32,
     pub(super) clients: ClientConnections,
@@ -152,6 +154,7 @@ pub(super) fn config(scenario: &Scenario, index: usize) -> NodeConfig {
         seeds: (0..scenario.seeds()).filter(|_| scenario.nodes > 1 || index > 0).map(seed_address).collect(),
         found_alone: scenario.nodes == 1 && index == 0,
         boot_nonce: 0,
+        workers_count: scenario.workers,
         allocations: None,
         limits: NodeLimits {
             objects: scenario.limits,

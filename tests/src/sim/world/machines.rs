@@ -132,6 +132,7 @@ impl World {
                     storage,
                     zero,
                     tick_at: None,
+                    mail_at: self.now,
                     vain_ticks_count: 0,
                     clients,
                     open_calls: Default::default(),

@@ -54,6 +54,8 @@ pub(super) fn config(data_dir: &Path, name: &str) -> ServerConfig {
         advertise_peer: Vec::new(),
         advertise_client: Vec::new(),
         stores: None,
+        // The tests that start the program have one event loop, which is the default.
+        processors: 2,
         web: WebConfig::default(),
         access: AccessConfig::open(),
         limits: ServerLimits::default(),

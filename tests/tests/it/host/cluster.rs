@@ -80,7 +80,7 @@ async fn acknowledged_writes_survive_killing_and_restarting_all_nodes() {
     assert_eq!(count.read().await.unwrap(), 20);
 }
 
-const SIBLINGS: KeyspaceSpec = KeyspaceSpec {
+pub(super) const SIBLINGS: KeyspaceSpec = KeyspaceSpec {
     class: Class { n: 3, r: 0, w: 0 },
     layout: KeyspaceLayout::Collection,
     conflict: Conflict::Siblings,

@@ -6,46 +6,47 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::peer::{ApplyCause, PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::Now;
 
-use super::{Effect, Node, PeerTag};
+use super::{WorkerRun, WorkerState};
 use crate::budget::InputTime;
+use crate::node::work::Turn;
+use crate::node::{Asker, Effect, PeerTag};
+use crate::replica::Replica;
 
-impl Node {
-    /// Takes the processor time that the host has measured for the last input. The node uses it to be fair to its
-    /// clients.
-    pub fn took(&mut self, now: Now, time: Duration) {
-        let heaviest = self.cells.iter_mut().filter_map(|(_, cell)| cell.take_heaviest()).max();
+impl WorkerState {
+    /// Takes the processor time of the last input, and lets its client pause if that was long.
+    pub(in crate::node) fn took(&mut self, cells: &mut [Replica<Asker>], now: Now, time: Duration) {
+        let heaviest = cells.iter_mut().filter_map(Replica::take_heaviest).max();
         let heavy = heaviest.filter(|(bytes, _)| *bytes >= HEAVY_BYTES).map(|(_, principal)| principal);
-        let coordinated = self.clients.coordinator.took(time);
+        let coordinated = self.coordinator.took(time);
         if let Some(principal) = heavy.or(coordinated).or(heaviest.map(|(_, principal)| principal))
-            && let Some(until) =
-                self.clients.pauses.took(now.instant, InputTime { time, principal, is_heavy: heavy.is_some() })
+            && let Some(until) = self.pauses.took(now.instant, InputTime { time, principal, is_heavy: heavy.is_some() })
         {
-            self.clients.coordinator.pause(principal, until);
-            self.cells.iter_mut().for_each(|(_, cell)| cell.pause(now.instant, principal, until));
+            self.coordinator.pause(principal, until);
+            cells.iter_mut().for_each(|cell| cell.pause(now.instant, principal, until));
         }
     }
+}
 
+impl WorkerRun<'_> {
     /// Handles a request of another node, or lets it wait while its client pauses.
-    pub(super) fn peer_called(&mut self, now: Now, peer: PeerTag, call: PeerCall, out: &mut Vec<Effect>) {
-        let pauses = &mut self.clients.pauses;
-        call.principal.into_iter().for_each(|principal| pauses.asked(now.instant, principal));
-        match call.principal.filter(|principal| pauses.is_pausing(now.instant, *principal) && may_wait(&call.request)) {
-            Some(principal) => {
-                out.extend(pauses.push(now.instant, principal, (peer, call)).err().map(|_| refuse(peer)))
-            }
-            None => self.peer_call(now, peer, call, out),
+    pub(super) fn peer_called(&mut self, turn: &mut Turn<'_>, peer: PeerTag, call: PeerCall) {
+        let (now, pauses) = (turn.now.instant, &mut self.state.pauses);
+        call.principal.into_iter().for_each(|principal| pauses.asked(now, principal));
+        match call.principal.filter(|principal| pauses.is_pausing(now, *principal) && may_wait(&call.request)) {
+            Some(principal) => turn.out.extend(pauses.push(now, principal, (peer, call)).err().map(|_| refuse(peer))),
+            None => self.peer_call(turn, peer, call),
         }
     }
 
     /// Refuses the requests that have waited too long, and serves one whose pause has ended.
-    pub(super) fn resume_paused(&mut self, now: Now, out: &mut Vec<Effect>) {
-        while let Some((peer, _)) = self.clients.pauses.pop_overdue(now.instant) {
-            out.push(refuse(peer));
+    pub(super) fn resume_paused(&mut self, turn: &mut Turn<'_>) {
+        while let Some((peer, _)) = self.state.pauses.pop_overdue(turn.now.instant) {
+            turn.out.push(refuse(peer));
         }
-        if let Some((waited, (peer, call))) = self.clients.pauses.pop(now.instant) {
+        if let Some((waited, (peer, call))) = self.state.pauses.pop(turn.now.instant) {
             match call.deadline_ms.checked_sub(u32::try_from(waited.as_millis()).unwrap_or(u32::MAX)) {
-                Some(deadline_ms) => self.peer_call(now, peer, PeerCall { deadline_ms, ..call }, out),
-                None => out.push(refuse(peer)),
+                Some(deadline_ms) => self.peer_call(turn, peer, PeerCall { deadline_ms, ..call }),
+                None => turn.out.push(refuse(peer)),
             }
         }
     }
@@ -74,9 +75,9 @@ const RETRY_AFTER_MS: u32 = 1_000;
 mod tests {
     use shoal_protocol::id::PrincipalId;
 
-    use super::super::Input;
-    use super::super::rig::{Rig, now, place_in};
     use super::*;
+    use crate::node::rig::{Rig, now, place_in};
+    use crate::node::{Input, WorkerId};
 
     #[test]
     fn a_costly_client_of_another_node_pauses_at_the_replica_and_others_are_served() {
@@ -86,7 +87,7 @@ mod tests {
             let get = PeerRequest::Replica(ReplicaRequest::Get { place: place.clone(), have: None, bytes_max: None });
             let call = PeerCall::new(Duration::from_secs(1), Some(rig.node.hello().view), get);
             rig.called(PeerCall { principal: Some(PrincipalId(principal)), ..call });
-            rig.node.took(now(), took);
+            rig.node.took(WorkerId::FIRST, now(), took);
             // The rig reads no rows, so each request that has reached the replica waits there.
             rig.node.cells.waiting_count()
         };
@@ -95,7 +96,7 @@ mod tests {
         assert_eq!(ask(&mut rig, 2, Duration::ZERO), 2);
         assert_eq!(ask(&mut rig, 1, Duration::ZERO), 3);
 
-        let end = Now { instant: rig.node.clients.pauses.next_deadline().unwrap(), ..now() };
+        let end = Now { instant: rig.node.workers.get(WorkerId::FIRST).pauses.next_deadline().unwrap(), ..now() };
         rig.node.handle(end, Input::Tick, &mut Vec::new());
         assert_eq!((rig.node.cells.waiting_count(), rig.refusals), (4, vec![]));
     }

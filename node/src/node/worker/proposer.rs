@@ -1,31 +1,26 @@
 //! Connects `crate::proposer` with coordinators and replicas, on this node and on others.
+//!
+//! Invariant: only the worker with a key's cell proposes for the key, because two proposers of one node could use the same ballot.
 
 use shoal_protocol::conditional::Proposal;
 use shoal_protocol::id::{Partition, PrincipalId};
 use shoal_protocol::peer::{PeerCall, PeerRequest};
-use shoal_protocol::time::{Instant, Now};
+use shoal_protocol::time::Instant;
 
-use super::calls::{CallId, Owner};
-use super::work::{Turn, Work};
-use super::{Asker, Effect, Node};
+use super::{WorkerRun, WorkerWork};
+use crate::node::calls::{CallId, Owner};
+use crate::node::work::{Passed, Turn, Work};
+use crate::node::{Asker, Effect};
 use crate::proposer::{ProposalRequest, ProposerEffect, ProposerInput, VoteQuestion};
 use crate::replica::Question;
-use crate::system::SystemInput;
 
-impl Node {
-    /// Passes an input to the proposer, and delivers everything that follows from it.
-    pub(super) fn run_proposer(&mut self, now: Now, input: ProposerInput<Asker>, out: &mut Vec<Effect>) {
-        let mut turn = self.begin_turn(now, out);
-        self.notify_proposer(&mut turn, input);
-        self.route(turn);
-    }
-
+impl WorkerRun<'_> {
     /// Passes an input to the proposer, and adds the effects to the turn's queue.
-    pub(super) fn notify_proposer(&mut self, turn: &mut Turn<'_>, input: ProposerInput<Asker>) {
-        let Some(view) = self.cluster.view(self.config.node, turn.now) else { return };
+    pub(in crate::node) fn run_proposer(&mut self, turn: &mut Turn<'_>, input: ProposerInput<Asker>) {
+        let Some(view) = self.node.cluster.view(self.node.config.node, turn.now) else { return };
         let mut effects = Vec::new();
-        self.clients.proposer.handle(view, input, &mut effects);
-        turn.work.extend(effects.into_iter().map(Work::Proposer));
+        self.state.proposer.handle(view, input, &mut effects);
+        turn.work.extend(effects.into_iter().map(|effect| Work::Worker(self.id, WorkerWork::Proposer(effect))));
     }
 
     pub(super) fn route_proposer(&mut self, turn: &mut Turn<'_>, effect: ProposerEffect<Asker>) {
@@ -33,24 +28,24 @@ impl Node {
             ProposerEffect::Ask(question) => self.ask_for_vote(turn, question),
             ProposerEffect::Answer { to, response } => self.answer_asker(turn, to, response),
             ProposerEffect::MissedWrite(missed) => self.write_missed(turn, missed),
-            ProposerEffect::Exchange { with } => self.notify_system(turn.now, SystemInput::Differs(with), turn.out),
+            ProposerEffect::Exchange { with } => turn.pass_now(Passed::Differs(with)),
         }
     }
 
     fn ask_for_vote(&mut self, turn: &mut Turn<'_>, question: VoteQuestion) {
         let VoteQuestion { to, ask, deadline, partition, principal, request } = question;
         // The other replicas count the state when the question arrives.
-        if let Some(bytes) = request.written_bytes().filter(|_| to == self.config.node) {
+        if let Some(bytes) = request.written_bytes().filter(|_| to == self.node.config.node) {
             let left = self.write_space();
-            self.clients.writers.count(principal, bytes, left);
+            self.state.writers.count(principal, bytes, left);
         }
 
         let principal = Some(principal);
-        if to == self.config.node {
+        if to == self.node.config.node {
             let from = Asker::Proposer { ask, principal };
             self.serve_partition(turn, Question { from, deadline, partition, principal, request });
         } else {
-            let call = self.with_view(deadline.since(turn.now.instant), PeerRequest::Replica(request));
+            let call = self.node.with_view(deadline.since(turn.now.instant), PeerRequest::Replica(request));
             let request = CallId { owner: Owner::Proposer, number: ask.0 }.into();
             turn.out.push(Effect::Call { to, request, call: PeerCall { principal, ..call } });
         }
@@ -66,7 +61,7 @@ impl Node {
     ) -> ProposerInput<Asker> {
         let principal = from.principal().unwrap_or(PrincipalId(0));
         let may_only_remove =
-            proposal.write.is_some() && self.clients.writers.may_only_remove(principal, self.write_space());
+            proposal.write.is_some() && self.state.writers.may_only_remove(principal, self.write_space());
         ProposerInput::Proposed(ProposalRequest { from, deadline, partition, principal, may_only_remove, proposal })
     }
 }
@@ -82,8 +77,8 @@ mod tests {
     use shoal_protocol::id::KeyspaceId;
     use shoal_protocol::object::Value;
 
-    use super::super::rig::{Rig, now};
     use super::*;
+    use crate::node::rig::{Rig, now};
     use crate::storage::{DiskSpace, StoreDone};
 
     fn decide(rig: &mut Rig, keyspace: KeyspaceId, key: &'static str, change: Change) -> Result<Outcome, RequestError> {
