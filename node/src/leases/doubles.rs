@@ -5,7 +5,7 @@
 //! connects to no node until `REFUSED_FOR` has passed without a refusal. So a second copy of a deployment, with
 //! empty or with copied disks, does not change the first one. (`rivals.rs` is for processes that get
 //! past this check and then claim the same leases.)
-//! Source: docs/decisions/0040. Invariant: a process whose data was confirmed once ignores refusals.
+//! Source: docs/decisions/0040. Invariant: a confirmed process that is linked to a majority of the members ignores refusals.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -98,7 +98,12 @@ impl<T: Copy> Leases<T> {
     /// Handles the refusal of another node, which is connected to another process of this node.
     pub(super) fn refused_as_double(&mut self, now: Instant, view: &LeasesView<'_>) {
         if self.is_proven() {
-            return;
+            let is_linked = |node: &&NodeId| **node == view.me || view.linked.contains_key(*node);
+            if view.layout.is_none_or(|layout| layout.members().iter().filter(is_linked).count() >= layout.majority()) {
+                return;
+            }
+            // The other process has taken this one's place while the network was split, and has acknowledged writes since.
+            (self.is_proven, self.question) = (false, None);
         }
         if !self.doubles.is_refused(now) {
             let name = view.name;

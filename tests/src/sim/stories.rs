@@ -70,6 +70,15 @@ pub const STORIES: &[(&str, Story)] = &[
         ends: &["4"],
         ..THREE
     }),
+    ("a_process_that_a_copy_has_replaced_during_a_split_shows_nothing_afterwards", Story {
+        loser: Some(1),
+        steps: &[
+            Apart(&[1]), Pause(5), Copy(1), Pause(20), Together, Pause(20), Write(0, "1"), CallsNothingAbsent(1),
+            EndCopy(1), Pause(30),
+        ],
+        ends: &["1"],
+        ..THREE
+    }),
     ("damaged_rows_are_never_shown_and_are_repaired_within_a_scrub_period", Story {
         rots: true,
         steps: &[Write(0, "1")],

@@ -58,6 +58,7 @@ stories! {
     a_wiped_node_reports_no_key_as_absent_before_it_has_caught_up
     a_node_with_an_older_disk_does_not_bring_back_old_values
     writes_to_a_node_with_a_running_copy_are_not_lost
+    a_process_that_a_copy_has_replaced_during_a_split_shows_nothing_afterwards
     damaged_rows_are_never_shown_and_are_repaired_within_a_scrub_period
     both_sides_of_a_split_take_sloppy_writes_and_all_of_them_are_kept
     two_of_three_nodes_serve_while_the_third_is_gone_deaf_mute_or_stuck_for_good
