@@ -94,7 +94,8 @@ impl Sim {
         };
         let goal = reports(self).iter().map(|report| report.today).max().unwrap_or_default().plus(days);
         let day = Duration::from_millis(self.scenario.forgetting.day_ms as u64);
-        let until = self.world.now + day * (u32::from(days) + 2) + ROUND_MAX;
+        let doubted = if goal.is_none() { FIRST_DAY_MAX } else { Duration::ZERO };
+        let until = self.world.now + day * (u32::from(days) + 2) + ROUND_MAX + doubted;
         while reports(self).iter().any(|report| report.horizon <= goal || report.behind_partitions > 0) {
             if self.world.now > until {
                 self.world.find("progress", format!("the horizon does not pass {goal:?}: {:?}", reports(self)));
@@ -242,5 +243,7 @@ const WORK_DAYS: u64 = 24;
 const WAIT: Duration = Duration::from_millis(500);
 /// Time in which a cluster without faults ends a round, also with slow disks and links.
 const ROUND_MAX: Duration = Duration::from_secs(120);
+/// The first day needs a date, and a node whose clock has jumped ahead names none for this long.
+const FIRST_DAY_MAX: Duration = Duration::from_secs(600);
 /// Limit on the attempts of a request when the faults have ended.
 const TRIES_MAX: usize = 20;
