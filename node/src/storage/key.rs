@@ -59,6 +59,12 @@ impl RowKey {
         Place { keyspace: self.keyspace(), collection, key: Bytes::copy_from_slice(key) }
     }
 
+    /// Returns the prefixes that name the key's keyspace and its collection, and the whole key.
+    pub(super) fn scopes(&self) -> [&[u8]; 3] {
+        let key_bytes = split(&self.0).map_or(0, |(_, key)| key.len());
+        [&self.0[..HEAD_BYTES], &self.0[..self.0.len() - key_bytes], &self.0]
+    }
+
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0

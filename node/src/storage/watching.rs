@@ -2,7 +2,7 @@
 //!
 //! Shape: a watch reads the change feed of its partition after an lsn. If there is no change of its key or
 //! collection, it sleeps until a matching delta is joined, and reads the feed again once that delta is
-//! synced. So an idle watch costs one comparison per delta of its partition, and no reads. It ends with the
+//! synced. So an idle watch costs no reads, and nothing for the deltas of other places. It ends with the
 //! first changes that it finds.
 //! Invariants: reported changes are synced; the report has all changes of the place between the requested lsn
 //! and `through`.
@@ -49,7 +49,8 @@ pub struct Changed {
 #[derive(Debug, Default)]
 pub(super) struct FeedWatches {
     next: u64,
-    by_partition: BTreeMap<Partition, BTreeMap<WatchId, FeedWatch>>,
+    by_id: BTreeMap<WatchId, FeedWatch>,
+    by_scope: BTreeMap<Vec<u8>, BTreeSet<WatchId>>,
     /// Watches that will read their feed once it is complete up to an lsn.
     due: BTreeSet<(Lsn, WatchId)>,
     /// Watches that can read now. The principals take turns.
@@ -73,9 +74,8 @@ struct ReadyWatches {
 #[derive(Debug)]
 struct FeedWatch {
     principal: Option<PrincipalId>,
-    /// The key, or the common prefix of the collection's keys.
-    key: RowKey,
-    scope: WatchScope,
+    /// The watched keyspace, collection or key, as one of `RowKey::scopes`.
+    scope: Vec<u8>,
     /// There was no matching change between the requested lsn and this one.
     through: Lsn,
     /// Lsn of the last matching delta, or an upper bound of it.
@@ -83,31 +83,14 @@ struct FeedWatch {
     is_asleep: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
-enum WatchScope {
-    Key,
-    Collection,
-    Keyspace,
-}
-
-impl FeedWatch {
-    fn is_of(&self, key: &RowKey) -> bool {
-        match self.scope {
-            WatchScope::Key => *key == self.key,
-            WatchScope::Collection => key.as_bytes().starts_with(self.key.as_bytes()),
-            WatchScope::Keyspace => key.keyspace() == self.key.keyspace(),
-        }
-    }
-}
-
 impl FeedWatches {
     /// Wakes the watches of a delta that was joined or will be ingested.
     pub(super) fn joined(&mut self, key: &RowKey, lsn: Lsn) {
-        if self.by_partition.is_empty() {
+        if self.by_id.is_empty() {
             return;
         }
-        let Some(watches) = self.by_partition.get_mut(&key.partition()) else { return };
-        for (id, watch) in watches.iter_mut().filter(|(_, watch)| watch.is_of(key)) {
+        for id in key.scopes().into_iter().filter_map(|scope| self.by_scope.get(scope)).flatten() {
+            let Some(watch) = self.by_id.get_mut(id) else { continue };
             watch.joined = lsn;
             if std::mem::take(&mut watch.is_asleep) {
                 watch.through = watch.through.max(Lsn(lsn.0 - 1));
@@ -126,18 +109,29 @@ impl FeedWatches {
         *self = Self { next: self.next, ..Self::default() };
     }
 
-    fn get(&self, id: WatchId) -> Option<&FeedWatch> {
-        self.by_partition.get(&id.partition)?.get(&id)
+    /// Adds a watch, which reads its feed once that is complete up to `joined`.
+    fn add(&mut self, asked: WatchRequest<'_>, joined: Lsn) -> WatchId {
+        let WatchRequest { partition, place, after, principal } = asked;
+        let id = WatchId { partition, number: self.next };
+        self.next += 1;
+        let key = RowKey::new(partition, place);
+        let [keyspace, _, whole] = key.scopes();
+        let scope = if place.collection.is_empty() && place.key.is_empty() { keyspace } else { whole }.to_vec();
+        self.by_scope.entry(scope.clone()).or_default().insert(id);
+        self.by_id.insert(id, FeedWatch { principal, scope, through: after, joined, is_asleep: false });
+        self.due.insert((joined, id));
+        id
     }
 
     fn remove(&mut self, id: WatchId) -> Option<FeedWatch> {
-        let watches = self.by_partition.get_mut(&id.partition)?;
-        let watch = watches.remove(&id)?;
+        let watch = self.by_id.remove(&id)?;
         if let Some(ready) = self.ready.get_mut(&watch.principal) {
             ready.by_cursor.remove(&(watch.through, id));
         }
-        if watches.is_empty() {
-            self.by_partition.remove(&id.partition);
+        let neighbours = self.by_scope.get_mut(&watch.scope)?;
+        neighbours.remove(&id);
+        if neighbours.is_empty() {
+            self.by_scope.remove(&watch.scope);
         }
         Some(watch)
     }
@@ -159,7 +153,9 @@ impl FeedWatches {
     }
 
     fn make_ready(&mut self, id: WatchId) {
-        let Some((principal, entry)) = self.get(id).map(|watch| (watch.principal, (watch.through, id))) else { return };
+        let Some((principal, entry)) = self.by_id.get(&id).map(|watch| (watch.principal, (watch.through, id))) else {
+            return;
+        };
         let ready = self.ready.entry(principal).or_default();
         if ready.by_cursor.insert(entry) {
             ready.queues.entry(id.partition).or_default().push_back(entry);
@@ -168,9 +164,9 @@ impl FeedWatches {
 
     /// Checks a page of the feed for a watch. Returns its result, or `None` if the watch continues.
     fn read(&mut self, id: WatchId, page: &FeedPage) -> Option<Changed> {
-        let watch = self.by_partition.get_mut(&id.partition)?.get_mut(&id)?;
+        let watch = self.by_id.get_mut(&id)?;
         let is_gap = page.floor > watch.through;
-        let changes = page.changes.iter().filter(|change| watch.is_of(&change.key));
+        let changes = page.changes.iter().filter(|change| change.key.scopes().contains(&&watch.scope[..]));
         let keys: Vec<(RowKey, Lsn)> = changes.map(|change| (change.key.clone(), change.lsn)).collect();
         if is_gap || !keys.is_empty() {
             self.remove(id);
@@ -223,20 +219,8 @@ impl ReadyWatches {
 impl Store {
     /// Waits for a change. `StoreEvent::Changed` follows once.
     pub fn watch(&mut self, asked: WatchRequest<'_>, out: &mut Vec<StoreEffect>) -> WatchId {
-        let WatchRequest { partition, place, after, principal } = asked;
-        self.watches.next += 1;
-        let id = WatchId { partition, number: self.watches.next };
         // Deltas that are joined but not synced yet would be missing in a page read now, so wait for them.
-        let joined = self.progress.given();
-        let key = RowKey::new(partition, place);
-        let scope = match (place.collection.is_empty(), place.key.is_empty()) {
-            (_, false) => WatchScope::Key,
-            (false, true) => WatchScope::Collection,
-            (true, true) => WatchScope::Keyspace,
-        };
-        let watch = FeedWatch { principal, key, scope, through: after, joined, is_asleep: false };
-        self.watches.by_partition.entry(partition).or_default().insert(id, watch);
-        self.watches.due.insert((joined, id));
+        let id = self.watches.add(asked, self.progress.given());
         self.read_for_watches(out);
         id
     }
@@ -266,7 +250,7 @@ impl Store {
         let limit = self.feed_limit();
         while self.watches.reading.len() < READING_MAX {
             let Some(id) = self.watches.take_next(limit) else { return };
-            let Some(after) = self.watches.get(id).map(|watch| watch.through) else { continue };
+            let Some(after) = self.watches.by_id.get(&id).map(|watch| watch.through) else { continue };
             let partition = id.partition;
             let rows_max = KEYS_MAX;
             let bytes_max = PAGE_BYTES;
@@ -300,19 +284,29 @@ mod tests {
     /// Adds a watch that is due and reads after `through`. Each thousand of numbers belongs to one principal.
     fn add(watches: &mut FeedWatches, index: u16, number: u64, through: u64) {
         let partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index };
-        let key = RowKey::new(partition, &Place { keyspace: KeyspaceId(1), collection: "c".into(), key: "".into() });
-        let principal = Some(PrincipalId(number / 1_000));
-        let watch = FeedWatch {
-            principal,
-            key,
-            scope: WatchScope::Collection,
-            through: Lsn(through),
-            joined: Lsn(9),
-            is_asleep: false,
-        };
-        let id = WatchId { partition, number };
-        watches.by_partition.entry(partition).or_default().insert(id, watch);
-        watches.due.insert((Lsn(9), id));
+        let (place, principal) = (&place("c", ""), Some(PrincipalId(number / 1_000)));
+        watches.next = number;
+        watches.add(WatchRequest { partition, place, after: Lsn(through), principal }, Lsn(9));
+    }
+
+    fn place(collection: &'static str, key: &'static str) -> Place {
+        Place { keyspace: KeyspaceId(1), collection: collection.into(), key: key.into() }
+    }
+
+    #[test]
+    fn a_delta_touches_only_the_watches_of_its_key_its_collection_and_its_keyspace() {
+        let partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 1 };
+        let mut watches = FeedWatches::default();
+        let places =
+            [place("c", "key"), place("c", ""), place("", ""), place("c", "k"), place("cc", ""), place("", "key")];
+        let ids = places
+            .each_ref()
+            .map(|place| watches.add(WatchRequest { partition, place, after: Lsn(0), principal: None }, Lsn(1)));
+
+        watches.joined(&RowKey::new(partition, &places[0]), Lsn(2));
+        let removed = ids.map(|id| watches.remove(id).map(|watch| watch.joined.0));
+        assert_eq!(removed, [2, 2, 2, 1, 1, 1].map(Some));
+        assert!(watches.by_scope.is_empty());
     }
 
     #[test]
