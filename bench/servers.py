@@ -53,6 +53,8 @@ class Servers:
         # The ports at which clients and other nodes reach the nodes.
         self.advertised = self.ports
         self.processes = [None] * count
+        # Further lines for the settings file of each node.
+        self.settings = ""
 
     def start(self, index):
         name = f"node{index}"
@@ -61,7 +63,8 @@ class Servers:
         config.write_text(
             f'data_dir = "{name}"\nname = "{name}"\nlisten = "127.0.0.1:{self.ports[index]}"\n'
             f'advertise_peer = {advertised}\nadvertise_client = {advertised}\n'
-            f'seeds = ["127.0.0.1:{self.advertised[0]}"]\nexpect = {self.count}\nsecret_file = "secret"\n[limits]\n{self.limits}'
+            f'seeds = ["127.0.0.1:{self.advertised[0]}"]\nexpect = {self.count}\nsecret_file = "secret"\n'
+            f"{self.settings}[limits]\n{self.limits}"
         )
         command = [*self.under, self.binary, "server", "--config", config.name]
         with open(self.directory / f"{name}.log", "ab") as log:
