@@ -76,9 +76,15 @@ impl Drop for CountedRequest {
 #[must_use]
 pub const fn admits(pool_max: usize, taken: usize, own: usize, more: usize) -> bool {
     let reserve = pool_max / RESERVE_PART;
-    let is_small = own.saturating_add(more) <= reserve / SMALL_PART;
+    let is_small = is_small(pool_max, own.saturating_add(more));
     let after = taken.saturating_add(more);
     after <= pool_max || (is_small && after <= pool_max.saturating_add(reserve)) || taken == 0
+}
+
+/// Whether a holder with `own` bytes of a pool may use its reserve.
+#[must_use]
+pub const fn is_small(pool_max: usize, own: usize) -> bool {
+    own <= pool_max / RESERVE_PART / SMALL_PART
 }
 
 impl Budget {

@@ -188,7 +188,7 @@ impl<T: Copy> Coordinator<T> {
     /// Returns whether requests wait for the next turn.
     #[must_use]
     pub fn has_backlog(&self) -> bool {
-        self.backlog.is_behind() || self.shows.next_deadline().is_some()
+        self.backlog.is_behind() || self.shows.next_deadline().is_some() || self.has_due_answers()
     }
 
     /// Takes the time that the event loop has spent on the last input. Returns the client whose operation that input

@@ -95,7 +95,8 @@ pub struct VoteQuestion {
     pub ask: RequestId,
     pub deadline: Instant,
     pub partition: Partition,
-    pub principal: PrincipalId,
+    /// The client for which the replica may let the question wait.
+    pub principal: Option<PrincipalId>,
     pub request: ReplicaRequest,
 }
 
@@ -159,8 +160,8 @@ impl<T> Proposer<T> {
             ProposerInput::Tick => self.tick(&mut at),
         }
 
-        while let Some(place) = self.shares.next_turn() {
-            self.with_queue(&mut at, &place, Self::begin_round);
+        while let Some((principal, place)) = self.shares.next_turn() {
+            self.with_queue(&mut at, &place, |this, at, queue| this.begin_round(at, queue, principal));
         }
     }
 
@@ -265,8 +266,8 @@ const fn refused(error: RequestError) -> PeerResponse {
     PeerResponse::Refused(Refusal::Request(error))
 }
 
-/// Memory of a waiting request without its value, in bytes: the longest names, and its places in the queues.
-const REQUEST_BYTES: usize = 2 << 10;
+/// Memory of a waiting request without its value, in bytes: its places in the queues.
+const REQUEST_BYTES: usize = 1 << 10;
 /// Pause suggested to a client that has too many requests waiting. Guess: some dozen rounds.
 const RETRY_AFTER_MS: u32 = 50;
 /// Time reserved for the way of an answer to the coordinator.

@@ -9,7 +9,7 @@
 //! Invariants:
 //! - Every request is answered or reported as dropped, because its connection counts it as open until then.
 //! - An ack, or an answer that shows an object, leaves only when the store has synced everything in it.
-//! - A delta that another replica has accepted is merged, unless the disk is full or the store has failed.
+//! - A delta that another replica has accepted is merged, unless memory or disk are full or the store has failed.
 //!   Only `Admit`, `Mint` and `Bind` refuse a delta for its type or size (docs/design/data-model.md#limits).
 
 mod authors;
@@ -362,10 +362,10 @@ impl<T: Clone> Replica<T> {
         out.push(ReplicaEffect::Failed(failure));
     }
 
-    /// Returns the bytes of the object of `key`; `None` if its row is not in memory. It is then read for the next call.
-    pub fn object_bytes(&mut self, key: &RowKey) -> Option<usize> {
+    /// Returns the weight of the object of `key`; `None` if its row is not in memory. It is then read for the next call.
+    pub fn object_weight(&mut self, key: &RowKey) -> Option<usize> {
         match self.store.visible(key, &mut self.store_effects) {
-            Visible::Ready(mut visible) => Some(visible.bytes().len()),
+            Visible::Ready(mut visible) => Some(visible.object().weight()),
             Visible::Loading | Visible::Damaged | Visible::Failed => None,
         }
     }

@@ -1,20 +1,19 @@
-//! Long answers of replicas that wait while their client pauses.
+//! Answers with objects that wait while their client pauses.
 //!
 //! A pause keeps a client's requests from starting, but hundreds of them can be under way, and merging each of their answers
 //! can take milliseconds.
-//! Shape: after the pause, one answer of the client is handled in each turn, so that the next pause can begin in between.
+//! Shape: after the pause, one portion of the client's answers is handled in each turn, so that the next pause can begin in between.
 //! Invariant: the operation of a waiting answer has reserved memory for it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use shoal_protocol::id::{PrincipalId, RequestId};
-use shoal_protocol::peer::PeerResponse;
+use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::Instant;
 
-use super::flow::MEDIUM_BYTES;
 use super::op::Op;
-use super::{ClusterView, Coordinator, Effect};
+use super::{ClusterView, Coordinator, Effect, OVERLOADED};
 
 #[derive(Debug, Default)]
 pub(super) struct DeferredAnswers {
@@ -24,37 +23,45 @@ pub(super) struct DeferredAnswers {
 }
 
 impl<T: Copy> Coordinator<T> {
-    /// Lets an answer wait if it must. Otherwise returns it.
+    /// Lets an answer wait if it must. Otherwise returns it, or a refusal if its client has no memory for the wait.
     pub(super) fn defer(&mut self, now: Instant, ask: RequestId, response: PeerResponse) -> Option<PeerResponse> {
-        if response.shown_bytes() > MEDIUM_BYTES as usize
-            && let Some(entry) = self.asks.get(&ask).and_then(|asked| self.ops.get(&asked.op))
-            && matches!(entry.op, Op::Read(_) | Op::Scan(_))
-            && entry.held.bytes() >= response.shown_bytes()
+        let bytes = response.shown_bytes();
+        if bytes > CHEAP_BYTES
+            && let Some(entry) = self.asks.get(&ask).and_then(|asked| self.ops.get_mut(&asked.op))
+            && matches!(entry.op, Op::Read(_) | Op::Scan(_) | Op::Watch(_))
             && let principal = entry.held.account().id()
             && (self.backlog.paused_until(principal) > now || self.deferred.lines.contains_key(&principal))
         {
+            if !entry.held.grow_to(bytes) {
+                return Some(PeerResponse::Refused(Refusal::Request(OVERLOADED)));
+            }
             self.deferred.lines.entry(principal).or_default().push_back((now, ask, response));
             return None;
         }
         Some(response)
     }
 
-    /// Handles one answer of a client whose pause has ended.
+    /// Handles a portion of the answers of a client whose pause has ended.
     pub(super) fn serve_deferred(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
         let now = around.now.instant;
         let Some((_, principal)) = self.next_deferred().filter(|(at, _)| *at <= now) else { return };
         let Some(mut line) = self.deferred.lines.remove(&principal) else { return };
         self.deferred.served_at = now;
-
-        // The operations of some answers have ended meanwhile.
+        // The operations of some answers have ended meanwhile, and no longer count their memory.
         line.retain(|(_, ask, _)| self.asks.get(ask).is_some());
-        let first = line.pop_front();
-        self.deferred.lines.extend((!line.is_empty()).then_some((principal, line)));
-        if let Some((arrived, ask, response)) = first {
+        let mut bytes = 0;
+        while let Some((arrived, ask, response)) = line.pop_front_if(|_| bytes < PORTION_BYTES) {
             // The replica was not slow.
             self.asks.get_mut(&ask).into_iter().for_each(|asked| asked.at = asked.at + now.since(arrived));
+            bytes += response.shown_bytes();
             self.answered_one(around, ask, response, out);
         }
+        self.deferred.lines.extend((!line.is_empty()).then_some((principal, line)));
+    }
+
+    /// Returns whether answers wait only for the next turn.
+    pub(super) fn has_due_answers(&self) -> bool {
+        self.next_deferred().is_some_and(|(at, _)| at <= self.deferred.served_at + Duration::from_micros(1))
     }
 
     /// Returns when the next waiting answer can be handled, and its client.
@@ -63,3 +70,8 @@ impl<T: Copy> Coordinator<T> {
         ends.min().map(|(at, principal)| (at.max(self.deferred.served_at + Duration::from_micros(1)), principal))
     }
 }
+
+/// Answers up to this size never wait. Merging nested maps of this length takes a fifth of a millisecond.
+const CHEAP_BYTES: usize = 512;
+/// Bytes after which a portion ends: as many short answers as a turn starts requests.
+const PORTION_BYTES: usize = 32 << 10;

@@ -6,7 +6,7 @@
 //! watch has heard of, the watch asks again. `shared_rows` merges the answers once for all watches.
 //! An answer can have thousands of followers. So they get it in portions, over several turns of the event loop.
 //! Invariant: a question never waits for one that may stay without an answer. When the first question is
-//! close to its deadline, the next one is sent, and takes over the followers.
+//! close to its deadline, the next one with a later deadline is sent, and takes over the followers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -60,7 +60,7 @@ impl Shows {
         if let Some(first) = first.filter(|first| !is_stuck(first))
             && let Some(mut open) = self.open.remove(&first)
         {
-            if is_live(&open) {
+            if is_live(&open) || (now < deadline && deadline <= open.deadline) {
                 open.followers.push(ask);
                 self.leading.insert((to, place.clone()), first);
                 self.open.insert(first, open);
@@ -119,7 +119,11 @@ impl<T: Copy> Coordinator<T> {
     /// Gives followers their answers, as far as this turn has time for them.
     pub(super) fn serve_followers(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
         while let Some((response, followers)) = self.shows.next_portion(around.now.instant) {
-            followers.into_iter().for_each(|follower| self.answered_one(around, follower, response.clone(), out));
+            for follower in followers {
+                if let Some(response) = self.defer(around.now.instant, follower, response.clone()) {
+                    self.answered_one(around, follower, response, out);
+                }
+            }
         }
         self.shared_rows = SharedRows::default();
     }

@@ -62,7 +62,7 @@ pub(crate) struct Write {
     may_be_stored: bool,
     /// Whether a replica refused because its disk is nearly full.
     is_full: bool,
-    /// Whether a replica has checked the delta and refused it for good.
+    /// Whether a replica has refused the delta for its content, or for the load of its sender.
     is_unfit: bool,
     stage: WriteStage,
 }

@@ -6,7 +6,7 @@
 //! its oldest one. So a single client can use all permits, but cannot keep others out.
 //! Invariant: every entry belongs to a `ConnectionPermit` that exists.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -29,6 +29,12 @@ struct LimitState {
 struct Permits {
     /// In the order in which they were taken.
     taken: BTreeMap<u64, PermitEntry>,
+    /// The numbers of each holder's permits.
+    held: BTreeMap<ClientKey, BTreeSet<u64>>,
+    /// The holders by their number of permits, so that a flood of connections needs no search.
+    strangers: BTreeSet<(usize, ClientKey)>,
+    principals: BTreeSet<(usize, ClientKey)>,
+    strangers_count: usize,
     last: u64,
 }
 
@@ -69,7 +75,7 @@ impl ConnectionLimit {
         let mut permits = self.permits();
         if permits.taken.len() >= self.0.count_max {
             let loser = permits.loser(self.0.count_max)?;
-            if let Some(taken) = permits.taken.remove(&loser) {
+            if let Some(taken) = permits.remove(loser) {
                 taken.lost.notify_one();
             }
         }
@@ -78,7 +84,7 @@ impl ConnectionLimit {
         let lost = Arc::<Notify>::default();
         let own = if address.is_some() { 0 } else { number };
         let holder = ClientKey::Stranger(address.map(network), own);
-        permits.taken.insert(number, PermitEntry { holder: holder.clone(), lost: Arc::clone(&lost) });
+        permits.insert(number, PermitEntry { holder: holder.clone(), lost: Arc::clone(&lost) });
         let (principal, is_nodes) = Default::default();
         Some(ConnectionPermit { limit: self.clone(), number, stranger: holder, principal, is_nodes, lost })
     }
@@ -91,19 +97,41 @@ impl ConnectionLimit {
 impl Permits {
     /// Returns the connection that loses its permit to the next one.
     fn loser(&self, count_max: usize) -> Option<u64> {
-        let mut counts = BTreeMap::<&ClientKey, usize>::new();
-        for taken in self.taken.values() {
-            *counts.entry(&taken.holder).or_default() += 1;
-        }
-        let (strangers, principals): (Vec<_>, Vec<_>) =
-            counts.into_iter().partition(|(holder, _)| matches!(holder, ClientKey::Stranger(..)));
-        let strangers_count: usize = strangers.iter().map(|(_, count)| count).sum();
-        let largest = most(principals).filter(|(_, count)| *count > count_max / SMALL_PART);
-        let (holder, _) = match largest {
-            Some(largest) if strangers_count <= count_max / STRANGERS_PART => largest,
-            Some(_) | None => most(strangers)?,
+        let largest = self.principals.last().filter(|(count, _)| *count > count_max / SMALL_PART);
+        let (_, holder) = match largest {
+            Some(largest) if self.strangers_count <= count_max / STRANGERS_PART => largest,
+            Some(_) | None => self.strangers.last()?,
         };
-        self.taken.iter().find(|(_, taken)| taken.holder == *holder).map(|(number, _)| *number)
+        self.held.get(holder)?.first().copied()
+    }
+
+    fn insert(&mut self, number: u64, entry: PermitEntry) {
+        self.change(&entry.holder, |numbers| _ = numbers.insert(number));
+        self.taken.insert(number, entry);
+    }
+
+    fn remove(&mut self, number: u64) -> Option<PermitEntry> {
+        let entry = self.taken.remove(&number)?;
+        self.change(&entry.holder, |numbers| _ = numbers.remove(&number));
+        Some(entry)
+    }
+
+    /// Changes the permits of a holder, and its rank.
+    fn change(&mut self, holder: &ClientKey, change: impl FnOnce(&mut BTreeSet<u64>)) {
+        let mut numbers = self.held.remove(holder).unwrap_or_default();
+        let before = numbers.len();
+        change(&mut numbers);
+        let ranks = if matches!(holder, ClientKey::Stranger(..)) {
+            self.strangers_count = self.strangers_count + numbers.len() - before;
+            &mut self.strangers
+        } else {
+            &mut self.principals
+        };
+        ranks.remove(&(before, holder.clone()));
+        if !numbers.is_empty() {
+            ranks.insert((numbers.len(), holder.clone()));
+            self.held.insert(holder.clone(), numbers);
+        }
     }
 }
 
@@ -112,8 +140,9 @@ impl ConnectionPermit {
     pub(super) fn belongs_to(&self, name: &str) {
         self.principal.get_or_init(|| {
             let name: Arc<str> = name.into();
-            if let Some(taken) = self.limit.permits().taken.get_mut(&self.number) {
-                taken.holder = ClientKey::Principal(Arc::clone(&name));
+            let mut permits = self.limit.permits();
+            if let Some(taken) = permits.remove(self.number) {
+                permits.insert(self.number, PermitEntry { holder: ClientKey::Principal(Arc::clone(&name)), ..taken });
             }
             name
         });
@@ -122,7 +151,7 @@ impl ConnectionPermit {
     /// Notes that the connection is from a node of the cluster. It keeps its place, and no longer counts.
     pub(super) fn belongs_to_node(&self) {
         self.is_nodes.store(true, Relaxed);
-        self.limit.permits().taken.remove(&self.number);
+        self.limit.permits().remove(self.number);
     }
 
     /// Returns the name of the connection's principal; `None` until the client is authenticated.
@@ -152,12 +181,8 @@ impl ConnectionPermit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        self.limit.permits().taken.remove(&self.number);
+        self.limit.permits().remove(self.number);
     }
-}
-
-fn most(holders: Vec<(&ClientKey, usize)>) -> Option<(&ClientKey, usize)> {
-    holders.into_iter().max_by_key(|(_, count)| *count)
 }
 
 /// Returns what the addresses of one subscriber have in common: the whole address, or with IPv6 its first half.

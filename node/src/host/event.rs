@@ -14,7 +14,9 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::peer::PeerHello;
 use shoal_protocol::trace::TraceParent;
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::spawn_local;
 
 use super::access::PresentedCredentials;
 use super::gossip::GossipLink;
@@ -160,6 +162,11 @@ impl EventSender {
         self.events.send(event).await.map_err(|_| LinkEnd::Stopping)
     }
 
+    /// Returns a value that sends `event` when it is dropped.
+    pub(super) fn send_at_end(&self, event: Event) -> LastEvent {
+        LastEvent { events: self.events.clone(), event: Some(event) }
+    }
+
     /// Waits for a place in the channel. Requests use this, because `send` would copy each of them several times.
     ///
     /// # Errors
@@ -176,6 +183,23 @@ impl EventSender {
         let (answer, answered) = oneshot::channel();
         self.send(event(answer)).await?;
         answered.await.map_err(|_| LinkEnd::Stopping)
+    }
+}
+
+/// Sends an event when it is dropped. So the event loop also hears of a task that was ended from outside.
+pub(super) struct LastEvent {
+    events: mpsc::Sender<Event>,
+    event: Option<Event>,
+}
+
+impl Drop for LastEvent {
+    fn drop(&mut self) {
+        if let Some(event) = self.event.take()
+            && let Err(TrySendError::Full(event)) = self.events.try_send(event)
+        {
+            let events = self.events.clone();
+            spawn_local(async move { events.send(event).await.is_ok() });
+        }
     }
 }
 

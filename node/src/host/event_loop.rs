@@ -40,7 +40,7 @@ use super::loops::Common;
 use super::mail::{LoopOrder, Mail};
 use super::meter::{Meter, operation};
 use super::peers::PeerLinks;
-use super::shared_node::{NodeAccess, Schedule};
+use super::shared_node::{NextTurn, NodeAccess};
 use super::storage_threads::StorageThreads;
 use super::tracer::Tracer;
 use crate::budget::Hold;
@@ -107,14 +107,14 @@ impl EventLoop<'_> {
         let mut events = Vec::new();
         self.node.gather();
         self.perform();
-        let mut schedule = self.node.end_turn();
+        let mut next_turn = self.node.end_turn();
 
         // Nearly every request changes the next deadline. A wake-up that is too early now and then costs less
         // than a new timer for each change.
         let mut alarm = pin!(sleep_until(Instant::now()));
         let mut alarm_at = None;
         while !self.is_abandoned {
-            if let Some(next) = self.next_timer(schedule).filter(|next| alarm_at.is_none_or(|at| *next < at)) {
+            if let Some(next) = self.next_timer(next_turn).filter(|next| alarm_at.is_none_or(|at| *next < at)) {
                 alarm.as_mut().reset(next);
                 alarm_at = Some(next);
             }
@@ -127,7 +127,7 @@ impl EventLoop<'_> {
                 count = self.stored.recv_many(&mut done, BATCH_COUNT_MAX), if !self.storage.is_empty() => Woken::Stored(count),
                 _ = self.events.recv_many(&mut events, BATCH_COUNT_MAX) => Woken::Events,
                 () = self.node.wait_for_mail() => Woken::Due,
-                () = yield_now(), if schedule.is_behind => Woken::Due,
+                () = yield_now(), if next_turn.is_behind => Woken::Due,
                 () = &mut alarm, if alarm_at.is_some() => Woken::Timer,
             };
 
@@ -156,7 +156,7 @@ impl EventLoop<'_> {
                 self.continue_stop();
                 self.perform();
             }
-            schedule = self.node.end_turn();
+            next_turn = self.node.end_turn();
 
             if self.has_parted() {
                 return self.finish().await;
@@ -170,8 +170,8 @@ impl EventLoop<'_> {
         LoopEnd::Abandoned
     }
 
-    fn next_timer(&self, schedule: Schedule) -> Option<Instant> {
-        let node = schedule.deadline.map(|deadline| self.common.node.clock.timer(deadline));
+    fn next_timer(&self, next_turn: NextTurn) -> Option<Instant> {
+        let node = next_turn.deadline.map(|deadline| self.common.node.clock.timer(deadline));
         let stage = match self.stage {
             StopStage::Serving => None,
             StopStage::Draining(_) | StopStage::Leaving(_) if self.controls.is_none() => None,

@@ -47,6 +47,8 @@ where
 {
     let outbox = sender.outbox(RemoteKind::Client);
     let connection = ConnectionId(sender.next_id());
+    // This future is dropped when the connection loses its permit.
+    let _gone = sender.send_at_end(Event::ClientGone { connection });
 
     let conversation = async {
         let mut frames = Frames::new(Stepped(reader), CLIENT_HELLO_BYTES_MAX);
@@ -73,9 +75,7 @@ where
         }
     };
 
-    let end = run(&outbox, writer, conversation).await;
-    let _ = sender.send(Event::ClientGone { connection }).await;
-    end
+    run(&outbox, writer, conversation).await
 }
 
 /// Serves a node that has dialed this one, until its stream ends.

@@ -58,7 +58,7 @@ pub(super) struct NodeAccess<'n> {
     /// The node's own deadline after this loop last gathered it. The loop that gathers it next takes over.
     rooms_due: Option<Instant>,
     /// The needs of this loop's worker at the end of its last turn.
-    schedule: Schedule,
+    next_turn: NextTurn,
 }
 
 /// What a loop has of the node at present.
@@ -71,7 +71,7 @@ enum TakenPart<'n> {
 
 /// When a loop must take its next turn, if nothing arrives.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Schedule {
+pub(super) struct NextTurn {
     pub(super) deadline: Option<Instant>,
     /// Whether requests wait for that turn.
     pub(super) is_behind: bool,
@@ -130,7 +130,7 @@ impl<'n> NodeAccess<'n> {
             received: VecDeque::new(),
             letters: shared.desks.iter().map(|_| None).collect(),
             rooms_due: None,
-            schedule: Schedule::default(),
+            next_turn: NextTurn::default(),
         }
     }
 
@@ -175,14 +175,14 @@ impl<'n> NodeAccess<'n> {
     }
 
     /// Releases the node, unless this is its only loop. Returns when the next turn is due.
-    pub(super) fn end_turn(&mut self) -> Schedule {
+    pub(super) fn end_turn(&mut self) -> NextTurn {
         if let TakenPart::Whole(node, _) = &self.taken
             && self.shared.loops_count() == 1
         {
-            return Schedule { deadline: node.next_deadline(), is_behind: node.is_behind() };
+            return NextTurn { deadline: node.next_deadline(), is_behind: node.is_behind() };
         }
         self.release();
-        Schedule { deadline: self.schedule.deadline.into_iter().chain(self.rooms_due).min(), ..self.schedule }
+        NextTurn { deadline: self.next_turn.deadline.into_iter().chain(self.rooms_due).min(), ..self.next_turn }
     }
 
     /// Returns the node, for the functions that work while its workers are lent.
@@ -298,10 +298,10 @@ impl<'n> NodeAccess<'n> {
 
     /// Puts a worker on its desk. Its loop is woken if it needs a turn sooner than `before`.
     fn put(&mut self, worker: Worker, before: Option<Instant>) {
-        let schedule = Schedule { deadline: worker.next_deadline(), is_behind: worker.is_behind() };
+        let next_turn = NextTurn { deadline: worker.next_deadline(), is_behind: worker.is_behind() };
         if worker.id() == self.id {
-            self.schedule = schedule;
-        } else if schedule.is_behind || schedule.deadline.is_some_and(|at| before.is_none_or(|before| at < before)) {
+            self.next_turn = next_turn;
+        } else if next_turn.is_behind || next_turn.deadline.is_some_and(|at| before.is_none_or(|before| at < before)) {
             self.letters[usize::from(worker.id().0)].get_or_insert_default();
         }
         self.shared.desk(worker.id()).put(worker);

@@ -137,7 +137,7 @@ impl Node {
         // Primaries refuse writes to objects above the limit, but none has checked this write. Without a
         // limit here, a hint could become too large for a message, and could never be delivered.
         let (key, mut stored_bytes) = (key.row_key(partition), None);
-        self.run_cell(turn, cell, |replica, _| stored_bytes = replica.object_bytes(&key));
+        self.run_cell(turn, cell, |replica, _| stored_bytes = replica.object_weight(&key));
         let stored_bytes = stored_bytes.unwrap_or_else(|| self.repairs.handoff.hint_bytes_at_most(place));
         // A hint without a principal was accepted earlier, and is handed on by a node that departs.
         let bytes_max = self.config.limits.objects.object_bytes_max;

@@ -13,7 +13,7 @@ use shoal_protocol::peer::{NodeRequest, PeerCall, PeerHello, PeerRequest, PeerRe
 use shoal_protocol::time::Instant;
 
 use super::clocks::ClockReport;
-use super::work::{Passed, Turn, refused};
+use super::work::{PassedWork, Turn, refused};
 use super::{Asker, Node, PeerTag};
 use crate::departure;
 use crate::leases::{self, Claim};
@@ -111,7 +111,7 @@ impl Node {
             return true;
         };
         if why != Refusal::Overloaded {
-            turn.pass(Passed::Differs(peer.from));
+            turn.pass(PassedWork::Differs(peer.from));
         }
         turn.out.push(peer.answer(PeerResponse::Refused(why)));
         false

@@ -41,9 +41,13 @@ pub(super) struct Rig {
 
 impl Rig {
     pub(super) fn start(cells: u8) -> Self {
+        Self::with(config(), cells)
+    }
+
+    pub(super) fn with(config: NodeConfig, cells: u8) -> Self {
         let stores = (0..cells).map(|cell| recovered(cell, 0)).collect();
         let mut effects = Vec::new();
-        let node = Node::new(config(), stores, [1; 32], now(), &mut effects).unwrap();
+        let node = Node::new(config, stores, [1; 32], now(), &mut effects).unwrap();
         let mut rig = Self {
             node,
             reads: BTreeSet::new(),
@@ -207,7 +211,7 @@ pub(super) fn recovered(cell: u8, damaged_records: usize) -> Recovered {
     }
 }
 
-fn config() -> NodeConfig {
+pub(super) fn config() -> NodeConfig {
     NodeConfig {
         cluster: ClusterId(1),
         node: NodeId(1),

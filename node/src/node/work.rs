@@ -48,12 +48,12 @@ impl Turn<'_> {
     }
 
     /// Adds work for the whole node to the end of the queue.
-    pub(super) fn pass(&mut self, work: Passed) {
+    pub(super) fn pass(&mut self, work: PassedWork) {
         self.work.push_back(Work::Passed(Box::new(work)));
     }
 
     /// Returns work that a worker has just taken to the front of the queue, because only the whole node can do it.
-    pub(super) fn pass_now(&mut self, work: Passed) {
+    pub(super) fn pass_now(&mut self, work: PassedWork) {
         self.work.push_front(Work::Passed(Box::new(work)));
     }
 
@@ -68,14 +68,14 @@ impl Turn<'_> {
 #[derive(Debug)]
 pub(super) enum Work {
     Worker(WorkerId, WorkerWork),
-    Passed(Box<Passed>),
+    Passed(Box<PassedWork>),
     Repair(RepairEffect),
     Serve(ServeEffect<Asker>),
 }
 
 /// Work that a worker cannot do, because it changes other rooms or other workers.
 #[derive(Debug)]
-pub(super) enum Passed {
+pub(super) enum PassedWork {
     /// An input about membership.
     Input(Input),
     /// An admitted request that is not about data, or names an unknown keyspace.
@@ -138,23 +138,23 @@ impl Node {
         self.routing.spare_queue = turn.into_queue();
     }
 
-    fn route_passed(&mut self, turn: &mut Turn<'_>, work: Passed) {
+    fn route_passed(&mut self, turn: &mut Turn<'_>, work: PassedWork) {
         let now = turn.now;
         match work {
-            Passed::Input(input) => self.handle(now, input, turn.out),
-            Passed::ClientCall(tag, call) => self.client_call(now, tag, call, turn.out),
-            Passed::ClientsGone(connections) => {
+            PassedWork::Input(input) => self.handle(now, input, turn.out),
+            PassedWork::ClientCall(tag, call) => self.client_call(now, tag, call, turn.out),
+            PassedWork::ClientsGone(connections) => {
                 let is_gone = |tag: ClientTag| connections.contains(&tag.connection);
                 self.lookups.forget(is_gone);
                 self.gatherings.forget(|tag| is_gone(*tag));
             }
-            Passed::PeerCall(peer, call) => self.peer_call(turn, peer, call),
-            Passed::PeerAnswer(id, answer) => self.peer_answer(now, id, answer, turn.out),
-            Passed::Serve { from, deadline, request } => self.serve(turn, from, deadline, request),
-            Passed::Answer { to, response } => self.answer_asker(turn, to, response),
-            Passed::CellNews(cell, news) => self.route_cell_news(turn, cell, news),
-            Passed::Differs(node) => self.notify_system(now, SystemInput::Differs(node), turn.out),
-            Passed::Sweep => self.sweep(now.instant, turn.out),
+            PassedWork::PeerCall(peer, call) => self.peer_call(turn, peer, call),
+            PassedWork::PeerAnswer(id, answer) => self.peer_answer(now, id, answer, turn.out),
+            PassedWork::Serve { from, deadline, request } => self.serve(turn, from, deadline, request),
+            PassedWork::Answer { to, response } => self.answer_asker(turn, to, response),
+            PassedWork::CellNews(cell, news) => self.route_cell_news(turn, cell, news),
+            PassedWork::Differs(node) => self.notify_system(now, SystemInput::Differs(node), turn.out),
+            PassedWork::Sweep => self.sweep(now.instant, turn.out),
         }
     }
 
@@ -247,7 +247,7 @@ pub(super) fn refused(to: Asker, why: Refusal) -> Work {
 
 /// Returns an answer that needs no cell.
 pub(super) fn answered(to: Asker, response: PeerResponse) -> Work {
-    Work::Passed(Box::new(Passed::Answer { to, response }))
+    Work::Passed(Box::new(PassedWork::Answer { to, response }))
 }
 
 /// Most elements for which an empty queue keeps memory. Guess: as many as a busy node needs for one input.

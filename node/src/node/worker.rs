@@ -23,7 +23,7 @@ use self::clients::{Accounts, QuickAnswers};
 pub(super) use self::routing::WorkerWork;
 use super::calls::PeerAnswer;
 use super::old_clients::OldClients;
-use super::work::{Passed, Turn, Work};
+use super::work::{PassedWork, Turn, Work};
 use super::writers::{WriteSpace, Writers};
 use super::{Asker, ClientTag, Effect, Input, Node, PeerTag};
 use crate::budget::{Budget, Pauses};
@@ -281,7 +281,7 @@ impl WorkerRun<'_> {
             | Input::Leave
             | Input::SeedFound { .. }
             | Input::SeedFailed { .. }
-            | Input::Doubled => turn.pass(Passed::Input(input)),
+            | Input::Doubled => turn.pass(PassedWork::Input(input)),
         }
     }
 
@@ -298,7 +298,7 @@ impl WorkerRun<'_> {
         self.resume_paused(turn);
         self.state.old_clients.tick(now.instant, turn.out);
         if next_sweep(self.cells).is_some_and(|at| at <= now.instant) {
-            turn.pass(Passed::Sweep);
+            turn.pass(PassedWork::Sweep);
         }
     }
 

@@ -1,7 +1,8 @@
 //! The requests that wait for one key, and the shares of principals in the proposer's memory and rounds.
 //!
 //! Invariants: the requests for one key are decided in the order of their arrival. A key has one round at a time. The next free
-//! round goes to the principal that has the fewest.
+//! round goes to the principal that has the fewest. A key waits in the lines of all principals that want it, so the
+//! long line of one delays no other.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,6 +11,7 @@ use shoal_protocol::conditional::{ConditionalWrite, Epoch, Outcome, VERSIONED_BY
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Partition, PrincipalId, RequestId};
 use shoal_protocol::time::Instant;
+use smallvec::SmallVec;
 
 use super::poll::Poll;
 use crate::budget::admits;
@@ -25,6 +27,8 @@ pub(super) struct KeyQueue<T> {
     /// No request expires before this.
     first_deadline: Option<Instant>,
     pub(super) turn: QueueTurn,
+    /// The principals in whose lines the key stands, in order of their ids.
+    lines: SmallVec<[PrincipalId; 2]>,
     pub(super) poll: Option<Poll>,
     /// The end of the pause after a failed round.
     pub(super) paused_until: Option<Instant>,
@@ -42,7 +46,7 @@ pub(super) struct KeyQueue<T> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum QueueTurn {
     None,
-    Awaited(PrincipalId),
+    Awaited,
     Running(PrincipalId),
 }
 
@@ -90,7 +94,7 @@ impl ProposerShare {
 }
 
 impl<T> KeyQueue<T> {
-    pub(super) const fn new(place: Place, partition: Partition) -> Self {
+    pub(super) fn new(place: Place, partition: Partition) -> Self {
         Self {
             place,
             partition,
@@ -98,6 +102,7 @@ impl<T> KeyQueue<T> {
             batch: Vec::new(),
             first_deadline: None,
             turn: QueueTurn::None,
+            lines: SmallVec::new(),
             poll: None,
             paused_until: None,
             failures_count: 0,
@@ -136,23 +141,40 @@ impl<T> KeyQueue<T> {
         expired
     }
 
-    /// Asks for a turn if requests wait for one.
+    /// Asks for a turn if requests wait for one. Must be called after each `push`.
     pub(super) fn wait_for_turn(&mut self, shares: &mut ProposerShares) {
-        if let (QueueTurn::None, None, Some(first)) =
-            (self.turn, self.paused_until, self.batch.first().or(self.waiting.front()))
-        {
-            self.turn = QueueTurn::Awaited(first.principal);
-            shares.ready_count += 1;
-            shares.principals.entry(first.principal).or_default().ready.push_back(self.place.clone());
+        let known_count = match self.turn {
+            QueueTurn::None if self.paused_until.is_none() => 0,
+            QueueTurn::Awaited => (self.batch.len() + self.waiting.len()).saturating_sub(1),
+            QueueTurn::None | QueueTurn::Running(_) => return,
+        };
+        for waiter in self.batch.iter().chain(&self.waiting).skip(known_count) {
+            self.turn = QueueTurn::Awaited;
+            if let Err(position) = self.lines.binary_search(&waiter.principal) {
+                self.lines.insert(position, waiter.principal);
+                shares.line_up(waiter.principal, self.place.clone());
+            }
         }
+    }
+
+    /// Takes the turn that the key has got in the line of a principal. Returns `false`, and gives the turn back, if the key
+    /// has had one from another line meanwhile.
+    pub(super) fn take_turn(&mut self, principal: PrincipalId, shares: &mut ProposerShares) -> bool {
+        self.lines.retain(|line| *line != principal);
+        let is_awaited = self.turn == QueueTurn::Awaited;
+        if is_awaited {
+            self.turn = QueueTurn::Running(principal);
+        } else {
+            shares.end_round(principal);
+        }
+        is_awaited
     }
 
     /// Ends the round, and gives its turn back.
     pub(super) fn end_turn(&mut self, shares: &mut ProposerShares) {
         self.poll = None;
         if let QueueTurn::Running(principal) = std::mem::replace(&mut self.turn, QueueTurn::None) {
-            shares.rounds_count -= 1;
-            shares.change(principal, |share| share.rounds_count -= 1);
+            shares.end_round(principal);
         }
     }
 
@@ -166,7 +188,7 @@ impl<T> KeyQueue<T> {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.turn == QueueTurn::None && self.batch.is_empty() && self.waiting.is_empty()
+        self.turn == QueueTurn::None && self.lines.is_empty() && self.batch.is_empty() && self.waiting.is_empty()
     }
 
     pub(super) const fn unavailable(&self) -> RequestError {
@@ -191,15 +213,24 @@ impl ProposerShares {
         self.change(principal, |share| share.bytes -= bytes);
     }
 
-    /// Returns a key that may begin a round now, and counts that round.
-    pub(super) fn next_turn(&mut self) -> Option<Place> {
+    /// Puts a key at the end of a principal's line. It counts until its turn, because its requests may expire sooner.
+    fn line_up(&mut self, principal: PrincipalId, place: Place) {
+        let share = self.principals.entry(principal).or_default();
+        share.ready.push_back(place);
+        share.bytes += QUEUE_BYTES;
+        self.bytes += QUEUE_BYTES;
+        self.ready_count += 1;
+    }
+
+    /// Returns a principal and a key that may begin a round now, and counts that round.
+    pub(super) fn next_turn(&mut self) -> Option<(PrincipalId, Place)> {
         if self.ready_count == 0 {
             return None;
         }
 
         let is_ready = |share: &ProposerShare| !share.ready.is_empty() && share.carries(share.rounds_count + 1);
-        let ready = self.principals.values_mut().filter(|share| is_ready(share));
-        let share = ready.min_by_key(|share| share.rounds_count)?;
+        let ready = self.principals.iter_mut().filter(|(_, share)| is_ready(share));
+        let (principal, share) = ready.min_by_key(|(_, share)| share.rounds_count)?;
         if !admits(ROUNDS_COUNT_MAX, self.rounds_count, share.rounds_count, 1) {
             return None;
         }
@@ -207,7 +238,14 @@ impl ProposerShares {
         self.ready_count -= 1;
         self.rounds_count += 1;
         share.rounds_count += 1;
-        share.ready.pop_front()
+        self.bytes -= QUEUE_BYTES;
+        share.bytes -= QUEUE_BYTES;
+        Some((*principal, share.ready.pop_front()?))
+    }
+
+    fn end_round(&mut self, principal: PrincipalId) {
+        self.rounds_count -= 1;
+        self.change(principal, |share| share.rounds_count -= 1);
     }
 
     /// Notes the length of a value in a round. Returns whether all running rounds of the principal may go on.
@@ -233,6 +271,8 @@ const ROUNDS_COUNT_MAX: usize = 256;
 /// Most bytes of values in the rounds of one principal. Others wait behind them on links and in the log. Guess: a few
 /// milliseconds of both.
 const VALUES_BYTES_MAX: usize = 8 * VERSIONED_BYTES_MAX;
+/// Memory of a key that waits for its turn, in bytes: its queue, and the longest names.
+const QUEUE_BYTES: usize = 2 << 10;
 /// Most memory of all requests that wait, in bytes.
 const BYTES_MAX: usize = 16 << 20;
 
@@ -242,13 +282,12 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn a_principal_with_long_values_gets_few_rounds_and_others_get_theirs() {
-        let mut shares = ProposerShares::default();
-        let wait = |shares: &mut ProposerShares, principal: u64| {
-            let place = Place { keyspace: KeyspaceId(principal), collection: "".into(), key: "k".into() };
-            let mut queue = KeyQueue::new(place, Partition { class: Class { n: 3, r: 0, w: 0 }, index: 0 });
-            let (deadline, principal) = (Instant(0), PrincipalId(principal));
+    /// Returns the queue of a key for which these principals wait.
+    fn queue_of(shares: &mut ProposerShares, keyspace: u64, principals: &[u64]) -> KeyQueue<()> {
+        let place = Place { keyspace: KeyspaceId(keyspace), collection: "".into(), key: "k".into() };
+        let mut queue = KeyQueue::new(place, Partition { class: Class { n: 3, r: 0, w: 0 }, index: 0 });
+        for principal in principals {
+            let (deadline, principal) = (Instant(0), PrincipalId(*principal));
             let (write, may_only_remove, was_proposed, outcome) = Default::default();
             queue.push(Waiter {
                 from: (),
@@ -261,11 +300,37 @@ mod tests {
                 outcome,
             });
             queue.wait_for_turn(shares);
-        };
+        }
+        queue
+    }
+
+    #[test]
+    fn a_key_does_not_wait_in_the_long_line_of_its_first_principal() {
+        let mut shares = ProposerShares::default();
+        (0..1_000).for_each(|_| _ = queue_of(&mut shares, 0, &[1]));
+        let mut shared = queue_of(&mut shares, 7, &[1, 1, 2]);
+        let (principal, place) = std::iter::from_fn(|| shares.next_turn()).nth(1).unwrap();
+        assert_eq!((principal, place.keyspace), (PrincipalId(2), KeyspaceId(7)));
+        assert!(shared.take_turn(principal, &mut shares));
+    }
+
+    #[test]
+    fn keys_whose_requests_have_expired_count_until_their_turn() {
+        let mut shares = ProposerShares::default();
+        (0..BYTES_MAX / QUEUE_BYTES).for_each(|_| _ = queue_of(&mut shares, 0, &[1]).take_expired(Instant(1)));
+        assert_eq!([1, 2].map(|principal| shares.admit(PrincipalId(principal), 1)), [false, true]);
+        shares.next_turn().unwrap();
+        assert!(shares.admit(PrincipalId(1), 1));
+    }
+
+    #[test]
+    fn a_principal_with_long_values_gets_few_rounds_and_others_get_theirs() {
+        let mut shares = ProposerShares::default();
+        let wait = |shares: &mut ProposerShares, principal| _ = queue_of(shares, principal, &[principal]);
         (0..100).for_each(|_| [1, 2].into_iter().for_each(|principal| wait(&mut shares, principal)));
         assert!(shares.note_value(PrincipalId(1), VERSIONED_BYTES_MAX) && shares.note_value(PrincipalId(2), 100));
 
-        let turns: Vec<_> = std::iter::from_fn(|| shares.next_turn()).map(|place| place.keyspace.0).collect();
+        let turns: Vec<_> = std::iter::from_fn(|| shares.next_turn()).map(|(_, place)| place.keyspace.0).collect();
         assert_eq!([1, 2].map(|principal| turns.iter().filter(|of| **of == principal).count()), [8, 100]);
         assert!(!shares.note_value(PrincipalId(2), VERSIONED_BYTES_MAX), "its rounds have found long values");
     }

@@ -57,10 +57,11 @@ impl Remembered {
 }
 
 impl<T> Proposer<T> {
-    /// Begins a round, because the queue has got its turn.
-    pub(super) fn begin_round(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>) {
-        let QueueTurn::Awaited(principal) = queue.turn else { return };
-        queue.turn = QueueTurn::Running(principal);
+    /// Begins a round, because the queue has got its turn in the line of a principal.
+    pub(super) fn begin_round(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, principal: PrincipalId) {
+        if !queue.take_turn(principal, &mut self.shares) {
+            return;
+        }
         queue.fill_batch();
 
         if queue.batch.is_empty() {
@@ -237,7 +238,8 @@ impl<T> Proposer<T> {
     }
 
     fn ask(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, is_hedge: bool) {
-        let principal = principal_of(queue);
+        // A replica lets the questions of a costly client wait. A client that may only read the key must not delay others so.
+        let principal = queue.batch.iter().find(|waiter| waiter.write.is_some()).map(|writer| writer.principal);
         let KeyQueue { poll: Some(poll), place, partition, .. } = queue else { return };
 
         let mut question = None;
@@ -333,8 +335,8 @@ impl<T> Proposer<T> {
 /// Returns the principal whose share the round counts for.
 const fn principal_of<T>(queue: &KeyQueue<T>) -> PrincipalId {
     match queue.turn {
-        QueueTurn::Awaited(principal) | QueueTurn::Running(principal) => principal,
-        QueueTurn::None => PrincipalId(0),
+        QueueTurn::Running(principal) => principal,
+        QueueTurn::Awaited | QueueTurn::None => PrincipalId(0),
     }
 }
 

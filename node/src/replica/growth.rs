@@ -8,26 +8,43 @@ use std::collections::BTreeMap;
 
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Lsn, PrincipalId};
-use shoal_protocol::peer::Refusal;
+use shoal_protocol::peer::{ApplyCause, Refusal, ReplicaRequest};
 
 /// The growth since the last memtable was flushed.
 #[derive(Debug, Default)]
 pub(super) struct Growth {
     flushed_through: Lsn,
-    bytes: BTreeMap<PrincipalId, usize>,
+    /// `None` stands for repair and handoff.
+    bytes: BTreeMap<Option<PrincipalId>, usize>,
 }
 
 impl Growth {
-    pub(super) fn add(&mut self, flushed_through: Lsn, principal: PrincipalId, bytes: usize) {
+    pub(super) fn add(&mut self, flushed_through: Lsn, principal: Option<PrincipalId>, bytes: usize) {
         if std::mem::replace(&mut self.flushed_through, flushed_through) != flushed_through {
             self.bytes.clear();
         }
         *self.bytes.entry(principal).or_default() += bytes;
     }
 
-    /// Checks that a principal may write while the memtables have this pressure.
-    pub(super) fn check(&self, pressure: f32, principal: PrincipalId) -> Result<(), Refusal> {
-        if pressure >= FULL_FOR_LARGE && self.bytes.get(&principal).is_some_and(|bytes| *bytes >= LARGE_BYTES) {
+    /// Checks that a request may be served while the memtables have this pressure.
+    pub(super) fn check(
+        &self,
+        pressure: f32,
+        principal: Option<PrincipalId>,
+        request: &ReplicaRequest,
+    ) -> Result<(), Refusal> {
+        let pressure_max = match request {
+            ReplicaRequest::Admit { .. } | ReplicaRequest::Mint { .. } | ReplicaRequest::Bind { .. } => FULL_FOR_LARGE,
+            ReplicaRequest::Apply { cause: ApplyCause::Unused, .. }
+            | ReplicaRequest::Get { .. }
+            | ReplicaRequest::Scan(_)
+            | ReplicaRequest::Held { .. }
+            | ReplicaRequest::Watch(_)
+            | ReplicaRequest::Propose(_)
+            | ReplicaRequest::Vote { .. } => return Ok(()),
+            ReplicaRequest::Apply { .. } | ReplicaRequest::Hold { .. } => FULL_FOR_ADMITTED,
+        };
+        if pressure >= pressure_max && self.bytes.get(&principal).is_some_and(|bytes| *bytes >= LARGE_BYTES) {
             return Err(Refusal::Request(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS }));
         }
         Ok(())
@@ -36,6 +53,8 @@ impl Growth {
 
 /// Pressure above the one at which coordinators refuse large writers, and well below the one that stops all writers.
 const FULL_FOR_LARGE: f32 = 1.25;
+/// The same for deltas that another replica has admitted. It is higher, because a refused one must be repaired.
+const FULL_FOR_ADMITTED: f32 = 1.6;
 /// Growth from which a principal is a large writer: one object of the largest size.
 const LARGE_BYTES: usize = 4 << 20;
 /// Guess: a piece of a memtable is flushed in this time.

@@ -107,7 +107,8 @@ impl<T: Clone> Replica<T> {
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let Some(dot) = self.authors.next(cx.now.instant, key, last_day) else {
             // A waiting request takes room on its link, and the delta that brings an author back needs that link, too.
-            let may_wait = self.parked.len() < WAITING_COUNT_MAX && operation.bytes_count() <= WAITING_BYTES_MAX;
+            let may_wait = self.parked.has_room_for(cx.principal, WAITING_COUNT_MAX)
+                && operation.bytes_count() <= WAITING_BYTES_MAX;
             return Err(if may_wait { Unserved::Parked(key.clone()) } else { Refusal::Overloaded.into() });
         };
 
@@ -193,8 +194,8 @@ fn removes_part(operation: &Operation) -> bool {
 const LARGE_TOTAL_MAX: u64 = 1 << 63;
 /// The greatest amount beyond that. It takes 2^39 writes to use up the rest: 170 days at 37,000 in a second.
 const SMALL_AMOUNT_MAX: u64 = 1 << 24;
-/// Most requests that wait for an author. One batch fits, and takes a small part of a link's places.
-const WAITING_COUNT_MAX: usize = 1_024;
+/// Most requests that wait for an author. One principal gets half: a batch fits, and takes a small part of a link's places.
+const WAITING_COUNT_MAX: usize = 2_048;
 /// Largest operation that waits for an author, in bytes. Flow control between nodes does not count it.
 const WAITING_BYTES_MAX: usize = 8 << 10;
 

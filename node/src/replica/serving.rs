@@ -88,6 +88,7 @@ impl<T: Clone> Replica<T> {
         {
             // Reading the row took time, even if the request has expired meanwhile.
             self.charge(now.instant, first.principal, bytes);
+            first.principal.into_iter().for_each(|principal| self.parked.note_row(now.instant, principal, bytes));
             self.serve(now, first, out);
         }
         questions.for_each(|question| self.serve_in_turn(now, question, out));
@@ -112,7 +113,7 @@ impl<T: Clone> Replica<T> {
 
     fn serve_in_turn(&mut self, now: Now, question: Question<T>, out: &mut Vec<ReplicaEffect<T>>) {
         match question.principal {
-            Some(principal) if self.turns.knows(principal) || self.parked.is_full_for(principal) => {
+            Some(principal) if self.turns.knows(principal) || self.parked.is_full_for(now.instant, principal) => {
                 let released = self.at_gate(now, |turns, gate| turns.admit(gate, principal, question));
                 released.into_iter().for_each(|released| self.release(now, released, out));
             }
@@ -129,8 +130,9 @@ impl<T: Clone> Replica<T> {
     }
 
     fn at_gate<R>(&mut self, now: Now, run: impl FnOnce(&mut Turns<T>, &Gate<'_>) -> R) -> R {
-        let lacks_row =
-            |principal, key: &RowKey| self.parked.is_full_for(principal) && self.store.cached_bytes(key) == 0;
+        let lacks_row = |principal, key: &RowKey| {
+            self.parked.is_full_for(now.instant, principal) && self.store.cached_bytes(key) == 0
+        };
         run(&mut self.turns, &Gate { now: now.instant, lacks_row: &lacks_row })
     }
 
@@ -147,11 +149,14 @@ impl<T: Clone> Replica<T> {
         self.store.take_used_bytes();
         let served = self.attempt(now, &mut question, out);
 
-        let bytes = written_bytes + self.store.take_used_bytes();
+        // A short delta can make the store decode a long entry of a memtable.
+        let grown = self.store.memtables_bytes().saturating_sub(memtables_bytes);
+        let bytes = grown.max(written_bytes + self.store.take_used_bytes());
         self.charge(now.instant, question.principal, bytes);
+        if bytes >= COUNTED_BYTES {
+            self.growth.add(self.store.flushed_through(), question.principal, grown);
+        }
         if let Some(principal) = question.principal.filter(|_| bytes >= COUNTED_BYTES) {
-            let grown = self.store.memtables_bytes().saturating_sub(memtables_bytes);
-            self.growth.add(self.store.flushed_through(), principal, grown);
             let shows = matches!(question.request, ReplicaRequest::Get { .. } | ReplicaRequest::Watch(_));
             if shows && self.unsynced.len() > unsynced_count {
                 self.turns.answered(now.instant, principal, self.unsynced.last_lsn(), bytes);
@@ -177,14 +182,7 @@ impl<T: Clone> Replica<T> {
         let Question { deadline, partition, principal, .. } = *question;
         let cx = RequestContext { now, from: question.from.clone(), deadline, partition, principal, out };
         let key = |place: &Place| RowKey::new(partition, place);
-        if let Some(principal) = principal
-            && matches!(
-                question.request,
-                ReplicaRequest::Admit { .. } | ReplicaRequest::Mint { .. } | ReplicaRequest::Bind { .. }
-            )
-        {
-            self.growth.check(self.store.pressure(), principal)?;
-        }
+        self.growth.check(self.store.pressure(), principal, &question.request)?;
 
         match &mut question.request {
             ReplicaRequest::Get { place, have, bytes_max } => self.read(cx, &key(place), *have, *bytes_max),

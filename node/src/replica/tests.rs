@@ -218,6 +218,23 @@ fn a_row_is_read_after_few_rows_of_a_principal_that_wants_many() {
 }
 
 #[test]
+fn a_principal_with_long_rows_reads_one_at_a_time_while_another_one_reads() {
+    let (mut bench, large) = (Bench::new(), large());
+    (1..=100).for_each(|key| bench.get(HOG, key));
+    bench.get(OTHER, 0);
+    let mut loaded_count = bench.complete(&large).len();
+    while bench.answers(OTHER).is_empty() {
+        bench.now.instant = bench.now.instant + PAST;
+        loaded_count += bench.complete(&large).len();
+    }
+    assert!(loaded_count <= 110, "each row is fetched once before the other principal's: {loaded_count}");
+
+    bench.now.instant = bench.now.instant + PAST;
+    bench.get(OTHER, 1_000);
+    assert!(bench.complete(&large).len() <= 2);
+}
+
+#[test]
 fn a_principal_has_few_pages_under_way_and_each_joins_few_large_objects() {
     let mut bench = Bench::new();
     for key in 0..10 {
@@ -247,6 +264,44 @@ fn only_the_principal_that_has_filled_the_memtables_is_refused() {
     bench.write(OTHER, 0, 100_000);
     bench.complete(&Object::default());
     assert_eq!(bench.answers(OTHER), [&PeerResponse::Admitted]);
+}
+
+#[test]
+fn deltas_that_another_replica_has_admitted_cannot_fill_the_memtables_for_all() {
+    let mut bench = Bench::new();
+    let apply = |bench: &mut Bench, principal, key, bytes| {
+        let delta = field(u64::from(key) + 1, bytes).encode();
+        bench.ask(principal, ReplicaRequest::Apply { place: place(key), delta, cause: ApplyCause::Write });
+    };
+    (1..500).for_each(|key| apply(&mut bench, HOG, key, 1_000_000));
+    assert!(!bench.answers(HOG).is_empty() && bench.replica.store.pressure() < 1.7);
+
+    apply(&mut bench, OTHER, 0, 100_000);
+    assert!(bench.answers(OTHER).is_empty(), "the ack waits for the sync");
+}
+
+#[test]
+fn operations_that_wait_for_an_author_leave_places_to_other_principals() {
+    let mut bench = Bench::new();
+    let bind = |bench: &mut Bench, principal, key| {
+        let operation = Box::new(Operation::CounterAdd { by: 1 });
+        let request = ReplicaRequest::Bind {
+            place: place(key),
+            operation,
+            expires_at: None,
+            observed: None,
+            dated_after: Hlc(0),
+        };
+        bench.ask(principal, request);
+        bench.complete(&Object::default());
+    };
+    let is_refused =
+        |bench: &Bench, principal| bench.answers(principal).contains(&&PeerResponse::Refused(Refusal::Overloaded));
+
+    (0..3_000).for_each(|_| bind(&mut bench, HOG, 1));
+    (0..300).for_each(|_| bind(&mut bench, OTHER, 2));
+    assert_eq!([HOG, OTHER].map(|principal| is_refused(&bench, principal)), [true, false]);
+    assert!(bench.replica.parked.len() > 1_200);
 }
 
 #[test]

@@ -21,17 +21,28 @@ pub(crate) struct Parked<T> {
     counts: BTreeMap<Option<PrincipalId>, usize>,
     count: usize,
     sweep_at: Option<Instant>,
+    /// The principals that have lately waited for long rows: the bytes of the longest, and until when that counts.
+    long_rows: BTreeMap<PrincipalId, (usize, Instant)>,
+    /// The principal of the last request, and until when the store counts as shared with another one.
+    last_principal: Option<PrincipalId>,
+    shared_until: Instant,
 }
 
 impl<T> Default for Parked<T> {
     fn default() -> Self {
-        Self { by_key: BTreeMap::new(), counts: BTreeMap::new(), count: 0, sweep_at: None }
+        let (by_key, counts, long_rows, shared_until) = Default::default();
+        Self { by_key, counts, count: 0, sweep_at: None, long_rows, last_principal: None, shared_until }
     }
 }
 
 impl<T> Parked<T> {
     pub(crate) fn push(&mut self, now: Instant, key: RowKey, question: Question<T>) {
         self.sweep_at.get_or_insert(now + SWEEP_EVERY);
+        if let Some(principal) = question.principal
+            && self.last_principal.replace(principal).is_some_and(|last| last != principal)
+        {
+            self.shared_until = now + SHARED_FOR;
+        }
         self.count += 1;
         *self.counts.entry(question.principal).or_default() += 1;
         self.by_key.entry(key).or_default().push(question);
@@ -82,9 +93,27 @@ impl<T> Parked<T> {
     }
 
     /// Returns whether a principal has as many requests here as it may have. Others wait behind their rows.
-    pub(crate) fn is_full_for(&self, principal: PrincipalId) -> bool {
-        self.count >= PRINCIPAL_COUNT_MAX
-            && self.counts.get(&Some(principal)).is_some_and(|count| *count >= PRINCIPAL_COUNT_MAX)
+    pub(crate) fn is_full_for(&self, now: Instant, principal: PrincipalId) -> bool {
+        let long = self.long_rows.get(&principal).filter(|(_, until)| now < self.shared_until.min(*until));
+        let count_max = long.map_or(PRINCIPAL_COUNT_MAX, |(bytes, _)| PRINCIPAL_BYTES_MAX.div_ceil(*bytes));
+        self.count >= count_max && self.counts.get(&Some(principal)).is_some_and(|count| *count >= count_max)
+    }
+
+    /// Returns whether a principal has fewer requests here than places are free, of `count_max`. So it leaves places to others.
+    pub(crate) fn has_room_for(&self, principal: Option<PrincipalId>, count_max: usize) -> bool {
+        self.count + self.counts.get(&principal).unwrap_or(&0) < count_max
+    }
+
+    /// Notes that a row of `bytes` was read for a principal. The longer its rows are, the fewer it may wait for while others
+    /// read rows, too.
+    pub(crate) fn note_row(&mut self, now: Instant, principal: PrincipalId, bytes: usize) {
+        if bytes > PRINCIPAL_BYTES_MAX / PRINCIPAL_COUNT_MAX {
+            self.long_rows.retain(|_, (_, until)| now < *until);
+            let (longest, until) = self.long_rows.entry(principal).or_default();
+            if bytes >= *longest / 2 {
+                (*longest, *until) = (bytes.max(*longest), now + LONG_FOR);
+            }
+        }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -140,3 +169,9 @@ const KEPT_COUNT: usize = 256;
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 /// Most requests of one principal that wait for rows: twice as many as a store reads at a time by default.
 const PRINCIPAL_COUNT_MAX: usize = 128;
+/// Bytes of the rows that one principal waits for while others read rows, too: two loads.
+const PRINCIPAL_BYTES_MAX: usize = 256 << 10;
+/// How long a long row counts for its principal. Guess: far longer than reading it takes.
+const LONG_FOR: Duration = Duration::from_secs(1);
+/// How long a store counts as shared after two principals have waited for rows. Guess: the pause between a user's requests.
+const SHARED_FOR: Duration = Duration::from_secs(10);

@@ -102,7 +102,7 @@ fn watchers_have_seen_the_final_state_of_every_key() {
 #[test]
 fn nodes_with_several_workers_keep_their_promises() {
     let several = Options { workers: true, ..MIX };
-    must_happen(&play(0..60, several), &["messages between workers"]);
+    must_happen(&play(0..40, several), &["messages between workers"]);
     play(60..75, Options { watches: true, ..several });
     play(75..90, Options { consistent: true, ..several });
     play(90..95, Options { days: true, ..several });

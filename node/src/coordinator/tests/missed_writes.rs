@@ -164,13 +164,15 @@ fn a_slow_primary_gets_a_stand_in_after_the_hedge_delay_and_its_own_ack_still_co
 
 #[test]
 fn a_delta_that_a_primary_has_checked_and_refused_is_not_given_to_fallbacks() {
-    let mut scene = scene_of(5, QuorumMode::Sloppy);
-    let (primaries, _) = scene.preference();
-    scene.start(write(None));
-    for node in primaries {
-        scene.answer(node, PeerResponse::Refused(Refusal::Behind));
+    for refusal in [Refusal::Behind, Refusal::Overloaded] {
+        let mut scene = scene_of(5, QuorumMode::Sloppy);
+        let (primaries, _) = scene.preference();
+        scene.start(write(None));
+        for node in primaries {
+            scene.answer(node, PeerResponse::Refused(refusal.clone()));
+        }
+        assert!(!scene.trace.contains("hold for") && scene.trace.contains("unavailable"), "{}", scene.trace);
     }
-    assert!(!scene.trace.contains("hold for") && scene.trace.contains("unavailable"), "{}", scene.trace);
 }
 
 #[test]

@@ -110,6 +110,20 @@ fn a_changed_key_is_fetched_and_merged_once_for_all_its_watches() {
 }
 
 #[test]
+fn the_watches_of_a_pausing_client_merge_nothing_until_the_pause_has_ended() {
+    let mut scene = Scene::new();
+    scene.watch_tenfold();
+    let principal = scene.coordinator.budget.account(scene.principal).id();
+    scene.coordinator.pause(principal, scene.now.instant + Duration::from_millis(10));
+
+    let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+    let object = bind(&Operation::Put { value: Value::json("1".repeat(1_000)) }, &mint, &Object::default()).unwrap();
+    assert_eq!([1, 2].map(|node| scene.answer_all(node, &shown(&object, 11)).len()), [0, 0]);
+    scene.wait(10);
+    assert_eq!(scene.changes().rows.len(), 1);
+}
+
+#[test]
 fn an_object_that_all_replicas_show_is_passed_on_as_it_is() {
     let mut scene = Scene::new();
     scene.watch_tenfold();

@@ -30,7 +30,7 @@ impl Write {
     }
 
     /// Continues a write that no primary has admitted. Fallbacks can still hold a bound one, unless a primary has
-    /// checked it and found it unfit: hints are not checked.
+    /// refused it for its content or for the load of its sender: hints are not checked, and count for no principal.
     fn not_admitted(&mut self, cx: &mut StepContext<'_>) -> Step {
         if matches!(self.payload, Payload::Bound { .. }) && self.stand_ins.left() > 0 && !self.is_unfit {
             for primary in std::mem::take(&mut self.others) {
@@ -81,7 +81,8 @@ impl Write {
         if self.stand_ins.primary_of(from).is_some() && refusal == Refusal::Full {
             self.stand_ins.note_full();
         }
-        self.is_unfit |= matches!(refusal, Refusal::Behind | Refusal::Malformed | Refusal::Request(_));
+        self.is_unfit |=
+            matches!(refusal, Refusal::Behind | Refusal::Malformed | Refusal::Request(_) | Refusal::Overloaded);
         if self.admitters.close(from) {
             return Step::Pending;
         }

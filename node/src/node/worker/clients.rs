@@ -13,11 +13,11 @@ use shoal_protocol::feature::Features;
 use shoal_protocol::time::{Instant, Now};
 
 use super::WorkerRun;
-use crate::budget::{Account, Budget, admits};
+use crate::budget::{Account, Budget, admits, is_small};
 use crate::coordinator::Call;
 use crate::departure::DRAINING;
 use crate::node::clients::{RETRY_AFTER_MS, answer};
-use crate::node::work::{Passed, Turn};
+use crate::node::work::{PassedWork, Turn};
 use crate::node::{Caller, ClientTag, ConnectionId};
 
 impl WorkerRun<'_> {
@@ -28,7 +28,7 @@ impl WorkerRun<'_> {
             self.state.old_clients.add(tag.connection);
         }
         match self.admit_call(turn.now, caller, call) {
-            Ok(call) if self.node.names_unknown(&call.request) => turn.pass(Passed::ClientCall(tag, call)),
+            Ok(call) if self.node.names_unknown(&call.request) => turn.pass(PassedWork::ClientCall(tag, call)),
             Ok(call) => self.begin(turn, tag, call),
             Err(error) => answer(tag, Err(error), turn.out),
         }
@@ -49,7 +49,7 @@ impl WorkerRun<'_> {
                 answer(tag, self.node.show_keyspace(name, self.state.old_clients.has(tag.connection)), turn.out);
             }
             ClientRequest::Keyspace(_) | ClientRequest::Cluster(_) | ClientRequest::Access(_) => {
-                turn.pass(Passed::ClientCall(tag, client.with(request)));
+                turn.pass(PassedWork::ClientCall(tag, client.with(request)));
             }
         }
     }
@@ -61,7 +61,7 @@ impl WorkerRun<'_> {
         self.run_coordinator(turn, |coordinator, _, _| coordinator.forget(now, is_gone));
         connections.iter().for_each(|connection| self.state.old_clients.remove(*connection));
         if self.node.lookups.len() + self.node.gatherings.len() > 0 {
-            turn.pass(Passed::ClientsGone(connections));
+            turn.pass(PassedWork::ClientsGone(connections));
         }
     }
 
@@ -111,7 +111,10 @@ impl WorkerRun<'_> {
         let node = self.node;
         let waiting = node.lookups.len() + node.gatherings.len() + node.routing.system_calls.changes.len();
         let under_way = self.state.coordinator.in_flight() + self.state.others.requests_count + waiting;
-        let has_room = admits(node.config.limits.requests_max, under_way, account.requests_count(), 1);
+        let (count_max, own) = (node.config.limits.requests_max, account.requests_count());
+        // Batches and the reads for watches take a client beyond the limit, and could use up a reserve. The memory budget
+        // bounds the requests of many small clients.
+        let has_room = is_small(count_max, own + 1) || admits(count_max, under_way, own, 1);
         if has_room { Ok(()) } else { Err(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS }) }
     }
 }
@@ -164,7 +167,31 @@ const ACCOUNTS_COUNT_MAX: usize = 256;
 
 #[cfg(test)]
 mod tests {
+    use shoal_protocol::client::{BatchItem, Get};
+    use shoal_protocol::id::{Actor, RequestId};
+
     use super::*;
+    use crate::node::rig::{Rig, config, place_in};
+    use crate::node::{Input, NodeConfig, NodeLimits, Principal};
+
+    #[test]
+    fn a_client_far_above_the_limit_of_requests_does_not_keep_another_one_out() {
+        let mut rig =
+            Rig::with(NodeConfig { limits: NodeLimits { requests_max: 64, ..NodeLimits::default() }, ..config() }, 1);
+        let get = Get { place: place_in(rig.keyspace(), 0, 1), r: None, min_ctx: None };
+        // The rig reads no rows, so each request that is admitted stays open.
+        let mut is_admitted = |name: &str, count| {
+            let principal = Arc::new(Principal { name: name.into(), ..Principal::operator() });
+            let caller = Caller { principal, ..Caller::operator(Actor::session(30_000, 1)) };
+            let call = ClientCall {
+                deadline_ms: 1_000,
+                request: ClientRequest::Batch(vec![BatchItem::Get(get.clone()); count]),
+            };
+            rig.handle(Input::ClientCall { connection: ConnectionId(1), request: RequestId(1), caller, call });
+            rig.answers.pop().is_none()
+        };
+        assert_eq!([is_admitted("hog", 200), is_admitted("hog", 1), is_admitted("other", 1)], [true, false, true]);
+    }
 
     #[test]
     fn a_client_can_ask_so_much_about_the_cluster_in_each_turn_and_others_can_ask_too() {

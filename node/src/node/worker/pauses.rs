@@ -18,6 +18,8 @@ impl WorkerState {
         let heaviest = cells.iter_mut().filter_map(Replica::take_heaviest).max();
         let heavy = heaviest.filter(|(bytes, _)| *bytes >= HEAVY_BYTES).map(|(_, principal)| principal);
         let coordinated = self.coordinator.took(time);
+        // A client also uses the node while its earlier requests go on.
+        coordinated.into_iter().for_each(|principal| self.pauses.asked(now.instant, principal));
         if let Some(principal) = heavy.or(coordinated).or(heaviest.map(|(_, principal)| principal))
             && let Some(until) = self.pauses.took(now.instant, InputTime { time, principal, is_heavy: heavy.is_some() })
         {

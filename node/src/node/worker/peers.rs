@@ -8,7 +8,7 @@ use shoal_protocol::time::Instant;
 
 use super::WorkerRun;
 use crate::node::calls::{CallId, Owner, PeerAnswer};
-use crate::node::work::{Passed, Turn};
+use crate::node::work::{PassedWork, Turn};
 use crate::node::{Asker, PeerTag};
 use crate::proposer::ProposerInput;
 use crate::replica::{Question, Replica};
@@ -23,7 +23,7 @@ impl WorkerRun<'_> {
             return;
         }
         let (principal, asker) = (call.principal, peer.asker(&call));
-        let PeerRequest::Replica(request) = call.request else { return turn.pass(Passed::PeerCall(peer, call)) };
+        let PeerRequest::Replica(request) = call.request else { return turn.pass(PassedWork::PeerCall(peer, call)) };
 
         let now = turn.now.instant;
         let left = self.write_space();
@@ -45,7 +45,7 @@ impl WorkerRun<'_> {
             {
                 self.serve_question(turn, Question { from, deadline, partition, principal: from.principal(), request });
             }
-            Ok(_) => turn.pass(Passed::Serve { from, deadline, request }),
+            Ok(_) => turn.pass(PassedWork::Serve { from, deadline, request }),
         }
     }
 
@@ -85,7 +85,7 @@ impl WorkerRun<'_> {
                 }
                 self.run_proposer(turn, ProposerInput::Answered { ask: RequestId(number), response });
             }
-            Some(id) => turn.pass(Passed::PeerAnswer(id, PeerAnswer { from, request, response })),
+            Some(id) => turn.pass(PassedWork::PeerAnswer(id, PeerAnswer { from, request, response })),
             None => {}
         }
     }

@@ -9,7 +9,7 @@ use shoal_protocol::time::Instant;
 
 use super::{WorkerRun, WorkerWork};
 use crate::node::calls::{CallId, Owner};
-use crate::node::work::{Passed, Turn, Work};
+use crate::node::work::{PassedWork, Turn, Work};
 use crate::node::{Asker, Effect};
 use crate::proposer::{ProposalRequest, ProposerEffect, ProposerInput, VoteQuestion};
 use crate::replica::Question;
@@ -28,19 +28,19 @@ impl WorkerRun<'_> {
             ProposerEffect::Ask(question) => self.ask_for_vote(turn, question),
             ProposerEffect::Answer { to, response } => self.answer_asker(turn, to, response),
             ProposerEffect::MissedWrite(missed) => self.write_missed(turn, missed),
-            ProposerEffect::Exchange { with } => turn.pass_now(Passed::Differs(with)),
+            ProposerEffect::Exchange { with } => turn.pass_now(PassedWork::Differs(with)),
         }
     }
 
     fn ask_for_vote(&mut self, turn: &mut Turn<'_>, question: VoteQuestion) {
         let VoteQuestion { to, ask, deadline, partition, principal, request } = question;
         // The other replicas count the state when the question arrives.
-        if let Some(bytes) = request.written_bytes().filter(|_| to == self.node.config.node) {
+        if let Some((principal, bytes)) = principal.zip(request.written_bytes()).filter(|_| to == self.node.config.node)
+        {
             let left = self.write_space();
             self.state.writers.count(principal, bytes, left);
         }
 
-        let principal = Some(principal);
         if to == self.node.config.node {
             let from = Asker::Proposer { ask, principal };
             self.serve_partition(turn, Question { from, deadline, partition, principal, request });

@@ -8,7 +8,7 @@ use shoal_protocol::peer::{ApplyCause, PeerCall, PeerRequest, PeerResponse, Refu
 
 use super::WorkerRun;
 use crate::coordinator::{self, Ask, ClusterView, Coordinator};
-use crate::node::work::{Passed, QUEUE_KEPT_COUNT, Turn, Work};
+use crate::node::work::{PassedWork, QUEUE_KEPT_COUNT, Turn, Work};
 use crate::node::{Asker, ClientTag, Effect, Traced, old_clients, traced};
 use crate::proposer::{ProposerEffect, ProposerInput};
 use crate::replica::{Question, Replica, ReplicaEffect};
@@ -99,7 +99,7 @@ impl WorkerRun<'_> {
             | Asker::Proposer { .. }
             | Asker::Handoff(_)
             | Asker::Repair(_)
-            | Asker::Gathering { .. } => turn.pass_now(Passed::Answer { to, response }),
+            | Asker::Gathering { .. } => turn.pass_now(PassedWork::Answer { to, response }),
         }
     }
 
@@ -138,7 +138,7 @@ impl WorkerRun<'_> {
                 self.state.old_clients.send(old_clients::Answer { to, result, held }, turn.out);
             }
             coordinator::Effect::MissedWrite(missed) => self.write_missed(turn, missed),
-            coordinator::Effect::Exchange { with } => turn.pass_now(Passed::Differs(with)),
+            coordinator::Effect::Exchange { with } => turn.pass_now(PassedWork::Differs(with)),
         }
     }
 
@@ -173,7 +173,7 @@ impl WorkerRun<'_> {
             | ReplicaEffect::Reopened { .. }
             | ReplicaEffect::Damaged(_)
             | ReplicaEffect::Refilled
-            | ReplicaEffect::Repair(_) => turn.pass_now(Passed::CellNews(cell, effect)),
+            | ReplicaEffect::Repair(_) => turn.pass_now(PassedWork::CellNews(cell, effect)),
         }
     }
 }

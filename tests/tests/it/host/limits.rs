@@ -14,7 +14,7 @@ use shoal_protocol::frame::{CLOSE_SLOW_READER, FrameKind};
 use shoal_protocol::id::{Class, KeyspaceId};
 use shoal_protocol::object::Conflict;
 
-use super::caller::{Caller, Lone, config};
+use super::caller::{Caller, Lone, config, serving};
 
 #[tokio::test]
 async fn a_client_that_stops_reading_loses_its_connection_and_does_not_delay_others() {
@@ -57,6 +57,28 @@ async fn a_client_that_reads_nothing_for_too_long_loses_its_connection_below_the
     assert_eq!(close.error_code, quinn::VarInt::from_u32(CLOSE_SLOW_READER), "{reason}");
     assert!(reason.contains("nothing for 50 ms"), "{reason}");
     node.goes_on().await;
+}
+
+#[tokio::test]
+async fn a_client_that_loses_its_place_to_another_one_frees_its_memory() {
+    let data = tempfile::tempdir().unwrap();
+    let mut limits = ServerLimits::default();
+    limits.load.connections_max = 1;
+    let server = serving(ServerConfig { limits, ..config(data.path(), "a") }).await;
+    let held_bytes = async || {
+        let figures = server.status().await.unwrap().figures;
+        figures.into_iter().find(|(name, _)| name == "client_held_bytes").unwrap().1
+    };
+
+    // The client reads nothing, so its answers pile up.
+    let mut caller = Caller::client(server.facts().local_address).await;
+    while held_bytes().await < 50_000 {
+        caller.try_ask(ClientRequest::Cluster(ClusterRequest::Status)).await.unwrap();
+    }
+    let _next = Caller::client(server.facts().local_address).await;
+    while held_bytes().await > 0 {
+        tokio::task::yield_now().await;
+    }
 }
 
 /// Starts a node on which every change of a keyspace stays unfinished, because the other two members are

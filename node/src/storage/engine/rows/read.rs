@@ -21,6 +21,10 @@ impl Snapshot {
         let mut rows = Vec::with_capacity(keys.len());
         let mut bytes = 0;
         for key in keys {
+            if bytes >= FETCHED_BYTES_MAX {
+                rows.push(LoadedRow { key, row: None });
+                continue;
+            }
             let value = self.rows.get(key.as_bytes()).map_err(failed)?;
             let len = value.as_ref().map_or(0, |value| value.value().len());
             let is_read = bytes < LOADED_BYTES_MAX || len <= SHORT_ROW_BYTES;
@@ -89,3 +93,5 @@ fn scan_row(key: RowKey, value: &[u8]) -> ScannedRow {
         None => ScannedRow { key, object: None, damaged: true },
     }
 }
+/// Bytes after which a load leaves out all further rows. The length of a row is known only when it was fetched.
+const FETCHED_BYTES_MAX: usize = 4 << 20;
