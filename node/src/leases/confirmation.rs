@@ -100,7 +100,7 @@ impl<T: Copy> Leases<T> {
         self.confirm(now, view, out);
     }
 
-    /// Handles the loss of the connection to a node.
+    /// Stops counting the confirmation of a node, because it is disconnected or turns to another process.
     pub(super) fn forget_confirmation(&mut self, node: NodeId) {
         if let Some(question) = &mut self.question {
             question.asked.retain(|_, asked| *asked != node);

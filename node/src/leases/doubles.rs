@@ -5,7 +5,9 @@
 //! connects to no node until `REFUSED_FOR` has passed without a refusal. So a second copy of a deployment, with
 //! empty or with copied disks, does not change the first one. (`rivals.rs` is for processes that get
 //! past this check and then claim the same leases.)
-//! Source: docs/decisions/0040. Invariant: a confirmed process that is linked to a majority of the members ignores refusals.
+//! Source: docs/decisions/0040.
+//! Invariants: a confirmed process that is linked to a majority of the members ignores refusals. After a node has confirmed one process, it
+//! admits another one only if the first has given that confirmation up or cannot be asked.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,6 +25,8 @@ use super::{Effect, GONE_AFTER, LeaseAnswer, LeaseCheck, Leases, LeasesView};
 pub(super) struct Doubles {
     /// Connected processes that were asked whether they still run, by node.
     asked: BTreeMap<NodeId, Inquiry>,
+    /// The process of each node that last asked for a confirmation, and when.
+    claimants: BTreeMap<NodeId, (u64, Instant)>,
     /// Until this time, this process assumes that another process of its node is running.
     refused_until: Option<Instant>,
     /// Whether another process was seen to run under this node's id.
@@ -46,6 +50,19 @@ impl Doubles {
     pub(super) fn is_refused(&self, now: Instant) -> bool {
         self.refused_until.is_some_and(|until| now < until)
     }
+
+    /// Notes that a process asks for a confirmation. If it has given way before, it must be asked again.
+    pub(super) fn note_claim(&mut self, now: Instant, node: NodeId, process: u64) {
+        self.claimants.insert(node, (process, now));
+        if self.asked.get(&node).is_some_and(|inquiry| inquiry.process == process && inquiry.stays != Some(true)) {
+            self.asked.remove(&node);
+        }
+    }
+
+    /// Returns whether another process of the node has asked for a confirmation a moment ago.
+    fn has_other_claimant(&self, now: Instant, node: NodeId, process: u64) -> bool {
+        self.claimants.get(&node).is_some_and(|(other, at)| *other != process && now < *at + GONE_AFTER)
+    }
 }
 
 impl<T: Copy> Leases<T> {
@@ -65,19 +82,25 @@ impl<T: Copy> Leases<T> {
         if self.waits_for_double(now) {
             return Err(not_yet("this process waits until another process of its node has ended"));
         }
-        let Some(linked) = view.linked.get(&node).copied().filter(|linked| *linked != process) else {
-            return Ok(());
+        let linked = match view.linked.get(&node).copied() {
+            // The claimant cannot be asked before this node has dialed it.
+            None if self.doubles.has_other_claimant(now, node, process) => return Err(not_yet(ASKS)),
+            Some(linked) if linked != process => linked,
+            Some(_) | None => return Ok(()),
         };
 
         let known = self.doubles.asked.get(&node).filter(|inquiry| inquiry.process == linked);
         match known {
-            Some(Inquiry { stays: Some(false), .. }) => Ok(()),
+            Some(Inquiry { stays: Some(false), at, .. }) if now < *at + ASK_AGAIN_AFTER => {
+                self.doubles.claimants.remove(&node);
+                Ok(())
+            }
             Some(Inquiry { stays: None, at, .. }) if *at + GONE_AFTER <= now => Ok(()),
             Some(Inquiry { stays: Some(true), at, .. }) if now < *at + ASK_AGAIN_AFTER => {
                 Err(RequestError::Doubled { name: member.name.clone() })
             }
             Some(Inquiry { stays: None, .. }) => Err(not_yet(ASKS)),
-            Some(Inquiry { stays: Some(true), .. }) | None => {
+            Some(Inquiry { stays: Some(_), .. }) | None => {
                 // If another process uses the address by now, this question ends the connection at once.
                 let question = self.ask_if_running(LeaseCheck::Double, node, out);
                 self.doubles.asked.insert(node, Inquiry { process: linked, question, at: now, stays: None });
@@ -148,7 +171,7 @@ fn not_yet(reason: &str) -> RequestError {
 }
 
 const ASKS: &str = "another process of that node is connected; this node is asking whether it still runs";
-/// Pause before a process that stays is asked again. Guess: a few attempts of the other process.
+/// How long the answer of a process counts. Guess: a few attempts of the other process.
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// How long a refusal counts: longer than a process waits between two attempts to link.
 const REFUSED_FOR: Duration = Duration::from_secs(5);

@@ -60,6 +60,7 @@ impl<T: Copy> Leases<T> {
         if claim.stores.is_empty() {
             return out.push(self.answer_rival(view, &claim));
         }
+        self.doubles.note_claim(now, claim.from, claim.boot_nonce);
         if let Some(claim) = self.ask_rival(now, view, claim, out) {
             self.witness.note_leases(claim, out);
         }
@@ -82,8 +83,10 @@ impl<T: Copy> Leases<T> {
     }
 
     /// Answers another node that asks whether this process still runs.
-    fn answer_rival(&self, view: &LeasesView<'_>, claim: &Claim<T>) -> Effect<T> {
+    fn answer_rival(&mut self, view: &LeasesView<'_>, claim: &Claim<T>) -> Effect<T> {
         if !self.is_proven() || view.system.is_superseded() {
+            // That node will confirm the other process now, and one node must not count for both.
+            self.forget_confirmation(claim.from);
             return claim.refuse(Refusal::NotSynced);
         }
         let response = PeerResponse::Leases { seen: Vec::new() };

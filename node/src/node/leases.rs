@@ -18,7 +18,8 @@ use crate::system::SystemInput;
 use crate::transition;
 
 impl Node {
-    /// Checks whether a process may connect to this node.
+    /// Checks whether a process may connect to this node. If it may, the caller must close all links with other
+    /// processes of the same node.
     ///
     /// # Errors
     /// Those of `check_peer`. `Doubled`: another process of its node is connected and stays. `NotServing`:

@@ -37,6 +37,8 @@ pub enum Mutant {
     ReadUnderAnyView,
     /// A replica accepts writes although their sender lacks a layout that the replica knows.
     WriteUnderAnyView,
+    /// A node keeps its links with a process after it has admitted another process of the same node.
+    LinksToBoth,
     /// The nodes break this rule.
     Breaks(Rule),
 }
@@ -54,7 +56,7 @@ impl Mutant {
         Self::OUTSIDE.into_iter().chain(rules.map(Self::Breaks))
     }
 
-    const OUTSIDE: [Self; 15] = [
+    const OUTSIDE: [Self; 16] = [
         Self::AckBeforeSync,
         Self::QuorumOfOne,
         Self::SkipCovered,
@@ -70,6 +72,7 @@ impl Mutant {
         Self::WaitForAll,
         Self::ReadUnderAnyView,
         Self::WriteUnderAnyView,
+        Self::LinksToBoth,
     ];
 }
 

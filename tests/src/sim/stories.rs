@@ -12,7 +12,7 @@ use shoal_protocol::client::QuorumMode;
 use super::faults::Talk;
 use super::story::Step::{
     Add, Apart, CallsNothingAbsent, CannotWrite, Copy, Delete, Drain, EndCopy, Freeze, Hear, Hush, Leave, Off, On,
-    Pause, Restore, Settle, Shows, ShowsIfAny, Together, Wipe, Write,
+    Pause, Restore, ServesOnce, Settle, Shows, ShowsIfAny, Together, Wipe, Write,
 };
 use super::story::Story;
 
@@ -74,6 +74,15 @@ pub const STORIES: &[(&str, Story)] = &[
         loser: Some(1),
         steps: &[
             Apart(&[1]), Pause(5), Copy(1), Pause(20), Together, Pause(20), Write(0, "1"), CallsNothingAbsent(1),
+            EndCopy(1), Pause(30),
+        ],
+        ends: &["1"],
+        ..THREE
+    }),
+    ("only_one_process_of_a_node_serves_after_a_loss_of_power_that_spared_its_copy", Story {
+        loser: Some(1),
+        steps: &[
+            Write(0, "1"), Copy(1), Pause(5), Off(0), Off(1), Off(2), Pause(6), On(0), On(1), On(2), ServesOnce(1, 15),
             EndCopy(1), Pause(30),
         ],
         ends: &["1"],

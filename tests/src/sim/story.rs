@@ -95,6 +95,8 @@ pub enum Step {
     ShowsIfAny(usize, &'static [&'static str]),
     /// Check that the node's replica does not report the key as absent.
     CallsNothingAbsent(usize),
+    /// Check for this number of seconds that the node's two processes never serve at the same time.
+    ServesOnce(usize, u64),
     /// Wait for this number of seconds.
     Pause(u64),
     /// Wait until all nodes serve, hold all their partitions under one layout, and have no writes left for each
@@ -216,6 +218,7 @@ impl Sim {
                 return got.into_iter().for_each(|got| self.check_shown(&got, values));
             }
             Step::CallsNothingAbsent(node) => return self.check_not_called_absent(&telling.place, part(node)),
+            Step::ServesOnce(node, seconds) => return self.check_serves_once(part(node), seconds),
             Step::Pause(seconds) => return self.run_for(Duration::from_secs(seconds)),
             Step::Settle => {
                 _ = self.wait_until_serving() && self.await_handoff();
@@ -321,6 +324,16 @@ impl Sim {
             }
             Some(_) => {}
             None => self.world.find("story", format!("node {node} does not answer")),
+        }
+    }
+
+    fn check_serves_once(&mut self, node: usize, seconds: u64) {
+        let Some(copy) = self.world.double_of(node) else { return };
+        for _ in 0..seconds * 100 {
+            self.run_for(Duration::from_millis(10));
+            if [node, copy].iter().all(|one| self.world.status(*one).is_some_and(|status| status.serving.is_ok())) {
+                return self.world.find("story", format!("both processes of node {node} serve"));
+            }
         }
     }
 

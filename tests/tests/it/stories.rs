@@ -59,6 +59,7 @@ stories! {
     a_node_with_an_older_disk_does_not_bring_back_old_values
     writes_to_a_node_with_a_running_copy_are_not_lost
     a_process_that_a_copy_has_replaced_during_a_split_shows_nothing_afterwards
+    only_one_process_of_a_node_serves_after_a_loss_of_power_that_spared_its_copy
     damaged_rows_are_never_shown_and_are_repaired_within_a_scrub_period
     both_sides_of_a_split_take_sloppy_writes_and_all_of_them_are_kept
     two_of_three_nodes_serve_while_the_third_is_gone_deaf_mute_or_stuck_for_good
@@ -119,6 +120,12 @@ rules! {
         Mutant::Breaks(Rule::NeverAbsent), a_wiped_node_reports_no_key_as_absent_before_it_has_caught_up;
     counting_a_store_that_no_layout_names_as_synced_is_seen:
         Mutant::Breaks(Rule::NamedStore), a_wiped_node_reports_no_key_as_absent_before_it_has_caught_up;
+}
+
+// The rule of docs/design/membership.md#two-processes-of-one-node.
+rules! {
+    links_with_two_processes_of_one_node_are_seen:
+        Mutant::LinksToBoth, only_one_process_of_a_node_serves_after_a_loss_of_power_that_spared_its_copy;
 }
 
 /// Number of seeds for each story. They differ in timing, in the disks, and in the clients' other operations.

@@ -117,9 +117,8 @@ impl EventLoop<'_> {
         outbox: Rc<Outbox>,
     ) -> Result<PeerHello, RequestError> {
         if !self.is_self(hello) {
-            self.check(hello)?;
+            self.admit(hello)?;
             let Member { node, boot_nonce, .. } = hello.member;
-            self.order(LoopOrder::Supersede { node, boot_nonce });
             self.connections.add_link(link, node, boot_nonce, outbox);
             self.learn(hello.member.clone(), None);
         }
@@ -139,7 +138,7 @@ impl EventLoop<'_> {
     /// Accepts a link that this loop has dialed. Requests can be sent once every loop has one.
     pub(super) fn peer_up(&mut self, hello: PeerHello, outbox: Rc<Outbox>) -> Result<(), RequestError> {
         // The check gathers the node, so the node hears of all links in the order in which they are counted.
-        self.check(&hello)?;
+        self.admit(&hello)?;
         let Member { node, boot_nonce, .. } = hello.member;
         self.connections.add_peer(node, boot_nonce, outbox);
         self.learn(hello.member.clone(), None);
@@ -176,6 +175,14 @@ impl EventLoop<'_> {
 
     fn is_self(&self, hello: &PeerHello) -> bool {
         (hello.member.node, hello.member.boot_nonce) == self.common.own
+    }
+
+    /// Admits a process, and closes the links with other processes of its node.
+    fn admit(&mut self, hello: &PeerHello) -> Result<(), RequestError> {
+        self.check(hello)?;
+        let Member { node, boot_nonce, .. } = hello.member;
+        self.order(LoopOrder::Supersede { node, boot_nonce });
+        Ok(())
     }
 
     fn check(&mut self, hello: &PeerHello) -> Result<(), RequestError> {

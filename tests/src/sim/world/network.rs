@@ -115,6 +115,14 @@ impl Network {
         connection.silent_since.is_some_and(|since| now.since(since) >= notice)
     }
 
+    /// Closes a connection at the callee. Its calls are lost from now on, and the caller notices that later.
+    pub(super) fn close_by_callee(&mut self, pair: Pair) {
+        if let Some(connection) = self.connections.get_mut(&pair) {
+            // No process has this number.
+            connection.boot = u32::MAX;
+        }
+    }
+
     /// Removes the connections that a process had opened.
     pub(super) fn forget_caller(&mut self, caller: usize) {
         self.connections.retain(|pair, _| pair.0 != caller);

@@ -64,14 +64,20 @@ impl World {
             let running = self.hosts[to].running();
             let is_still = self.hosts[to].still_until > self.now;
             if self.network.is_broken(self.now, pair, running, is_still) {
-                self.network.connections.remove(&pair);
-                self.trace_event(from, "peer down", &to.to_le_bytes(), || to.to_string());
-                self.count("connections lost");
-                let node = self.hosts[to].config.node;
-                self.feed(from, Input::PeerDown { node });
+                self.disconnect(pair);
             }
         } else if self.network.passes(pair) && self.network.passes((to, from)) {
             self.dial(pair);
+        }
+    }
+
+    /// Removes a connection, and tells the node that has opened it.
+    fn disconnect(&mut self, (from, to): Pair) {
+        if self.network.connections.remove(&(from, to)).is_some() {
+            self.trace_event(from, "peer down", &to.to_le_bytes(), || to.to_string());
+            self.count("connections lost");
+            let node = self.hosts[to].config.node;
+            self.feed(from, Input::PeerDown { node });
         }
     }
 
@@ -88,12 +94,12 @@ impl World {
         let hello = callee.node.hello();
         let boot = self.hosts[to].boot;
         let Some(own) = self.hosts[from].process.as_ref().map(|caller| caller.node.hello()) else { return };
-        match self.greet(to, &own) {
+        match self.greet((to, from), &own) {
             Ok(()) => {}
             Err(RequestError::Doubled { .. }) => return self.feed(from, Input::Doubled),
             Err(_) => return,
         }
-        if self.greet(from, &hello).is_err() {
+        if self.greet(pair, &hello).is_err() {
             return;
         }
 
@@ -103,8 +109,8 @@ impl World {
         self.find_seed(from, to);
     }
 
-    /// Returns whether a node accepts a connection from the process with this hello.
-    fn greet(&mut self, node: usize, hello: &PeerHello) -> Result<(), RequestError> {
+    /// Returns whether a node accepts a connection with the machine that sent this hello.
+    fn greet(&mut self, (node, sender): Pair, hello: &PeerHello) -> Result<(), RequestError> {
         let now = self.clock(node);
         let Some(process) = &mut self.hosts[node].process else { return Ok(()) };
         let now = process.node.on_time(now);
@@ -118,7 +124,19 @@ impl World {
         {
             self.find("progress", format!("node {node} refuses {}: {error}", hello.member.name));
         }
+        if verdict.is_ok() && self.mutant != Some(Mutant::LinksToBoth) {
+            self.supersede(node, sender);
+        }
         verdict
+    }
+
+    /// Closes a node's connections with the other process of a node that it has admitted, as a real host does.
+    fn supersede(&mut self, node: usize, admitted: usize) {
+        let is_other = |other: &usize| *other != admitted && self.id(*other) == self.id(admitted);
+        if let Some(other) = (0..self.hosts.len()).find(is_other) {
+            self.network.close_by_callee((other, node));
+            self.disconnect((node, other));
+        }
     }
 
     /// Tells a node that it has reached this machine, if that is one of its seeds.
@@ -308,6 +326,7 @@ impl World {
             | Mutant::WaitForAll
             | Mutant::ReadUnderAnyView
             | Mutant::WriteUnderAnyView
+            | Mutant::LinksToBoth
             | Mutant::Breaks(_) => None,
         }
     }
