@@ -264,10 +264,8 @@ impl Changes {
     /// Fails while this store waits for a majority to hold a new keyspace of this name. The keyspace can still be lost,
     /// but it is not absent, either.
     pub(super) fn check_established(&self, name: &KeyspaceName, state: &SystemState) -> Result<(), RequestError> {
-        let spreading = self
-            .pending
-            .iter()
-            .find(|pending| pending.info.name == *name && matches!(pending.step, ChangeStage::Establish));
+        let is_new = |step: &ChangeStage| matches!(step, ChangeStage::Propose | ChangeStage::Establish);
+        let spreading = self.pending.iter().find(|pending| pending.info.name == *name && is_new(&pending.step));
         let Some(pending) = spreading else { return Ok(()) };
         let (stored, needed) = state.majority(&pending.stored);
         Err(RequestError::Unavailable { replied: saturating_u8(stored), needed: saturating_u8(needed) })

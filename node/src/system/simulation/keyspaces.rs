@@ -84,6 +84,18 @@ fn a_change_is_acknowledged_by_a_majority_and_seen_by_all() {
 }
 
 #[test]
+fn a_name_that_a_pending_creation_has_taken_is_not_reported_as_unknown() {
+    let mut world = formed_world(1, 3);
+    world.change(0, create("app"));
+    let second = world.change(0, create("app"));
+    assert_eq!(world.verdicts[&second], Err(RequestError::KeyspaceExists { name: name("app") }));
+    assert!(matches!(world.system(0).show_keyspace(name("app")), Err(RequestError::Unavailable { .. })));
+
+    world.run_for(SETTLE);
+    assert!(world.system(0).show_keyspace(name("app")).is_ok());
+}
+
+#[test]
 fn without_a_majority_no_change_is_acknowledged_and_a_creation_is_withdrawn() {
     let mut world = formed_world(1, 3);
     let made = world.change(0, create("app"));
