@@ -211,6 +211,23 @@ impl ReplicaRequest {
         }
     }
 
+    /// Returns the object; `None` for a watch or a scan.
+    #[must_use]
+    pub const fn place(&self) -> Option<&Place> {
+        match self {
+            Self::Apply { place, .. }
+            | Self::Get { place, .. }
+            | Self::Admit { place, .. }
+            | Self::Mint { place, .. }
+            | Self::Bind { place, .. }
+            | Self::Hold { place, .. }
+            | Self::Held { place, .. }
+            | Self::Propose(Proposal { place, .. })
+            | Self::Vote { place, .. } => Some(place),
+            Self::Watch(_) | Self::Scan(_) => None,
+        }
+    }
+
     /// Returns the bytes of the delta or the operation that the request writes; `None` if it writes nothing.
     #[must_use]
     pub fn written_bytes(&self) -> Option<usize> {

@@ -1,17 +1,16 @@
 //! Counts the bytes that each principal writes. When memory or disk space is short, the principals that write
 //! most are refused.
 //!
-//! Shape: one sum of bytes for each principal and resource, halved at intervals. It includes the writes that other nodes
-//! coordinate. Writes fill the memory
-//! within seconds and a disk within hours, so the intervals differ. The sums for memory are kept only while
-//! memory is short. A conditional write counts with the whole state that a replica accepts, not with the bytes of its request.
+//! Shape: one sum of bytes for each principal and resource, halved at intervals. Writes fill the memory
+//! within seconds and a disk within hours, so the intervals differ. The sums for memory are kept only while memory is short.
+//! The sums count what this node's replica is asked to store, whichever node coordinates. The size of a client's request says little about that.
 //! Invariant: a principal that writes little is not refused because of what others write, unless even the
 //! reserve of memory is used up (`FULL_FOR_ALL`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use shoal_protocol::client::{ClientRequest, DataRequest};
+use shoal_protocol::client::ClientRequest;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::PrincipalId;
 use shoal_protocol::peer::{Refusal, ReplicaRequest};
@@ -40,7 +39,7 @@ impl Writers {
         Self { to_memory: DecayingSums::new(MEMORY_HALF_LIFE), to_disk: DecayingSums::new(DISK_HALF_LIFE) }
     }
 
-    /// Checks whether a principal may write now, and counts the bytes if so.
+    /// Checks whether this node may coordinate a principal's write now.
     ///
     /// # Errors
     /// `Overloaded` or `DiskFull`: the resource is nearly used up, and this principal has recently written
@@ -59,8 +58,6 @@ impl Writers {
         if left.pressure >= FULL_FOR_ALL || (left.pressure >= 1.0 && self.fills_memory(principal)) {
             return Err(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS });
         }
-        let is_proposal = matches!(request, ClientRequest::Data(DataRequest::Propose(_)));
-        self.count(principal, if is_proposal { 0 } else { request.written_bytes() }, left);
         Ok(())
     }
 
@@ -76,7 +73,9 @@ impl Writers {
         request: &ReplicaRequest,
         left: WriteSpace,
     ) -> Result<(), Refusal> {
-        let Some(bytes) = request.written_bytes() else { return Ok(()) };
+        if request.written_bytes().is_none() {
+            return Ok(());
+        }
         self.decay(now);
         if self.fills_disk(principal, left) && request.brings_new_content() {
             return Err(Refusal::Full);
@@ -85,7 +84,7 @@ impl Writers {
         if left.pressure >= FULL_FOR_REPLICATED && is_shared && self.fills_memory(principal) {
             return Err(Refusal::Request(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS }));
         }
-        self.count(principal, if matches!(request, ReplicaRequest::Propose(_)) { 0 } else { bytes }, left);
+        self.count(principal, request, left);
         Ok(())
     }
 
@@ -95,12 +94,17 @@ impl Writers {
         left.room >= DiskSpace::Scarce && self.to_disk.of(principal) > SCARCE_BYTES && !self.to_disk.is_small(principal)
     }
 
-    /// Counts bytes that are written for a principal.
-    pub(super) fn count(&mut self, principal: PrincipalId, bytes: usize, left: WriteSpace) {
+    /// Counts a request to this node's replica, if it writes.
+    pub(super) fn count(&mut self, principal: PrincipalId, request: &ReplicaRequest, left: WriteSpace) {
+        let Some((content, place)) = request.written_bytes().zip(request.place()) else { return };
+        // A conditional write counts with the whole state, when the replica is asked to accept that.
+        let content = if matches!(request, ReplicaRequest::Propose(_)) { 0 } else { content };
+        // The names are in the row and in the feed.
+        let bytes = OPERATION_BYTES + content + 2 * (place.collection.len() + place.key.len());
         if left.pressure >= LOOKED_AT_FROM {
-            self.to_memory.add(principal, OPERATION_BYTES + bytes);
+            self.to_memory.add(principal, bytes);
         }
-        self.to_disk.add(principal, OPERATION_BYTES + bytes);
+        self.to_disk.add(principal, bytes);
     }
 
     fn decay(&mut self, now: Instant) {
@@ -192,12 +196,14 @@ mod tests {
     use bytes::Bytes;
     use shoal_protocol::address::Place;
     use shoal_protocol::causality::Dot;
-    use shoal_protocol::client::{Operate, Write};
+    use shoal_protocol::client::{BatchItem, DataRequest, Operate, Write};
     use shoal_protocol::id::{Actor, KeyspaceId};
     use shoal_protocol::object::{Mint, Object, Operation, Value, bind};
     use shoal_protocol::time::{Hlc, WallTime};
 
     use super::*;
+    use crate::node::rig::Rig;
+    use crate::storage::StoreDone;
 
     const HOG: PrincipalId = PrincipalId(1);
     const OTHER: PrincipalId = PrincipalId(2);
@@ -225,12 +231,54 @@ mod tests {
         }))
     }
 
+    fn replicated(bytes: usize) -> ReplicaRequest {
+        ReplicaRequest::Admit { place: PLACE, delta: vec![0; bytes].into(), visitor: None }
+    }
+
+    /// Admits a write, and counts it for this node's replica.
+    fn coordinate(
+        writers: &mut Writers,
+        (now, principal): (Instant, PrincipalId),
+        request: &ClientRequest,
+        left: WriteSpace,
+    ) -> Result<(), RequestError> {
+        writers.admit(now, principal, request, left)?;
+        writers.count(principal, &replicated(request.written_bytes()), left);
+        Ok(())
+    }
+
+    #[test]
+    fn each_write_of_a_batch_counts_with_its_names() {
+        let mut rig = Rig::start(1);
+        rig.is_storing = true;
+        let keyspace = rig.keyspace();
+        let batch = |number: usize| {
+            let enable = |item| {
+                let key = format!("{number:0250}{item:0250}").into();
+                let place = Place { keyspace, key, ..PLACE };
+                BatchItem::Operate(Operate {
+                    place,
+                    operation: Operation::Enable,
+                    context: None,
+                    w: None,
+                    quorum: None,
+                })
+            };
+            ClientRequest::Batch((0..250).map(enable).collect())
+        };
+        (0..SCARCE_BYTES / (250 * 1_000)).for_each(|number| _ = rig.ask(batch(number)).unwrap());
+
+        rig.stored(0, StoreDone::Space(DiskSpace::Scarce));
+        assert_eq!(rig.ask(batch(0)).err(), Some(RequestError::DiskFull));
+    }
+
     #[test]
     fn a_principal_that_fills_the_memory_is_refused_and_others_go_on() {
         let mut writers = Writers::new();
         let now = Instant(0);
         let mut admits = |principal: PrincipalId, request: &ClientRequest, pressure: f32| {
-            writers.admit(now, principal, request, WriteSpace { pressure, room: DiskSpace::Enough }).is_ok()
+            coordinate(&mut writers, (now, principal), request, WriteSpace { pressure, room: DiskSpace::Enough })
+                .is_ok()
         };
         let (large, small) = (write(1 << 20), write(10));
         assert!((0..10).all(|_| admits(HOG, &large, 0.9)));
@@ -244,19 +292,21 @@ mod tests {
     fn a_small_writer_goes_on_when_the_principal_that_filled_the_memory_has_left() {
         let mut writers = Writers::new();
         let full = WriteSpace { pressure: 1.0, room: DiskSpace::Enough };
-        assert!((0..1_000).all(|tick| writers.admit(Instant(tick * 50_000), OTHER, &write(100), full).is_ok()));
+        assert!(
+            (0..1_000).all(|tick| coordinate(&mut writers, (Instant(tick * 50_000), OTHER), &write(100), full).is_ok())
+        );
     }
 
     #[test]
     fn writes_through_other_nodes_count_for_their_principal() {
         let mut writers = Writers::new();
         let space = |pressure, room| WriteSpace { pressure, room };
-        let large = ReplicaRequest::Admit { place: PLACE, delta: vec![0; 1 << 20].into(), visitor: None };
+        let large = replicated(1 << 20);
         let replicates = |writers: &mut Writers, left| writers.admit_replicated(Instant(0), HOG, &large, left);
         let full = space(FULL_FOR_REPLICATED, DiskSpace::Enough);
         assert!((0..20).all(|_| replicates(&mut writers, full).is_ok()), "it writes alone");
 
-        assert!((0..100).all(|_| writers.admit(Instant(0), OTHER, &write(10), full).is_ok()));
+        assert!((0..100).all(|_| coordinate(&mut writers, (Instant(0), OTHER), &write(10), full).is_ok()));
         assert!(replicates(&mut writers, full).is_err());
         assert_eq!(replicates(&mut writers, space(0.0, DiskSpace::Scarce)), Err(Refusal::Full));
     }
@@ -266,7 +316,7 @@ mod tests {
         let mut writers = Writers::new();
         let now = Instant(0);
         let mut admit = |principal: PrincipalId, request: &ClientRequest, room: DiskSpace| {
-            writers.admit(now, principal, request, WriteSpace { pressure: 0.0, room })
+            coordinate(&mut writers, (now, principal), request, WriteSpace { pressure: 0.0, room })
         };
         let large = operate(Operation::Put { value: Value::json("x".repeat(1 << 20)) });
         assert!((0..200).all(|_| admit(HOG, &large, DiskSpace::Enough).is_ok()));
@@ -285,7 +335,7 @@ mod tests {
         };
         let mut writers = Writers::new();
         let scarce = WriteSpace { pressure: 0.0, room: DiskSpace::Scarce };
-        writers.count(HOG, 2 * SCARCE_BYTES, scarce);
+        writers.count(HOG, &replicated(2 * SCARCE_BYTES), scarce);
         let value = Value { expires_at: Some(WallTime(0)), ..Value::json("1".repeat(60_000)) };
         let mut admit = |operation| writers.admit_replicated(Instant(0), HOG, &bound(&operation), scarce);
         assert_eq!(admit(Operation::Put { value }), Err(Refusal::Full));
@@ -298,7 +348,7 @@ mod tests {
         let large = write(4 * SCARCE_BYTES);
         let mut admit = |days: u32| {
             let space = WriteSpace { pressure: 0.0, room: DiskSpace::Scarce };
-            writers.admit(Instant(0) + DISK_HALF_LIFE * days, HOG, &large, space)
+            coordinate(&mut writers, (Instant(0) + DISK_HALF_LIFE * days, HOG), &large, space)
         };
         assert_eq!([0, 0, 3].map(&mut admit), [Ok(()), Err(RequestError::DiskFull), Ok(())]);
     }

@@ -34,14 +34,8 @@ impl WorkerRun<'_> {
 
     fn ask_for_vote(&mut self, turn: &mut Turn<'_>, question: VoteQuestion) {
         let VoteQuestion { to, ask, deadline, partition, principal, request } = question;
-        // The other replicas count the state when the question arrives.
-        if let Some((principal, bytes)) = principal.zip(request.written_bytes()).filter(|_| to == self.node.config.node)
-        {
-            let left = self.write_space();
-            self.state.writers.count(principal, bytes, left);
-        }
-
         if to == self.node.config.node {
+            self.count_own_write(principal, &request);
             let from = Asker::Proposer { ask, principal };
             self.serve_partition(turn, Question { from, deadline, partition, principal, request });
         } else {

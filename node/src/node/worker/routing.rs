@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use shoal_protocol::conditional::Voted;
-use shoal_protocol::id::Partition;
+use shoal_protocol::id::{Partition, PrincipalId};
 use shoal_protocol::peer::{ApplyCause, PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
 
 use super::WorkerRun;
@@ -119,11 +119,21 @@ impl WorkerRun<'_> {
         let from = Asker::Coordinator { ask, principal };
         if to != self.node.config.node || self.is_for_other_worker(partition, &request) {
             let call = self.node.with_view(deadline.since(turn.now.instant), PeerRequest::Replica(request));
-            turn.out.push(Effect::Call { to, request: ask, call: PeerCall { principal, ..call } });
-        } else if let Some(partition) = partition {
+            return turn.out.push(Effect::Call { to, request: ask, call: PeerCall { principal, ..call } });
+        }
+        self.count_own_write(principal, &request);
+        if let Some(partition) = partition {
             self.serve_partition(turn, Question { from, deadline, partition, principal, request });
         } else {
             self.serve(turn, from, deadline, request);
+        }
+    }
+
+    /// Counts a write that this worker asks of its own cells. Other writes are counted when their questions arrive.
+    pub(super) fn count_own_write(&mut self, principal: Option<PrincipalId>, request: &ReplicaRequest) {
+        if let Some(principal) = principal.filter(|_| request.written_bytes().is_some()) {
+            let left = self.write_space();
+            self.state.writers.count(principal, request, left);
         }
     }
 
