@@ -20,6 +20,7 @@ mod refills;
 mod repaired;
 mod serving;
 mod slowed;
+mod space;
 mod surplus;
 #[cfg(test)]
 mod tests;
@@ -51,14 +52,15 @@ use self::growth::Growth;
 use self::refills::Refills;
 pub(crate) use self::refills::{DurableRefills, REFILLS_BLOB};
 use self::slowed::Slowed;
+use self::space::LastSpace;
 use self::surplus::Surplus;
 use self::turns::Turns;
 use self::waiting::{Parked, Unsynced};
 use self::watching::WatchAskers;
 use crate::rules::Rule;
 use crate::storage::{
-    DiskSpace, PersistTicket, RepairEvent, RowKey, ScanId, ScanPage, ScanRow, Store, StoreDone, StoreEffect,
-    StoreEvent, StoreFailure, Visible, slowdown,
+    PersistTicket, RepairEvent, RowKey, ScanId, ScanPage, ScanRow, Store, StoreDone, StoreEffect, StoreEvent,
+    StoreFailure, Visible, slowdown,
 };
 
 /// Output of a replica. `T` is the caller's name for a request.
@@ -141,6 +143,7 @@ pub struct Replica<T> {
     repaired_when_full: usize,
     writes_near_limits: u64,
     growth: Growth,
+    last_space: LastSpace,
     turns: Turns<T>,
     parked: Parked<T>,
     unsynced: Unsynced<T>,
@@ -173,6 +176,7 @@ impl<T: Clone> Replica<T> {
             repaired_when_full: 0,
             writes_near_limits: 0,
             growth: Growth::default(),
+            last_space: LastSpace::default(),
             turns: Turns::new(),
             parked: Parked::default(),
             unsynced: Unsynced::default(),
@@ -404,18 +408,6 @@ fn check(current: &Object, delta: &Object, limits: &Limits, wall: WallTime, cale
 fn check_actor(delta: &Object, calendar: Calendar) -> Result<(), Refusal> {
     let has_ended = !calendar.closed().is_none() && delta.is_of_ended_actor(calendar.closed());
     if has_ended && !Rule::ActorsEnd.is_broken() { Err(Refusal::Request(RequestError::SessionExpired)) } else { Ok(()) }
-}
-
-/// Checks that the disk has room for `delta`. A nearly full disk takes only small removals. If `current` is known, a
-/// removal must remove something as soon as space is scarce: one of an absent key would add a row.
-fn check_space(room: DiskSpace, current: Option<&Object>, delta: &Object) -> Result<(), Refusal> {
-    let has_room = match room {
-        DiskSpace::Enough => true,
-        _ if delta.is_removal() && current.is_some_and(|current| !current.is_reduced_by(delta)) => false,
-        DiskSpace::Scarce => true,
-        DiskSpace::Low | DiskSpace::None => delta.is_small_removal(),
-    };
-    if has_room { Ok(()) } else { Err(Refusal::Full) }
 }
 
 /// Returns whether an object has used more than three quarters of its size limit, or of the sessions that may

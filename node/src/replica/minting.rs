@@ -16,7 +16,7 @@ use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::{Day, Hlc, WallTime};
 
 use super::serving::{RequestContext, Unserved};
-use super::{Replica, ReplicaEffect, check, check_space, is_near_limit};
+use super::{Replica, ReplicaEffect, check, is_near_limit};
 use crate::storage::RowKey;
 
 /// The earlier writes that an operation follows, in addition to those that this replica holds.
@@ -85,7 +85,7 @@ impl<T: Clone> Replica<T> {
         let delta = bound(operation, basis.observed, visible, Mint { dot, prev, hlc, total: None })?;
         self.surplus.add(cx.now.instant, cx.principal, delta.weight().saturating_sub(operation.bytes_count()))?;
         check(visible, &delta, &self.limits, cx.now.wall, self.calendar)?;
-        check_space(room, Some(visible), &delta)?;
+        self.last_space.admit(room, cx.principal, visible, &delta)?;
 
         let bytes = delta.encode();
         let lsn = self.store.apply(key, &delta, bytes.clone(), &mut self.store_effects);
@@ -126,7 +126,7 @@ impl<T: Clone> Replica<T> {
         let delta = bound(operation, basis.observed, visible, Mint { dot, prev, hlc, total: None })?;
         self.surplus.add(cx.now.instant, cx.principal, delta.weight().saturating_sub(operation.bytes_count()))?;
         check(visible, &delta, &self.limits, cx.now.wall, self.calendar)?;
-        check_space(room, Some(visible), &delta)?;
+        self.last_space.admit(room, cx.principal, visible, &delta)?;
 
         self.authors.leaves(cx.now.instant, key, dot);
         let response = PeerResponse::Bound { delta: delta.encode(), author: dot.actor };

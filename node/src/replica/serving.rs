@@ -16,9 +16,10 @@ use shoal_protocol::time::{Instant, Now};
 use shoal_protocol::watch::{WatchAnswer, WatchAsk};
 
 use super::minting::Basis;
+use super::space::{ROW_BYTES, check_space};
 use super::turns::{Gate, Released, Turns};
 use super::watching::WatchEnd;
-use super::{Question, Replica, ReplicaEffect, check, check_actor, check_space, is_near_limit, refuse};
+use super::{Question, Replica, ReplicaEffect, check, check_actor, is_near_limit, refuse};
 use crate::storage::{DiskSpace, HintKey, ObjectRef, RowKey, Store, StoreEffect, Visible, is_hint_partition};
 
 /// The context of one attempt to serve a request.
@@ -190,7 +191,7 @@ impl<T: Clone> Replica<T> {
             ReplicaRequest::Apply { place, delta, cause: ApplyCause::Unused } => {
                 self.free_author(cx, &key(place), delta)
             }
-            ReplicaRequest::Apply { place, delta, cause } => self.join(cx, &key(place), take(delta), *cause),
+            ReplicaRequest::Apply { place, delta, cause } => self.join(cx, &key(place), delta, *cause),
             ReplicaRequest::Mint { place, operation, expires_at, observed, dated_after } => {
                 operation.expire_by_default(*expires_at);
                 self.mint(cx, &key(place), operation, Basis { observed: observed.as_ref(), dated_after: *dated_after })
@@ -200,7 +201,7 @@ impl<T: Clone> Replica<T> {
                 self.bind(cx, &key(place), operation, Basis { observed: observed.as_ref(), dated_after: *dated_after })
             }
             ReplicaRequest::Hold { target, place, delta } => {
-                self.join(cx, &HintKey { target: *target, place }.row_key(partition), take(delta), ApplyCause::Handoff)
+                self.join(cx, &HintKey { target: *target, place }.row_key(partition), delta, ApplyCause::Handoff)
             }
             ReplicaRequest::Held { target, place } => {
                 self.read(cx, &HintKey { target: *target, place }.row_key(partition), None, None)
@@ -284,7 +285,7 @@ impl<T: Clone> Replica<T> {
         // The delta stays encoded while it waits, because a decoded one can take many times the memory.
         let delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
         check(object, &delta, &self.limits, cx.now.wall, self.calendar)?;
-        check_space(room, Some(object), &delta)?;
+        self.last_space.admit(room, cx.principal, object, &delta)?;
 
         let lsn = self.store.apply(key, &delta, take(bytes), &mut self.store_effects);
         cx.out.push(ReplicaEffect::Answer { to: cx.from.clone(), response: PeerResponse::Admitted });
@@ -293,30 +294,36 @@ impl<T: Clone> Replica<T> {
         Ok(())
     }
 
-    /// Merges a delta into the stored object, without reading its row.
+    /// Merges a delta into the stored object, and takes its `bytes`. The row is read only for a removal on a nearly full disk.
     fn join(
         &mut self,
         cx: RequestContext<'_, T>,
         key: &RowKey,
-        bytes: Bytes,
+        bytes: &mut Bytes,
         cause: ApplyCause,
     ) -> Result<(), Unserved> {
-        let RequestContext { now, from, partition, principal, out, .. } = cx;
-        let delta = Object::decode_shared(&bytes).map_err(|_| Refusal::Malformed)?;
+        let RequestContext { now, partition, principal, .. } = cx;
+        let delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
         let is_write = cause == ApplyCause::Write;
         // A hint without a principal was accepted earlier, and is handed on by a node that departs.
         if is_write || is_hint_partition(partition) && principal.is_some() {
             check_actor(&delta, self.calendar)?;
         }
         if is_write || !self.takes_repair(cause, bytes.len()) {
-            check_space(self.store.room(), None, &delta)?;
+            let room = self.store.room();
+            check_space(room, &delta)?;
+            if room >= DiskSpace::Low {
+                let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
+                self.last_space.remove(principal, visible.object(), &delta)?;
+            }
         }
         // A hint is kept for another node, so it repairs nothing here.
         if !is_hint_partition(partition) {
             self.repaired.count(cause, bytes.len());
         }
 
-        let lsn = self.store.apply(key, &delta, bytes, &mut self.store_effects);
+        let RequestContext { from, out, .. } = cx;
+        let lsn = self.store.apply(key, &delta, take(bytes), &mut self.store_effects);
         let ack = ReplicaEffect::Ack { to: from, partition, lsn, minted: None };
         if is_write {
             self.leave_slowed(now, lsn, ack, out);
@@ -377,5 +384,3 @@ const COUNTED_BYTES: usize = 8 << 10;
 /// The read repair that a full disk takes. Guess: more than the writes that are under way when disks fill up, and an eighth
 /// of the default ballast.
 const FULL_DISK_REPAIR_BYTES: usize = 4 << 20;
-/// Bytes of disk that a delta takes in addition to its content. Guess: a row with its key and its entry in the feed.
-const ROW_BYTES: usize = 256;

@@ -8,7 +8,8 @@ use shoal_protocol::watch::{Mark, WatchAnswer, WatchAsk};
 
 use super::*;
 use crate::storage::{
-    LoadedRow, Memtable, ReadEffect, Recovered, RowRead, RowsAt, ScannedRows, StoreBudget, StoreLeases, StoredRow,
+    DiskSpace, LoadedRow, Memtable, ReadEffect, Recovered, RowRead, RowsAt, ScannedRows, StoreBudget, StoreLeases,
+    StoredRow,
 };
 
 const PARTITION: Partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 0 };
@@ -150,18 +151,16 @@ fn a_full_disk_takes_a_little_read_repair_and_no_other_repair() {
 }
 
 #[test]
-fn a_disk_that_fills_up_takes_a_delete_only_if_it_removes_something() {
-    let nothing = Object::default();
-    for room in [DiskSpace::Scarce, DiskSpace::Low, DiskSpace::None] {
-        for write in [Operation::Enable, Operation::CounterAdd { by: 1 }] {
-            let live = delta(1, &write, &nothing);
-            let delete = delta(2, &Operation::Delete, &live);
-            assert_eq!(check_space(room, Some(&live), &delete), Ok(()));
-            assert_eq!(check_space(room, Some(&merge(&live, &delete)), &delete), Ok(()), "a repetition");
-            assert_eq!(check_space(room, Some(&nothing), &delete), Err(Refusal::Full));
-        }
-    }
-    assert_eq!(check_space(DiskSpace::Enough, Some(&nothing), &delta(1, &Operation::Delete, &nothing)), Ok(()));
+fn a_full_disk_reads_the_row_of_a_removal_that_another_replica_has_admitted() {
+    let mut bench = Bench::new();
+    bench.replica.stored(bench.now, StoreDone::Space(DiskSpace::Low), &mut bench.out);
+    bench.replica.last_space.grow(Some(PrincipalId(HOG)), usize::MAX).unwrap();
+    let delta = delta(1, &Operation::Delete, &Object::default()).encode();
+    bench.ask(HOG, ReplicaRequest::Apply { place: place(1), delta, cause: ApplyCause::Write });
+
+    let rows = vec![LoadedRow { key: RowKey::new(PARTITION, &place(1)), row: Some(RowRead::Absent) }];
+    bench.replica.stored(bench.now, StoreDone::Loaded { rows, at: RowsAt::default() }, &mut bench.out);
+    assert_eq!(bench.answers(HOG), [&PeerResponse::Refused(Refusal::Full)]);
 }
 
 #[test]

@@ -65,6 +65,9 @@ impl<T: Clone> Replica<T> {
         if room >= DiskSpace::Low && (is_new || bytes.len() > held.len() + RECEIPTS_BYTES) {
             return Err(Refusal::Full.into());
         }
+        if room >= DiskSpace::Low {
+            self.last_space.grow(cx.principal, bytes.len().saturating_sub(held.len()))?;
+        }
 
         let lsn = self.store.apply(key, &delta, bytes, &mut self.store_effects);
         self.leave_slowed(cx.now, lsn, voted(lsn), cx.out);

@@ -27,6 +27,13 @@ impl RequestMemory {
         if has_room { Ok(()) } else { Err(NO_ROOM) }
     }
 
+    /// Counts such a text even if there is no room, because it reports writes that were made.
+    pub(super) fn force_text(&self, bytes: usize) {
+        let mut holds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let more = bytes.saturating_sub(holds.iter().map(Hold::bytes).sum());
+        holds.last_mut().into_iter().for_each(|hold| hold.set(hold.bytes() + more));
+    }
+
     /// Returns `text`, which counts in the client's share until the connection has sent all of it. Releases the
     /// memory that was needed to create it.
     ///

@@ -36,7 +36,7 @@ pub(in crate::host::http) struct ProblemDocument<'a> {
 
 impl Problem {
     pub(in crate::host::http) fn new(status: StatusCode, code: &'static str, detail: String) -> Self {
-        Self { status, code, detail, retry_after_ms: None, weak: false, more: Box::default() }
+        Self { status, code, detail: shortened(detail), retry_after_ms: None, weak: false, more: Box::default() }
     }
 
     /// Adds the members of a JSON object to the document.
@@ -133,6 +133,15 @@ impl Problem {
     }
 }
 
+/// Leaves out the middle of a long text. An error can quote a whole body, at several times its length.
+fn shortened(text: String) -> String {
+    if text.len() <= DETAIL_BYTES_MAX {
+        return text;
+    }
+    let (head, tail) = (DETAIL_BYTES_MAX / 2, text.len() - DETAIL_BYTES_MAX / 2);
+    format!("{} ... {}", &text[..text.floor_char_boundary(head)], &text[text.ceil_char_boundary(tail)..])
+}
+
 impl From<RequestError> for Problem {
     fn from(error: RequestError) -> Self {
         let code = error.code();
@@ -168,5 +177,23 @@ impl IntoResponse for Problem {
             headers.insert(RETRY_AFTER, ms.div_ceil(1_000).into());
         }
         response
+    }
+}
+
+/// Most bytes of an error's text that are kept.
+const DETAIL_BYTES_MAX: usize = 1 << 10;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_that_quotes_a_long_input_keeps_its_beginning_and_its_end() {
+        let Problem { detail, .. } = Problem::request(format!("invalid {} for a number", "€".repeat(1 << 20)));
+        assert!(
+            detail.starts_with("invalid €")
+                && detail.ends_with("€ for a number")
+                && detail.len() < 2 * DETAIL_BYTES_MAX
+        );
     }
 }

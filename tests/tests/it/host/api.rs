@@ -7,7 +7,7 @@ use shoal_node::testing::Cluster;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::caller::Lone;
+use super::caller::{Lone, config, serving};
 use super::web::page::{Answer, send_over};
 
 /// A node with two keyspaces: in `kv` the last write wins, `app` keeps siblings.
@@ -247,6 +247,24 @@ async fn unsupported_parameters_and_headers_are_refused_by_name() {
         assert_eq!(refusal(&refused, name), (400, true), "{parameter}");
     }
     assert_eq!(refusal(&api.send("GET /v1/data/lists/a/b", &events, "").await, "accept"), (406, true));
+}
+
+#[tokio::test]
+async fn the_items_of_a_batch_count_in_the_memory_for_clients_however_short_its_body_is() {
+    let data = tempfile::tempdir().unwrap();
+    let mut config = config(data.path(), "a");
+    config.limits.node.client_bytes_max = 512 << 10;
+    let server = serving(config).await;
+    let address = server.facts().local_address;
+    assert_eq!(
+        send_to(address, "PUT /v1/keyspaces/kv", &[], r#"{"conflict": "lww", "layout": "key"}"#).await.status,
+        201
+    );
+
+    let batch = |count| json!(vec![json!({"at": "kv/a", "get": true}); count]).to_string();
+    let few = send_to(address, "POST /v1/batch", &[], batch(3)).await;
+    assert_eq!(document(&few)[2]["status"], 404);
+    assert_eq!(document(&send_to(address, "POST /v1/batch", &[], batch(500)).await)["code"], "overloaded");
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@
 //! Shape: `[{"at": "KEYSPACE/COLLECTION/KEY", "counter_add": 1}, {"at": ..., "get": true}]`. The operations
 //! are those of `operation`; `context` and `session` replace the headers of single requests. The answer is a
 //! list in the same order, in which each item has a `status`.
+//! Invariant: the decoded items, the running ones and the answers count in the client's share of the memory.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -25,6 +26,7 @@ use super::parameters::{self, ReadParameters, WriteParameters};
 use super::sessions::WriteNumber;
 use super::target::{AddressedObject, MadeWrite, SentWrite, WriteDocument};
 use super::{HttpCaller, Problem};
+use crate::host::http::memory::NO_ROOM;
 
 /// One decoded item of a batch.
 struct JsonItem {
@@ -59,15 +61,24 @@ struct DoneResult {
 /// Performs the operations of a batch, up to `AT_ONCE` at the same time. Without a valid token the whole
 /// batch is refused.
 pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Json<Vec<Box<RawValue>>>, Problem> {
-    caller.authorize(None).await?;
+    let account = caller.authorize(None).await?;
     let writing: WriteParameters = parameters::read(&uri)?;
-    let bytes_count = body.len();
-    let items = caller.beside(bytes_count, move || read_items(&body)).await??;
+    // An item takes two bytes of the body at least.
+    let items_bytes = body.len() + BATCH_COUNT_MAX.min(body.len() / 2) * ITEM_BYTES;
+    let mut work = account.reserve(items_bytes).ok_or(NO_ROOM)?;
+    let items = caller.beside(body.len(), move || read_items(&body)).await??;
+    if !work.grow_to(items_bytes + items.len().min(AT_ONCE) * RUNNING_BYTES) {
+        return Err(NO_ROOM.into());
+    }
 
-    let bytes_count = AtomicUsize::new(0);
+    caller.held.add(Some(account.hold()));
+    let (read_bytes, text_bytes) = (AtomicUsize::new(0), AtomicUsize::new("[]".len()));
     let answers = items.into_iter().map(async |item| {
-        let answer = one(&caller, &writing, item, &bytes_count).await;
-        answer.unwrap_or_else(|problem| raw(&problem.document()))
+        let item = item.and_then(|item| if account.has_room(1) { Ok(item) } else { Err(NO_ROOM.into()) });
+        let answer = one(&caller, &writing, item, &read_bytes).await.unwrap_or_else(|problem| raw(&problem.document()));
+        let bytes = answer.get().len() + ",".len();
+        caller.held.force_text(text_bytes.fetch_add(bytes, Relaxed) + bytes);
+        answer
     });
     Ok(Json(iter(answers).buffered(AT_ONCE).collect().await))
 }
@@ -149,5 +160,9 @@ fn raw(answer: &impl Serialize) -> Box<RawValue> {
 const OK: u16 = StatusCode::OK.as_u16();
 /// Most operations of a batch at the same time. Guess: enough to hide their round trips.
 const AT_ONCE: usize = 64;
+/// Memory of a decoded item or its error, without the parts of the body that it keeps.
+const ITEM_BYTES: usize = size_of::<Result<JsonItem, Problem>>() + 256;
+/// Memory of an item while it runs: its future, and its messages to the node.
+const RUNNING_BYTES: usize = 10 << 10;
 /// After this many bytes of answers, the remaining reads are refused, and the client must repeat them.
 const BYTES_MAX: usize = 16 << 20;
