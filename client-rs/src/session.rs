@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::{Dot, EncodedContext};
 use shoal_protocol::client::{KeyspaceSpec, QuorumMode, SessionGrant, Write};
+use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{self, Mint, Object, Operation, Path, Totals};
 use shoal_protocol::sorted::{SortedMap, SortedSet};
 use shoal_protocol::time::{Hlc, Now, WallTime};
@@ -153,6 +154,9 @@ pub enum BindError {
         /// Description of the problem.
         reason: String,
     },
+    /// The keyspace does not take the operation.
+    #[error(transparent)]
+    Refused(RequestError),
 }
 
 impl Session {
@@ -224,7 +228,7 @@ impl Session {
             return Err(BindError::SessionOver);
         }
         let mut operation = operation.clone();
-        spec.prepare(&mut operation, wall).map_err(|error| BindError::Invalid { reason: error.to_string() })?;
+        spec.prepare(&mut operation, wall).map_err(BindError::Refused)?;
         let counting = operation.binds_counters();
         if counting && self.counting.contains(place) {
             return Err(BindError::EarlierOpen);

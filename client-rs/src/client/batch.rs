@@ -177,6 +177,7 @@ impl Batch {
                     engine.renounce(&session);
                     later.push(*at);
                 }
+                Err(BindError::Refused(error)) => verdicts[*at] = Some(Err(error.into())),
                 Err(BindError::Invalid { reason }) => {
                     verdicts[*at] = Some(Err(RequestError::BadRequest { reason }.into()));
                 }

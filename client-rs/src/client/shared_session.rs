@@ -64,6 +64,7 @@ impl SharedSession {
                     timeout_at(deadline, decided).await.map_err(|_| BindFailure::Error(Error::Timeout))?;
                 }
                 Err(BindError::SessionOver) => return Err(BindFailure::SessionOver),
+                Err(BindError::Refused(error)) => return Err(BindFailure::Error(error.into())),
                 Err(BindError::Invalid { reason }) => {
                     return Err(BindFailure::Error(RequestError::BadRequest { reason }.into()));
                 }

@@ -97,6 +97,7 @@ impl Replica {
                     self.outbox.bound(id, bound);
                 }
                 Err(BindError::EarlierOpen | BindError::SessionOver) => turn.is_blocked = true,
+                Err(BindError::Refused(error)) => self.give_up(id, Failure::Refused(error), out),
                 Err(error) => {
                     let refused = RequestError::BadRequest { reason: error.to_string() };
                     self.give_up(id, Failure::Refused(refused), out);

@@ -197,6 +197,7 @@ fn an_expiring_keyspace_takes_registers_and_deletes_and_keeps_its_limit() {
     dev.run(&["put", "visits/open/a", "2"]).ok();
     assert_eq!(dev.run(&["get", "visits/open/a"]).ok(), "2\n");
     assert!(dev.run(&["counter", "add", "visits/open/c", "1"]).err.contains("only register values"));
+    assert!(dev.run(&["put", "visits/open/c", "1", "--expires-in", "700"]).err.contains("error[limit]"));
 }
 
 #[test]
