@@ -106,7 +106,7 @@ class Methods:
 
     @method
     def delete(self, address: Address | str, *, after: Entry | None = None, fence: int | None = None) -> Call[Written]:
-        """Removes what the read `after` has seen (but see `Operation.after`), or else all that a replica holds.
+        """Removes what the read `after` has seen (but see `Operation.after`), or else all that a read would show.
 
         In a consistent keyspace, `after` and `fence` are conditions, as for `put`.
         """

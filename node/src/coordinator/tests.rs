@@ -22,7 +22,7 @@ use self::words::{said, verdict, word};
 use super::*;
 use crate::ring::Rings;
 
-mod blind_puts;
+mod blind_writes;
 mod confirmed_rows;
 mod long_objects;
 mod missed_writes;

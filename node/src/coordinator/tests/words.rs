@@ -15,6 +15,7 @@ pub(super) fn word(request: &ReplicaRequest) -> String {
         ReplicaRequest::Scan(scan) => format!("scan up to {}", scan.rows_max),
         ReplicaRequest::Admit { .. } => "admit".into(),
         ReplicaRequest::Mint { dated_after, .. } if dated_after.0 > 0 => format!("mint after {}", dated_after.0),
+        ReplicaRequest::Mint { observed: Some(seen), .. } => format!("mint over {} actors", seen.actors().count()),
         ReplicaRequest::Mint { .. } => "mint".into(),
         ReplicaRequest::Bind { .. } => "bind".into(),
         ReplicaRequest::Hold { target, .. } => format!("hold for {}", target.0),

@@ -12,7 +12,7 @@ use shoal_protocol::causality::Context;
 use shoal_protocol::client::{ClientResponse, Get, KeyspaceInfo, Operate, OperateOnCopy, check_contexts, decode_seen};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::NodeId;
-use shoal_protocol::object::Object;
+use shoal_protocol::object::{Object, Operation};
 use shoal_protocol::peer::{ApplyCause, PeerResponse, ReplicaRequest};
 use shoal_protocol::time::Hlc;
 
@@ -49,8 +49,9 @@ impl Write {
         mut operate: Operate,
         observed: Option<Context>,
     ) -> Result<Self, RequestError> {
-        validate::time_known(around, info, || operate.operation.value().map(|value| value.expires_at.is_some()))?;
+        // In an expiring keyspace this turns a delete into a put, which depends on the time.
         info.spec.prepare(&mut operate.operation, around.now.wall)?;
+        validate::time_known(around, info, || operate.operation.value().map(|value| value.expires_at.is_some()))?;
         let expires_at = operate.operation.value().and_then(|value| value.expires_at);
         let payload = Payload::Unbound {
             operation: Box::new(operate.operation),
@@ -62,21 +63,25 @@ impl Write {
         Self::new(around, info, operate.place, wanted, payload)
     }
 
-    /// Returns the read that must come before this write, if there is one. The replica that dates a put may lack the
-    /// put before it. While clocks differ, only a read can tell which date the new put must exceed.
+    /// Returns the read that must come before this write, if there is one. The replica that binds the write may lack the
+    /// one before it. Only a read can tell what a delete without a context must remove and, while clocks differ, which date a put must exceed.
     pub(crate) fn read_before(&self, around: ClusterView<'_>) -> Option<Get> {
-        let Payload::Unbound { operation, .. } = &self.payload else { return None };
-        let is_needed = around.clocks_differ && operation.is_blind_put();
+        let Payload::Unbound { operation, observed, .. } = &self.payload else { return None };
+        let is_blind_delete = **operation == Operation::Delete && observed.is_none();
+        let is_needed = is_blind_delete || around.clocks_differ && operation.is_blind_put();
         is_needed.then(|| Get { place: self.place.clone(), r: None, min_ctx: None })
     }
 
-    /// Starts the write after its `read_before`. If that read has failed, the clock alone dates the put.
+    /// Starts the write after its `read_before`. If that read has failed, the binding replica goes by its own object and clock.
     pub(crate) fn start_after(&mut self, cx: &mut StepContext<'_>, read: Option<ClientResponse>) -> Step {
-        if let Payload::Unbound { operation, dated_after, .. } = &mut self.payload
+        if let Payload::Unbound { operation, observed, dated_after, .. } = &mut self.payload
             && let Some(ClientResponse::Got(got)) = read
-            && let Ok(object) = Object::decode_shared(&got.object)
         {
-            *dated_after = object.hlc_before(operation);
+            if **operation == Operation::Delete {
+                *observed = Object::context_in(&got.object).ok();
+            } else if let Ok(object) = Object::decode_shared(&got.object) {
+                *dated_after = object.hlc_before(operation);
+            }
         }
         self.start(cx)
     }
