@@ -171,6 +171,11 @@ impl Restore<'_> {
         }
 
         if self.as_new {
+            if info.spec.ttl_s.is_some() && info.spec.ttl_max_s.is_none() {
+                let failure = format!("`{into}` has a default ttl, so restored values without an expiry would get one");
+                let hint = format!("`shoal keyspace set {into} --ttl none` removes it; set it again after the restore");
+                return Err(Failure::new(CONFIG, failure).hint(hint));
+            }
             let is_same = info.spec.layout == KeyspaceSpec::from(saved.settings).layout;
             let failure =
                 || Failure::new(CONFIG, format!("`{into}` and the saved `{}` have different layouts", saved.name));

@@ -56,6 +56,8 @@ fn a_backup_made_during_writes_can_be_restored_into_a_cluster_of_one() {
     other.run(&["put", "copy/later", "4"]).ok();
     let over = ["restore", backup, "--keyspace", "short", "--into", "copy"];
     other.run(&over).fails("not_empty", 5);
+    assert!(other.run(&[&over[..], &["--as-new"]].concat()).err.contains("has a default ttl"));
+    other.run(&["keyspace", "set", "copy", "--ttl", "none"]).ok();
     let plan = other.run(&[&over[..], &["--as-new", "--dry-run"]].concat()).ok();
     assert!(plan.contains("in use, 1 record differs"), "{plan}");
     other.run(&[&over[..], &["--as-new"]].concat()).ok();
