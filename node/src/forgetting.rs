@@ -24,7 +24,7 @@ mod view;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use shoal_protocol::id::Partition;
+use shoal_protocol::id::{Lsn, Partition};
 use shoal_protocol::time::{Day, Instant};
 
 use self::days::Days;
@@ -67,11 +67,13 @@ pub(crate) struct Forgetting {
 }
 
 impl Forgetting {
-    /// Reads the record that the home store has kept; `None` if it has none.
-    pub(crate) fn open(config: ForgettingConfig, stored: Option<&[u8]>) -> Result<Self, RecordError> {
-        let record = stored.map(Record::decode).transpose()?.unwrap_or_default();
+    /// Reads the record that the home store has kept; `None` if it has none. `flushed` says how far the rows of each store go.
+    pub(crate) fn open(config: ForgettingConfig, stored: Option<&[u8]>, flushed: &[Lsn]) -> Result<Self, RecordError> {
+        let mut record = stored.map(Record::decode).transpose()?.unwrap_or_default();
+        let written = (record.clone(), true);
+        record.check_rows(flushed);
         let (days, settling, following) = Default::default();
-        Ok(Self { config, written: (record.clone(), true), record, days, settling, following, next_at: Instant(0) })
+        Ok(Self { config, written, record, days, settling, following, next_at: Instant(0) })
     }
 
     /// Handles one input, and appends the effects to `out` in order.

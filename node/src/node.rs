@@ -245,8 +245,9 @@ impl Node {
         let system = System::open(system_config(&config, home.leases.incarnation, &mut rng), stored.as_deref())?;
         let refills = home.blobs.get(REFILLS_BLOB).cloned();
         let leases = Leases::open(home.blobs.get(LEASES_BLOB).map(AsRef::as_ref), config.boot_nonce)?;
-        let forgetting =
-            Forgetting::open(config.limits.forgetting, home.blobs.get(FORGETTING_BLOB).map(AsRef::as_ref))?;
+        let flushed: Vec<_> = recovered.iter().map(|recovered| recovered.rows.replay_from).collect();
+        let record = home.blobs.get(FORGETTING_BLOB).map(AsRef::as_ref);
+        let forgetting = Forgetting::open(config.limits.forgetting, record, &flushed)?;
 
         // Open the stores.
         let damaged: Vec<_> = recovered.iter().map(|recovered| recovered.damaged_records).collect();

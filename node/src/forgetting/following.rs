@@ -67,6 +67,7 @@ impl Following {
             }
             Stage::TakingOver { .. } if self.behind.is_empty() => {
                 record.in_step = self.horizon;
+                record.flushed.clone_from(&view.own.flushed);
                 self.stage = Stage::InStep;
                 self.advance(view, record, out);
             }
@@ -80,6 +81,7 @@ impl Following {
             }
             Stage::Sweeping if view.own.forgotten == self.horizon => {
                 record.swept = self.horizon;
+                record.flushed.clone_from(&view.own.flushed);
                 self.stage = Stage::InStep;
             }
             Stage::Flushing | Stage::Listing { .. } | Stage::TakingOver { .. } | Stage::InStep | Stage::Sweeping => {}

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use shoal_protocol::codec;
-use shoal_protocol::id::{Actor, Partition};
+use shoal_protocol::id::{Actor, Lsn, Partition};
 use shoal_protocol::time::Day;
 
 use crate::system::RoundId;
@@ -24,6 +24,9 @@ pub(super) struct Record {
     /// The partitions that have every write of the actors that ended by the horizon.
     pub(super) complete: BTreeSet<Partition>,
     pub(super) settled: Option<Settlement>,
+    /// How far the rows of each store went when `in_step` or `swept` last changed.
+    #[serde(default)]
+    pub(super) flushed: Vec<Lsn>,
 }
 
 /// The latest day that this store has settled.
@@ -62,6 +65,14 @@ impl Record {
         }
     }
 
+    /// Takes how far the rows of each store go at a start. If they are older than this record, it says nothing about them.
+    pub(super) fn check_rows(&mut self, flushed: &[Lsn]) {
+        if flushed.iter().zip(&self.flushed).any(|(found, noted)| found < noted) {
+            tracing::warn!("the rows of a store are older than the rest of this data directory");
+            *self = Self::default();
+        }
+    }
+
     /// Notes that the partitions which `is_lost` selects may lack writes.
     pub(super) fn lose(&mut self, is_lost: impl Fn(&Partition) -> bool) {
         self.complete.retain(|partition| !is_lost(partition));
@@ -76,3 +87,17 @@ impl Record {
 }
 
 const VERSION: u8 = 1;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_does_not_count_for_a_store_that_was_restored_from_an_older_copy() {
+        let mut record = Record { in_step: Day(9), swept: Day(9), flushed: vec![Lsn(5), Lsn(7)], ..Record::default() };
+        record.check_rows(&[Lsn(6), Lsn(7)]);
+        assert_eq!(record.in_step, Day(9));
+        record.check_rows(&[Lsn(60), Lsn(6)]);
+        assert_eq!((record.in_step, record.swept), (Day::NONE, Day::NONE));
+    }
+}

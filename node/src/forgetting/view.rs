@@ -1,7 +1,7 @@
 //! The parts of the node that `Forgetting` reads.
 
 use shoal_gossip::Gossip;
-use shoal_protocol::id::{Actor, NodeId};
+use shoal_protocol::id::{Actor, Lsn, NodeId};
 use shoal_protocol::time::{Day, Instant, WallTime};
 
 use crate::ring::Rings;
@@ -20,7 +20,7 @@ pub(crate) struct ForgettingView<'a> {
 }
 
 /// The state of this node's stores.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct StoreReadiness {
     /// The durable incarnation of the home store.
     pub(crate) incarnation: Actor,
@@ -31,6 +31,8 @@ pub(crate) struct StoreReadiness {
     pub(crate) is_complete: bool,
     /// Whether everything from before the last `Effect::Horizon` or `Effect::Forget` is in the rows.
     pub(crate) is_flushed: bool,
+    /// How far the rows of each store go.
+    pub(crate) flushed: Vec<Lsn>,
     /// The horizon of the last `Effect::Forget` that all stores have finished.
     pub(crate) forgotten: Day,
     /// When the oldest hint that is not delivered yet was stored.

@@ -43,6 +43,8 @@ pub(super) struct Clocks {
 struct NodeClock {
     shows: i64,
     agreed: Option<i64>,
+    /// When another node's report has arrived.
+    heard_at: Instant,
 }
 
 /// The times that a node sends to others.
@@ -58,7 +60,7 @@ impl Clocks {
     /// Creates the clocks of a process that starts now.
     pub(super) fn started(now: Now) -> Self {
         let shows = at_zero(now.wall, now.instant);
-        Self { own: NodeClock { shows, agreed: None }, last: now, welcomed: shows, ..Self::default() }
+        Self { own: NodeClock { shows, ..NodeClock::default() }, last: now, welcomed: shows, ..Self::default() }
     }
 
     /// Takes a reading of this node's clocks, and returns the time to use.
@@ -101,7 +103,7 @@ impl Clocks {
     /// Takes the times that another node has sent.
     pub(super) fn heard(&mut self, node: NodeId, report: ClockReport, now: Instant) {
         let agreed = report.agreed.map(|agreed| at_zero(agreed, now));
-        self.others.insert(node, NodeClock { shows: at_zero(report.wall, now), agreed });
+        self.others.insert(node, NodeClock { shows: at_zero(report.wall, now), agreed, heard_at: now });
         self.compare();
     }
 
@@ -144,9 +146,11 @@ impl Clocks {
         if self.jumped_at.is_some_and(|at| now.since(at) < JUMP_DOUBTED_FOR) {
             return None;
         }
-        let all = self.sorted();
-        let reached = all.iter().rev().nth(members_count.max(all.len()) / 2)?;
-        Some(wall_at(*reached, now))
+        // This node's monotonic clock can jump, too. So it advances the report of another node only a little.
+        let others = self.others.values().map(|clock| wall_at(clock.shows, now.min(clock.heard_at + REPORT_RUNS_FOR)));
+        let mut reached: Vec<WallTime> = others.chain([wall_at(self.own.shows, now)]).collect();
+        reached.sort_unstable();
+        reached.iter().rev().nth(members_count.max(reached.len()) / 2).copied()
     }
 
     /// Compares all clocks, and decides which time to use. A node that is alone keeps its correction.
@@ -216,6 +220,8 @@ const CLOSE_MS: u64 = 250;
 const DATES_AHEAD_FOR: Duration = Duration::from_secs(60);
 /// How long a clock that has jumped ahead takes no value's bytes. Guess: time services correct a mistake sooner.
 const JUMP_DOUBTED_FOR: Duration = Duration::from_secs(600);
+/// How long another node's clock is assumed to run on after its report. Guess: a few comparisons of system state.
+const REPORT_RUNS_FOR: Duration = Duration::from_secs(10);
 /// If this node's clock is set by more than this, all clocks are compared again.
 const STEP_MS: u64 = 100;
 
@@ -256,6 +262,14 @@ mod tests {
         assert_eq!(clocks(&[9_000_000]).passed(at, 3), Some(WallTime(1_000_000)));
         assert_eq!(clocks(&[9_000_000]).passed(at, 5), None);
         assert_eq!(clocks(&[]).passed(at, 1), Some(WallTime(1_000_000)));
+    }
+
+    #[test]
+    fn a_jump_of_the_monotonic_clock_does_not_advance_the_clocks_of_other_nodes() {
+        let mut clocks = clocks(&[1_000_000, 1_000_000]);
+        let jumped =
+            clocks.read(Now { instant: now(0).instant + Duration::from_secs(7_200), wall: WallTime(8_200_000) });
+        assert_eq!(clocks.passed(jumped.instant, 3), Some(WallTime(1_010_000)));
     }
 
     #[test]

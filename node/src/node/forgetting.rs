@@ -87,6 +87,7 @@ impl Node {
             is_proven: self.leases.is_proven(),
             is_complete: self.leases.is_proven() && self.is_synced() && stores().all(Store::is_serving) && knows_hints,
             is_flushed: stores().all(Store::is_past_barrier),
+            flushed: stores().map(Store::flushed_through).collect(),
             forgotten: stores().map(Store::forgotten).min().unwrap_or_default(),
             oldest_hint: self.repairs.handoff.pending_hints().1,
         }

@@ -73,6 +73,8 @@ impl<'a> GrowingList<'a> {
     fn add(&mut self, key: RowKey, value: &[u8]) {
         let bucket = bucket_of(&key.place());
         let BucketKeys { through, cut_after, damaged, .. } = &mut self.list;
+        // The damage can be in the key, so the row may belong to any bucket.
+        let Some(row) = Row::decode(key.as_bytes(), value) else { return damaged.push(key) };
         let is_beyond = bucket > *through || bucket == *through && cut_after.as_ref().is_some_and(|last| key > *last);
         if is_beyond
             || !self.request.buckets.contains(&bucket)
@@ -80,7 +82,9 @@ impl<'a> GrowingList<'a> {
         {
             return;
         }
-        let Some(row) = Row::decode(key.as_bytes(), value).filter(|row| !row.partial) else { return damaged.push(key) };
+        if row.partial {
+            return damaged.push(key);
+        }
         self.bytes += listed_bytes(&key);
         self.found.entry(bucket).or_default().insert(key, row.digest);
         while self.bytes > self.request.bytes_max && self.drop_last().is_some() {}

@@ -1,6 +1,9 @@
 //! Single cases: one flipped bit, one lost value, one load.
 
+use shoal_protocol::repair::{KeyPaging, bucket_of};
+
 use super::*;
+use crate::storage::exchange::{KeysId, KeysRequest};
 
 #[test]
 fn repeating_a_flush_changes_no_byte() {
@@ -145,4 +148,18 @@ pub(super) fn flipped(value: &[u8], bit: usize) -> Vec<u8> {
     let mut flipped = value.to_vec();
     flipped[bit / 8] ^= 1 << (bit % 8);
     flipped
+}
+
+#[test]
+fn a_row_with_a_damaged_key_is_not_just_missing_from_the_list_of_its_bucket() {
+    let world = World::flushed();
+    let (key, value) = world.pairs(ROWS).into_iter().find(|(key, _)| key == row_key(0).as_bytes()).unwrap();
+    let changed = RowKey::new(partition(0), &Place { key: "0p".into(), ..row_key(0).place() });
+    world.remove(ROWS, &key);
+    world.put(ROWS, changed.as_bytes(), &value);
+
+    let (buckets, paging) = ([bucket_of(&row_key(0).place())].into(), KeyPaging::FirstPage);
+    let request =
+        KeysRequest { id: KeysId(1), partition: partition(0), buckets, after: None, paging, bytes_max: 1 << 20 };
+    assert_eq!(world.reader().bucket_keys(&request).unwrap().damaged, [changed]);
 }
