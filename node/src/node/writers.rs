@@ -238,7 +238,8 @@ mod tests {
     /// Admits a write, and counts it for this node's replica.
     fn coordinate(
         writers: &mut Writers,
-        (now, principal): (Instant, PrincipalId),
+        now: Instant,
+        principal: PrincipalId,
         request: &ClientRequest,
         left: WriteSpace,
     ) -> Result<(), RequestError> {
@@ -277,8 +278,7 @@ mod tests {
         let mut writers = Writers::new();
         let now = Instant(0);
         let mut admits = |principal: PrincipalId, request: &ClientRequest, pressure: f32| {
-            coordinate(&mut writers, (now, principal), request, WriteSpace { pressure, room: DiskSpace::Enough })
-                .is_ok()
+            coordinate(&mut writers, now, principal, request, WriteSpace { pressure, room: DiskSpace::Enough }).is_ok()
         };
         let (large, small) = (write(1 << 20), write(10));
         assert!((0..10).all(|_| admits(HOG, &large, 0.9)));
@@ -293,7 +293,7 @@ mod tests {
         let mut writers = Writers::new();
         let full = WriteSpace { pressure: 1.0, room: DiskSpace::Enough };
         assert!(
-            (0..1_000).all(|tick| coordinate(&mut writers, (Instant(tick * 50_000), OTHER), &write(100), full).is_ok())
+            (0..1_000).all(|tick| coordinate(&mut writers, Instant(tick * 50_000), OTHER, &write(100), full).is_ok())
         );
     }
 
@@ -306,7 +306,7 @@ mod tests {
         let full = space(FULL_FOR_REPLICATED, DiskSpace::Enough);
         assert!((0..20).all(|_| replicates(&mut writers, full).is_ok()), "it writes alone");
 
-        assert!((0..100).all(|_| coordinate(&mut writers, (Instant(0), OTHER), &write(10), full).is_ok()));
+        assert!((0..100).all(|_| coordinate(&mut writers, Instant(0), OTHER, &write(10), full).is_ok()));
         assert!(replicates(&mut writers, full).is_err());
         assert_eq!(replicates(&mut writers, space(0.0, DiskSpace::Scarce)), Err(Refusal::Full));
     }
@@ -316,7 +316,7 @@ mod tests {
         let mut writers = Writers::new();
         let now = Instant(0);
         let mut admit = |principal: PrincipalId, request: &ClientRequest, room: DiskSpace| {
-            coordinate(&mut writers, (now, principal), request, WriteSpace { pressure: 0.0, room })
+            coordinate(&mut writers, now, principal, request, WriteSpace { pressure: 0.0, room })
         };
         let large = operate(Operation::Put { value: Value::json("x".repeat(1 << 20)) });
         assert!((0..200).all(|_| admit(HOG, &large, DiskSpace::Enough).is_ok()));
@@ -348,7 +348,7 @@ mod tests {
         let large = write(4 * SCARCE_BYTES);
         let mut admit = |days: u32| {
             let space = WriteSpace { pressure: 0.0, room: DiskSpace::Scarce };
-            coordinate(&mut writers, (Instant(0) + DISK_HALF_LIFE * days, HOG), &large, space)
+            coordinate(&mut writers, Instant(0) + DISK_HALF_LIFE * days, HOG, &large, space)
         };
         assert_eq!([0, 0, 3].map(&mut admit), [Ok(()), Err(RequestError::DiskFull), Ok(())]);
     }

@@ -72,8 +72,9 @@ impl World {
     }
 
     /// Removes a connection, and tells the node that has opened it.
-    fn disconnect(&mut self, (from, to): Pair) {
-        if self.network.connections.remove(&(from, to)).is_some() {
+    fn disconnect(&mut self, pair: Pair) {
+        let (from, to) = pair;
+        if self.network.connections.remove(&pair).is_some() {
             self.trace_event(from, "peer down", &to.to_le_bytes(), || to.to_string());
             self.count("connections lost");
             let node = self.hosts[to].config.node;
@@ -94,12 +95,12 @@ impl World {
         let hello = callee.node.hello();
         let boot = self.hosts[to].boot;
         let Some(own) = self.hosts[from].process.as_ref().map(|caller| caller.node.hello()) else { return };
-        match self.greet((to, from), &own) {
+        match self.greet(to, from, &own) {
             Ok(()) => {}
             Err(RequestError::Doubled { .. }) => return self.feed(from, Input::Doubled),
             Err(_) => return,
         }
-        if self.greet(pair, &hello).is_err() {
+        if self.greet(from, to, &hello).is_err() {
             return;
         }
 
@@ -110,7 +111,7 @@ impl World {
     }
 
     /// Returns whether a node accepts a connection with the machine that sent this hello.
-    fn greet(&mut self, (node, sender): Pair, hello: &PeerHello) -> Result<(), RequestError> {
+    fn greet(&mut self, node: usize, sender: usize, hello: &PeerHello) -> Result<(), RequestError> {
         let now = self.clock(node);
         let Some(process) = &mut self.hosts[node].process else { return Ok(()) };
         let now = process.node.on_time(now);
