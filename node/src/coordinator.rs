@@ -54,6 +54,7 @@ use shoal_protocol::watch::WatchAsk;
 use smallvec::SmallVec;
 
 pub(crate) use self::acks::WriteAcks;
+use self::admitters::FullReplicas;
 use self::backlog::Backlog;
 use self::call::ReplySlot;
 pub use self::call::{Call, OpId, Origin};
@@ -110,6 +111,7 @@ pub struct Coordinator<T> {
     shows: Shows,
     /// Rows that watches share while one answer is handed to them; empty between answers.
     shared_rows: SharedRows,
+    full_replicas: FullReplicas,
     /// A reused buffer for the questions of one step; empty between steps.
     questions: Vec<(Ask<()>, bool)>,
 }
@@ -174,6 +176,7 @@ impl<T: Copy> Coordinator<T> {
             unsent: VecDeque::new(),
             shows: Shows::default(),
             shared_rows: SharedRows::default(),
+            full_replicas: FullReplicas::default(),
             questions: Vec::new(),
         }
     }
@@ -410,6 +413,7 @@ impl<T: Copy> Coordinator<T> {
             may_linger: entry.lingers || self.lingering_count < LINGERING_MAX && !self.flow.is_backed_up(),
             answer_bytes_max: self.budget.answer_bytes_max(),
             shared_rows: &mut self.shared_rows,
+            full_replicas: &mut self.full_replicas,
         };
 
         // If the view has changed, the operation must know its new quorums before it counts another answer.

@@ -6,6 +6,7 @@
 //! `ADMIT_TIMEOUT`, it is *passed*: the next replica is asked, but the passed one may still admit the write.
 //! Invariant: if several replicas admit the write, only the first answer causes it to be sent to the others.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shoal_protocol::id::NodeId;
@@ -27,6 +28,20 @@ pub(crate) struct Admitters {
     until: Option<Instant>,
 }
 
+/// The replicas that have lately refused a write for lack of disk space, each with the time of its last refusal.
+#[derive(Debug, Default)]
+pub(crate) struct FullReplicas(BTreeMap<NodeId, Instant>);
+
+impl FullReplicas {
+    pub(crate) fn note(&mut self, node: NodeId, now: Instant) {
+        self.0.insert(node, now);
+    }
+
+    fn contains(&self, node: NodeId, now: Instant) -> bool {
+        self.0.get(&node).is_some_and(|at| now.since(*at) < FULL_MEMORY)
+    }
+}
+
 impl Admitters {
     /// Returns the reachable ones of `primaries` as candidates, this node's own replica first.
     pub(crate) fn of(around: ClusterView<'_>, primaries: &[NodeId]) -> Self {
@@ -36,6 +51,14 @@ impl Admitters {
         // against.
         around.sort_by_preference(&mut candidates);
         Self { candidates, at: None, passed: SortedSet::new(), until: None }
+    }
+
+    /// Keeps only the candidates with full disks, if they are most of the `primaries_count`. Repair would bring them
+    /// whatever another replica admits, so they must decide which writes get their last space.
+    pub(crate) fn leave_to_full(&mut self, full: &FullReplicas, primaries_count: usize, now: Instant) {
+        if self.candidates.iter().filter(|node| full.contains(**node, now)).count() > primaries_count / 2 {
+            self.candidates.retain(|node| full.contains(*node, now));
+        }
     }
 
     /// Returns whether a replica is left that was not asked yet.
@@ -111,3 +134,5 @@ impl Admitters {
 /// busy disk takes, and short enough that a write ends within half a second if its first replica has just
 /// died.
 const ADMIT_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long a replica counts as full after a refusal. Guess: the writes that slip through afterwards take little space.
+const FULL_MEMORY: Duration = Duration::from_secs(600);

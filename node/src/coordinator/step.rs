@@ -8,6 +8,7 @@ use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::peer::ReplicaRequest;
 use shoal_protocol::time::Instant;
 
+use super::admitters::FullReplicas;
 use super::figures::StepCounters;
 use super::shared_rows::SharedRows;
 use super::{Ask, ClusterView, MissedWrite};
@@ -38,6 +39,7 @@ pub(crate) struct StepContext<'a> {
     /// Approximate limit for the objects in one answer, in bytes.
     pub(crate) answer_bytes_max: usize,
     pub(crate) shared_rows: &'a mut SharedRows,
+    pub(crate) full_replicas: &'a mut FullReplicas,
 }
 
 impl StepContext<'_> {

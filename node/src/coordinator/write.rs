@@ -62,7 +62,7 @@ pub(crate) struct Write {
     may_be_stored: bool,
     /// Whether a replica refused because its disk is nearly full.
     is_full: bool,
-    /// Whether a replica has refused the delta for its content, or for the load of its sender.
+    /// Whether a replica has refused the delta for its content, for lack of space, or for the load of its sender.
     is_unfit: bool,
     stage: WriteStage,
 }
@@ -170,6 +170,7 @@ impl Write {
     }
 
     pub(crate) fn start(&mut self, cx: &mut StepContext<'_>) -> Step {
+        self.admitters.leave_to_full(cx.full_replicas, self.primaries.len(), cx.around.now.instant);
         let step = self.ask_next_admitter(cx);
         self.settle(cx, false);
         step

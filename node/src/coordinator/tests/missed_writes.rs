@@ -146,6 +146,34 @@ fn if_no_primary_can_be_reached_fallbacks_take_bound_writes_and_no_others() {
 }
 
 #[test]
+fn a_write_that_full_primaries_refuse_does_not_become_a_hint() {
+    let mut scene = scene_of(6, QuorumMode::Sloppy);
+    let (primaries, _) = scene.preference();
+    scene.down(primaries[2]);
+    scene.start(write(None));
+    primaries[..2].iter().for_each(|node| scene.answer(*node, PeerResponse::Refused(Refusal::Full)));
+    assert!(scene.trace.contains("disk_full") && !scene.trace.contains("hold for"), "{}", scene.trace);
+}
+
+#[test]
+fn if_most_primaries_are_full_another_one_admits_no_write_for_them() {
+    let mut scene = Scene::new();
+    let refuse = |scene: &mut Scene| [2, 3].map(|node| scene.answer(node, PeerResponse::Refused(Refusal::Full)));
+    scene.start(write(Some(1)));
+    scene.answer(1, applied());
+    refuse(&mut scene);
+
+    scene.trace.clear();
+    scene.start(write(Some(1)));
+    refuse(&mut scene);
+    assert!(scene.trace.contains("disk_full") && !scene.trace.contains("ask 1"), "{}", scene.trace);
+
+    scene.wait(600_000);
+    scene.start(write(Some(1)));
+    assert!(scene.trace.contains("ask 1"), "{}", scene.trace);
+}
+
+#[test]
 fn a_slow_primary_gets_a_stand_in_after_the_hedge_delay_and_its_own_ack_still_counts() {
     let mut scene = scene_of(5, QuorumMode::Sloppy);
     let (primaries, fallbacks) = scene.preference();

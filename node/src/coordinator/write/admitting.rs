@@ -30,7 +30,7 @@ impl Write {
     }
 
     /// Continues a write that no primary has admitted. Fallbacks can still hold a bound one, unless a primary has
-    /// refused it for its content or for the load of its sender: hints are not checked, and count for no principal.
+    /// refused it for its content, for lack of space, or for the load of its sender: hints are not checked when they are delivered.
     fn not_admitted(&mut self, cx: &mut StepContext<'_>) -> Step {
         if matches!(self.payload, Payload::Bound { .. }) && self.stand_ins.left() > 0 && !self.is_unfit {
             for primary in std::mem::take(&mut self.others) {
@@ -78,8 +78,11 @@ impl Write {
             return Step::Pending;
         }
 
-        if self.stand_ins.primary_of(from).is_some() && refusal == Refusal::Full {
+        if refusal == Refusal::Full && self.stand_ins.primary_of(from).is_some() {
             self.stand_ins.note_full();
+        } else if refusal == Refusal::Full {
+            cx.full_replicas.note(from, cx.around.now.instant);
+            self.is_unfit = true;
         }
         self.is_unfit |=
             matches!(refusal, Refusal::Behind | Refusal::Malformed | Refusal::Request(_) | Refusal::Overloaded);

@@ -134,7 +134,9 @@ impl<D: Disk> LogWork<D> {
 
         if let Some(through) = records.last().map(|record| record.lsn) {
             self.log.append(&self.disk, &records)?;
-            self.room.logged(through, records.iter().map(|record| record.delta.len() as u64).sum());
+            // The key is in the row and in the feed.
+            let bytes = records.iter().map(|record| (record.delta.len() + 2 * record.key.as_bytes().len()) as u64);
+            self.room.logged(through, bytes.sum());
             done.push(StoreDone::Synced { through, log_end: self.log.position() });
         }
 
