@@ -175,6 +175,11 @@ impl Node {
                 replica.store().read_digests(partition, &mut effects);
                 cell
             }
+            ServeEffect::LostRows(partition) => {
+                // The loss counts before the digests are rebuilt, because nothing shows it afterwards.
+                self.refill(turn, &[partition].into());
+                return self.route_repair(turn, RepairEffect::Verify(partition));
+            }
             ServeEffect::Keys { question, partition, buckets, after, paging } => {
                 let (cell, replica) = self.cells.of(partition);
                 let id = KeysId(question);

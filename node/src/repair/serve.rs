@@ -50,6 +50,8 @@ pub enum ServeEffect<T> {
         after: Option<Lsn>,
         paging: KeyPaging,
     },
+    /// Count a loss of rows in this partition, and verify it now.
+    LostRows(Partition),
 }
 
 /// What this node has of the partitions that a question names.
@@ -292,9 +294,10 @@ impl<T: Clone> RowServer<T> {
 
     /// Handles the keys that a question asked for.
     pub fn keys_read(&mut self, id: QuestionId, keys: BucketKeys, out: &mut Vec<ServeEffect<T>>) {
-        let Some(OpenQuery { from, .. }) = self.questions.remove(&id) else { return };
-        let BucketKeys { keys, through, cut_after, damaged } = keys;
-        if !damaged.is_empty() {
+        let Some(OpenQuery { from, about: About::Keys { partition } }) = self.questions.remove(&id) else { return };
+        let BucketKeys { keys, through, cut_after, damaged, has_lost_rows } = keys;
+        out.extend(has_lost_rows.then_some(ServeEffect::LostRows(partition)));
+        if has_lost_rows || !damaged.is_empty() {
             // The list is incomplete. The peer compares the partition again later, when the row is restored.
             let response = PeerResponse::Refused(Refusal::NotSynced);
             return out.push(ServeEffect::Answer { to: from, response });

@@ -165,6 +165,7 @@ impl Rig {
         while let Some(effect) = effects.pop() {
             match effect {
                 ServeEffect::Answer { to, response } => self.answer_asker(at, to, response),
+                ServeEffect::LostRows(_) => unreachable!("these sides lose no rows"),
                 ServeEffect::Flush { question, .. } => self.sides[at].server.flushed(question, &mut effects),
                 ServeEffect::List(cell) => {
                     let size = |key: &RowKey| (key.partition(), shoal_protocol::healing::Amount::default());

@@ -122,6 +122,8 @@ pub struct BucketKeys {
     pub keys: Vec<(RowKey, Digest)>,
     /// Rows that are unreadable, or replaced an unreadable one.
     pub damaged: Vec<RowKey>,
+    /// Whether the rows do not add up to their digests. Some may be missing without a trace of their keys.
+    pub has_lost_rows: bool,
     /// The last bucket listed. The caller must request the later ones again.
     pub through: u16,
     /// The last row listed, if further rows of that bucket are left out.

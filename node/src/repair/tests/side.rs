@@ -62,7 +62,7 @@ impl Side {
             keys.truncate(count);
             (through, cut_after) = (bucket(&keys[count - 1].0), Some(keys[count - 1].0.clone()));
         }
-        BucketKeys { keys, damaged: Vec::new(), through, cut_after }
+        BucketKeys { keys, through, cut_after, ..BucketKeys::default() }
     }
 
     /// Returns what the node's replica answers.

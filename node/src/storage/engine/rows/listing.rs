@@ -2,7 +2,8 @@
 //!
 //! Shape: rows are in key order, not in the order of buckets. So this reads all rows of the partition, or only the changed
 //! ones if the change feed lists them. The pages of a single bucket follow the order of the rows.
-//! Invariant: the list never takes much more memory than its answer may have, unless the request allows no paging.
+//! Invariants: the list never takes much more memory than its answer may have, unless the request allows no paging. A first page
+//! that has read all rows has checked them against the digests, because a peer that takes over deletes the keys that are not listed.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -10,6 +11,7 @@ use std::ops::Bound;
 use shoal_protocol::object::Digest;
 use shoal_protocol::repair::{KeyPaging, bucket_of};
 
+use super::digests::BucketSums;
 use super::snapshot::Snapshot;
 use super::with_range;
 use crate::storage::effect::StoreFailure;
@@ -37,7 +39,8 @@ impl Snapshot {
         if let Some(changed) = changed.flatten() {
             for key in changed {
                 if let Some(value) = self.rows.get(key.as_bytes()).map_err(failed)? {
-                    list.add(key, value.value());
+                    let row = Row::decode(key.as_bytes(), value.value());
+                    list.add(key, row);
                 }
             }
             return Ok(list.finish());
@@ -46,16 +49,25 @@ impl Snapshot {
         let rows = with_range(&encode_partition(request.partition), |(start, end)| {
             self.rows.range::<&[u8]>((list.after.as_ref().map_or(start, |key| Bound::Excluded(key.as_bytes())), end))
         });
+        let (is_first_page, mut sums) = (list.after.is_none(), BucketSums::default());
         for row in rows.map_err(failed)? {
             let (key, value) = row.map_err(failed)?;
             if let Some(key) = RowKey::decode(key.value()) {
-                list.add(key, value.value());
+                let row = Row::decode(key.as_bytes(), value.value());
+                sums.add(&key, row.as_ref());
+                list.add(key, row);
             }
-            if list.is_cut_in_first_bucket() {
+            if !is_first_page && list.is_cut_in_first_bucket() {
                 break;
             }
         }
-        Ok(list.finish())
+
+        let mut keys = list.finish();
+        // The digest of a damaged row is unknown, so the sums say nothing until the row is restored.
+        if is_first_page && keys.damaged.is_empty() {
+            keys.has_lost_rows = sums != BucketSums::read(&self.digests, request.partition)?.0;
+        }
+        Ok(keys)
     }
 }
 
@@ -70,11 +82,11 @@ impl<'a> GrowingList<'a> {
     }
 
     /// Adds a row if it is wanted and lies before the end of the list. That end moves back while the list is too long.
-    fn add(&mut self, key: RowKey, value: &[u8]) {
+    fn add(&mut self, key: RowKey, row: Option<Row<'_>>) {
         let bucket = bucket_of(&key.place());
         let BucketKeys { through, cut_after, damaged, .. } = &mut self.list;
         // The damage can be in the key, so the row may belong to any bucket.
-        let Some(row) = Row::decode(key.as_bytes(), value) else { return damaged.push(key) };
+        let Some(row) = row else { return damaged.push(key) };
         let is_beyond = bucket > *through || bucket == *through && cut_after.as_ref().is_some_and(|last| key > *last);
         if is_beyond
             || !self.request.buckets.contains(&bucket)

@@ -163,3 +163,13 @@ fn a_row_with_a_damaged_key_is_not_just_missing_from_the_list_of_its_bucket() {
         KeysRequest { id: KeysId(1), partition: partition(0), buckets, after: None, paging, bytes_max: 1 << 20 };
     assert_eq!(world.reader().bucket_keys(&request).unwrap().damaged, [changed]);
 }
+
+#[test]
+fn a_list_of_keys_says_so_if_a_row_has_vanished_with_its_key() {
+    let world = World::flushed();
+    let (buckets, paging) = ([bucket_of(&row_key(0).place())].into(), KeyPaging::FirstPage);
+    let request = KeysRequest { id: KeysId(1), partition: partition(0), buckets, after: None, paging, bytes_max: 1 };
+    assert!(!world.reader().bucket_keys(&request).unwrap().has_lost_rows);
+    world.remove(ROWS, row_key(0).as_bytes());
+    assert!(world.reader().bucket_keys(&request).unwrap().has_lost_rows);
+}
