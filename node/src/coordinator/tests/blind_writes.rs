@@ -1,4 +1,4 @@
-//! Puts and deletes without a session and without a context, and the reads before them.
+//! Puts and removals without a session and without a context, and the reads before them.
 
 use super::*;
 
@@ -33,18 +33,14 @@ fn a_put_goes_on_when_the_read_before_it_fails() {
 }
 
 #[test]
-fn a_delete_removes_a_value_that_only_other_replicas_hold() {
-    let mut scene = Scene::new();
-    let operation = Operation::Delete;
-    scene.start(DataRequest::Operate(client::Operate {
-        place: place(),
-        operation,
-        context: None,
-        w: None,
-        quorum: None,
-    }));
-    scene.answer(1, scene.state(&Object::default()));
-    let (_, other) = *scene.asks.last().unwrap();
-    scene.answer(other.0, scene.state(&put(1)));
-    assert!(scene.trace.ends_with("ask 1 mint over 1 actors\n"), "{}", scene.trace);
+fn a_removal_takes_content_that_only_other_replicas_hold() {
+    for operation in [Operation::Delete, Operation::SetClear, Operation::MapRemove { field: "f".into() }] {
+        let mut scene = Scene::new();
+        let operate = client::Operate { place: place(), operation, context: None, w: None, quorum: None };
+        scene.start(DataRequest::Operate(operate));
+        scene.answer(1, scene.state(&Object::default()));
+        let (_, other) = *scene.asks.last().unwrap();
+        scene.answer(other.0, scene.state(&put(1)));
+        assert!(scene.trace.ends_with("ask 1 mint over 1 actors\n"), "{}", scene.trace);
+    }
 }

@@ -12,7 +12,7 @@ use shoal_protocol::causality::Context;
 use shoal_protocol::client::{ClientResponse, Get, KeyspaceInfo, Operate, OperateOnCopy, check_contexts, decode_seen};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::NodeId;
-use shoal_protocol::object::{Object, Operation};
+use shoal_protocol::object::Object;
 use shoal_protocol::peer::{ApplyCause, PeerResponse, ReplicaRequest};
 use shoal_protocol::time::Hlc;
 
@@ -64,11 +64,11 @@ impl Write {
     }
 
     /// Returns the read that must come before this write, if there is one. The replica that binds the write may lack the
-    /// one before it. Only a read can tell what a delete without a context must remove and, while clocks differ, which date a put must exceed.
+    /// one before it. Only a read can tell what a removal without a context must remove and, while clocks differ, which date a put must exceed.
     pub(crate) fn read_before(&self, around: ClusterView<'_>) -> Option<Get> {
         let Payload::Unbound { operation, observed, .. } = &self.payload else { return None };
-        let is_blind_delete = **operation == Operation::Delete && observed.is_none();
-        let is_needed = is_blind_delete || around.clocks_differ && operation.is_blind_put();
+        let is_blind_removal = !operation.brings_content() && observed.is_none();
+        let is_needed = is_blind_removal || around.clocks_differ && operation.is_blind_put();
         is_needed.then(|| Get { place: self.place.clone(), r: None, min_ctx: None })
     }
 
@@ -77,7 +77,7 @@ impl Write {
         if let Payload::Unbound { operation, observed, dated_after, .. } = &mut self.payload
             && let Some(ClientResponse::Got(got)) = read
         {
-            if **operation == Operation::Delete {
+            if !operation.brings_content() {
                 *observed = Object::context_in(&got.object).ok();
             } else if let Ok(object) = Object::decode_shared(&got.object) {
                 *dated_after = object.hlc_before(operation);
