@@ -171,6 +171,7 @@ impl Store {
         }
         self.memtables.put_in_order(request.partition);
         let content = if self.watches.is_reading(id) { FeedContent::Keys } else { FeedContent::Objects };
+        let ended = read.at.ended;
         let mut page = join_feed(request, read, self.memtables.tables(), self.feed_limit(), content);
         // A sweep removes the rows of a dropped keyspace before their entries in the feed.
         page.damaged.retain(|key| !self.sweeper.is_dropped(key));
@@ -178,7 +179,7 @@ impl Store {
         if !page.damaged.is_empty() {
             events.push(StoreEvent::Damaged { keys: page.damaged.clone() });
         }
-        if !self.read_for_watch(id, &page, events) {
+        if !self.read_for_watch(id, &page, ended, events) {
             events.push(StoreEvent::Repair(RepairEvent::Feed { id, page }));
         }
     }

@@ -42,7 +42,7 @@ pub struct Changed {
     pub keys: Vec<(RowKey, Lsn)>,
     /// The feed was read up to here.
     pub through: Lsn,
-    /// Whether changes after the requested lsn may be missing because the feed was trimmed.
+    /// Whether changes after the requested lsn may be missing because the feed was trimmed, or rows have ended.
     pub is_gap: bool,
 }
 
@@ -76,6 +76,7 @@ struct FeedWatch {
     principal: Option<PrincipalId>,
     /// The watched keyspace, collection or key, as one of `RowKey::scopes`.
     scope: Vec<u8>,
+    is_expiring: bool,
     /// There was no matching change between the requested lsn and this one.
     through: Lsn,
     /// Lsn of the last matching delta, or an upper bound of it.
@@ -110,7 +111,7 @@ impl FeedWatches {
     }
 
     /// Adds a watch, which reads its feed once that is complete up to `joined`.
-    fn add(&mut self, asked: WatchRequest<'_>, joined: Lsn) -> WatchId {
+    fn add(&mut self, asked: WatchRequest<'_>, joined: Lsn, is_expiring: bool) -> WatchId {
         let WatchRequest { partition, place, after, principal } = asked;
         let id = WatchId { partition, number: self.next };
         self.next += 1;
@@ -118,7 +119,7 @@ impl FeedWatches {
         let [keyspace, _, whole] = key.scopes();
         let scope = if place.collection.is_empty() && place.key.is_empty() { keyspace } else { whole }.to_vec();
         self.by_scope.entry(scope.clone()).or_default().insert(id);
-        self.by_id.insert(id, FeedWatch { principal, scope, through: after, joined, is_asleep: false });
+        self.by_id.insert(id, FeedWatch { principal, scope, is_expiring, through: after, joined, is_asleep: false });
         self.due.insert((joined, id));
         id
     }
@@ -163,9 +164,9 @@ impl FeedWatches {
     }
 
     /// Checks a page of the feed for a watch. Returns its result, or `None` if the watch continues.
-    fn read(&mut self, id: WatchId, page: &FeedPage) -> Option<Changed> {
+    fn read(&mut self, id: WatchId, page: &FeedPage, ended: Lsn) -> Option<Changed> {
         let watch = self.by_id.get_mut(&id)?;
-        let is_gap = page.floor > watch.through;
+        let is_gap = page.floor > watch.through || watch.is_expiring && ended > watch.through;
         let changes = page.changes.iter().filter(|change| change.key.scopes().contains(&&watch.scope[..]));
         let keys: Vec<(RowKey, Lsn)> = changes.map(|change| (change.key.clone(), change.lsn)).collect();
         if is_gap || !keys.is_empty() {
@@ -219,8 +220,9 @@ impl ReadyWatches {
 impl Store {
     /// Waits for a change. `StoreEvent::Changed` follows once.
     pub fn watch(&mut self, asked: WatchRequest<'_>, out: &mut Vec<StoreEffect>) -> WatchId {
+        let is_expiring = self.rules.lww.ttl_max_s(asked.place.keyspace).is_some();
         // Deltas that are joined but not synced yet would be missing in a page read now, so wait for them.
-        let id = self.watches.add(asked, self.progress.given());
+        let id = self.watches.add(asked, self.progress.given(), is_expiring);
         self.read_for_watches(out);
         id
     }
@@ -260,10 +262,16 @@ impl Store {
         }
     }
 
-    /// Passes a page to the watch that requested it. Returns false if the page was not for a watch.
-    pub(super) fn read_for_watch(&mut self, feed: FeedId, page: &FeedPage, events: &mut Vec<StoreEvent>) -> bool {
+    /// Passes a page to the watch that requested it. Returns false if the page was not for a watch. `ended`: see `RowsAt`.
+    pub(super) fn read_for_watch(
+        &mut self,
+        feed: FeedId,
+        page: &FeedPage,
+        ended: Lsn,
+        events: &mut Vec<StoreEvent>,
+    ) -> bool {
         let Some(id) = self.watches.reading.remove(&feed) else { return false };
-        events.extend(self.watches.read(id, page).map(StoreEvent::Changed));
+        events.extend(self.watches.read(id, page, ended).map(StoreEvent::Changed));
         true
     }
 }
@@ -286,7 +294,7 @@ mod tests {
         let partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index };
         let (place, principal) = (&place("c", ""), Some(PrincipalId(number / 1_000)));
         watches.next = number;
-        watches.add(WatchRequest { partition, place, after: Lsn(through), principal }, Lsn(9));
+        watches.add(WatchRequest { partition, place, after: Lsn(through), principal }, Lsn(9), false);
     }
 
     fn place(collection: &'static str, key: &'static str) -> Place {
@@ -301,7 +309,7 @@ mod tests {
             [place("c", "key"), place("c", ""), place("", ""), place("c", "k"), place("cc", ""), place("", "key")];
         let ids = places
             .each_ref()
-            .map(|place| watches.add(WatchRequest { partition, place, after: Lsn(0), principal: None }, Lsn(1)));
+            .map(|place| watches.add(WatchRequest { partition, place, after: Lsn(0), principal: None }, Lsn(1), false));
 
         watches.joined(&RowKey::new(partition, &places[0]), Lsn(2));
         let removed = ids.map(|id| watches.remove(id).map(|watch| watch.joined.0));

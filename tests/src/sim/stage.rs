@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use shoal_client::session::{Intent, Session};
 use shoal_node::forgetting::ForgettingConfig;
 use shoal_protocol::address::{KeyspaceName, Place};
@@ -19,6 +20,7 @@ use shoal_protocol::id::{Class, KeyspaceId, NodeId};
 use shoal_protocol::object::{Conflict, Object, Operation};
 use shoal_protocol::peer::{PeerRequest, PeerResponse};
 use shoal_protocol::time::Instant;
+use shoal_protocol::watch::{Changes, Watch};
 
 use super::Sim;
 use super::faults::Act;
@@ -140,6 +142,14 @@ impl Stage {
         let answer = self.answer(node, &ClientRequest::Data(DataRequest::Get(get)))?;
         let ClientResponse::Got(got) = answer else { panic!("{answer:?} to a read") };
         Ok(Object::decode(&got.object).expect("nodes send canonical objects"))
+    }
+
+    /// Asks node 0 for the changes of a key after `cursor`.
+    pub fn watch(&mut self, keyspace: KeyspaceId, key: u32, cursor: Option<Bytes>) -> Changes {
+        let watch = Watch { place: place(keyspace, key), cursor, partition: None };
+        let answer = self.answer(0, &ClientRequest::Data(DataRequest::Watch(watch)));
+        let Ok(ClientResponse::Changes(changes)) = answer else { panic!("{answer:?} to a watch") };
+        changes
     }
 
     /// Changes a key of a consistent keyspace through a node.

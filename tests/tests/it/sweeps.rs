@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use shoal_protocol::client::KeyspaceSpec;
-use shoal_protocol::object::{Conflict, Operation};
+use shoal_protocol::object::{Conflict, Object, Operation};
 use shoal_tests::sim::faults::Act;
 use shoal_tests::sim::stage::{Stage, USUAL};
 
@@ -96,6 +96,26 @@ fn an_expiring_keyspace_keeps_nothing_also_on_a_node_that_was_away() {
     assert_eq!((stage.sum("rows_bytes"), stage.sum("debts_lost")), (0, 0));
     stage.write(keyspace, 0..1, None);
     assert_eq!(stage.copies_count(keyspace, 0), 3);
+}
+
+#[test]
+fn a_watch_of_an_expiring_keyspace_sees_each_expiry_or_must_begin_anew() {
+    let mut stage = Stage::new(3);
+    let [expiring, usual] = [stage.create_as("sessions", EXPIRING), stage.create("app", Conflict::Lww)];
+    stage.write(expiring, 0..1, MINUTE);
+    stage.pause(1);
+    let [paused, other] = [expiring, usual].map(|keyspace| stage.watch(keyspace, 0, None).cursor);
+
+    let (mut cursor, mut seen) = (paused.clone(), Vec::new());
+    while stage.sum("rows_bytes") > 0 || seen.is_empty() {
+        let changes = stage.watch(expiring, 0, Some(cursor.expect("a running watch keeps its position")));
+        seen.extend(changes.rows.iter().map(|row| Object::decode(&row.object).unwrap().expiring().len()));
+        cursor = changes.cursor;
+    }
+    assert_eq!(seen.last(), Some(&0));
+    assert!(stage.watch(expiring, 0, cursor).cursor.is_some());
+    assert_eq!(stage.watch(expiring, 0, paused).cursor, None);
+    assert!(stage.watch(usual, 0, other).cursor.is_some());
 }
 
 #[test]

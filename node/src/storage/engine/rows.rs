@@ -233,6 +233,8 @@ const INGESTED: &str = "ingested";
 const PIECES: &str = "pieces";
 /// Number of times that rows were dropped; missing before the first.
 const DROPS: &str = "drops";
+/// The highest lsn of a row that has ended; missing before the first.
+const ENDED: &str = "ended";
 /// About the most bytes that the rows in this file have had; missing while they are few.
 const PEAK_BYTES: &str = "peak_bytes";
 const STORE_ID: &str = "store_id";

@@ -9,7 +9,7 @@
 use std::ops::Bound;
 
 use redb::ReadableTable;
-use shoal_protocol::id::Partition;
+use shoal_protocol::id::{Lsn, Partition};
 use shoal_protocol::object::Digest;
 
 use crate::storage::dropping::DropRows;
@@ -110,13 +110,13 @@ pub(super) fn remove_rows(
     Ok(next)
 }
 
-/// Removes rows that have ended, all of one partition, with everything that describes them.
+/// Removes rows that have ended, all of one partition, with everything that describes them. Returns their highest lsn.
 pub(super) fn remove_ended(
     tables: &mut RowTables<'_>,
     keys: &[RowKey],
     chunk: &mut WriteVolume,
-) -> Result<(), StoreFailure> {
-    let Some(partition) = keys.first().map(RowKey::partition) else { return Ok(()) };
+) -> Result<Lsn, StoreFailure> {
+    let Some(partition) = keys.first().map(RowKey::partition) else { return Ok(Lsn(0)) };
     let (mut gone, mut lsns) = (Vec::new(), Vec::new());
     for key in keys {
         let Some(value) = tables.rows.remove(key.as_bytes()).map_err(failed)? else { continue };
@@ -127,10 +127,11 @@ pub(super) fn remove_ended(
     }
 
     if let Some(mut counts) = counted(tables, partition)? {
-        feed::unlist(&mut tables.feed, &mut counts, partition, lsns.into_iter())?;
+        feed::unlist(&mut tables.feed, &mut counts, partition, lsns.iter().copied())?;
         put_counts(&mut tables.counts, partition, counts)?;
     }
-    forget(tables, partition, &gone, chunk)
+    forget(tables, partition, &gone, chunk)?;
+    Ok(lsns.into_iter().max().unwrap_or_default())
 }
 
 /// Takes removed rows out of the tallies, expiries, digests and counts.

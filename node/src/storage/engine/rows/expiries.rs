@@ -14,10 +14,9 @@ use crate::storage::key::RowKey;
 
 use super::sorted::Bytes;
 
-/// Returns when a sweep must look at a row of `row_bytes`. A row that ends soon is not written again before that.
+/// Returns when a sweep must look at a row of `row_bytes`: to take its expired values, which watches see, or at its end.
 pub(super) fn due_at(object: &Object, row_bytes: usize, ends_at: Option<WallTime>) -> Option<WallTime> {
-    let is_long_before_end = |at: &WallTime| ends_at.is_none_or(|end| at.0.saturating_add(END_WAIT_MS_MAX) < end.0);
-    emptied_at(object, row_bytes).filter(is_long_before_end).or(ends_at)
+    emptied_at(object, row_bytes).into_iter().chain(ends_at).min()
 }
 
 /// Returns when a row loses expired values: when an eighth of it has expired, but an hour after its first value at
@@ -66,5 +65,3 @@ pub(super) fn decode(entry: &[u8]) -> (WallTime, Option<RowKey>) {
 
 /// Longest time that an expired value keeps its bytes because it is a small part of its object.
 const DELAY_MS_MAX: u64 = 3_600_000;
-/// Longest time that an expired value keeps its bytes because its row ends soon.
-const END_WAIT_MS_MAX: u64 = 300_000;

@@ -13,8 +13,8 @@ use crate::storage::engine::failed;
 use crate::storage::progress::RowsAt;
 
 use super::{
-    COUNTS, DIGESTS, DROPS, EXPIRIES, FEED, INGESTED, PEAK_BYTES, PIECES, REPLAY_FROM, ROWS, STATE, STORE_ID, TALLIES,
-    state_number,
+    COUNTS, DIGESTS, DROPS, ENDED, EXPIRIES, FEED, INGESTED, PEAK_BYTES, PIECES, REPLAY_FROM, ROWS, STATE, STORE_ID,
+    TALLIES, state_number,
 };
 
 /// The rows file as of one commit.
@@ -61,6 +61,7 @@ impl Snapshot {
                 ingested: Lsn(number(INGESTED)?),
                 pieces: count(PIECES)?,
                 drops: count(DROPS)?,
+                ended: Lsn(count(ENDED)?),
             },
         })
     }

@@ -27,7 +27,7 @@ use super::dropping::{Removal, counted, remove_ended, remove_rows};
 use super::flush::{Bounds, RowTables, put_counts};
 use super::snapshot::Snapshot;
 use super::tallies::{self, RowFacts};
-use super::{DROPS, EXPIRIES, RowsWriter, expiries, feed, put_state};
+use super::{DROPS, ENDED, EXPIRIES, RowsWriter, expiries, feed, put_state};
 
 /// The findings of one pass over the tallies.
 #[derive(Default)]
@@ -115,11 +115,14 @@ impl RowsWriter {
         purged.extend(ended.iter().map(RowKey::partition));
         written.chunks += 1;
 
-        let drops = self.reader().at().drops + 1;
+        let before = self.reader().at();
         self.change_rows(|transaction, tables| {
-            let mut partitions = ended.chunk_by(|a, b| a.partition() == b.partition());
-            partitions.try_for_each(|keys| remove_ended(tables, keys, written))?;
-            put_state(transaction, DROPS, drops)
+            let mut last = before.ended;
+            for keys in ended.chunk_by(|a, b| a.partition() == b.partition()) {
+                last = last.max(remove_ended(tables, keys, written)?);
+            }
+            put_state(transaction, ENDED, last.0)?;
+            put_state(transaction, DROPS, before.drops + 1)
         })
     }
 
@@ -186,7 +189,9 @@ impl Snapshot {
         let Some(value) = self.rows.get(key.as_bytes()).map_err(failed)? else { return Ok(None) };
         let row = Row::decode(key.as_bytes(), value.value());
         let due = row.and_then(|row| Some(DueRow { object: Object::decode(row.object).ok()?, ends_at: row.ends_at }));
-        Ok(due.filter(|due| RowFacts::of(key, value.value().len(), Some(&due.object), due.ends_at).expiry == Some(at)))
+        let expiry = |due: &DueRow| RowFacts::of(key, value.value().len(), Some(&due.object), due.ends_at).expiry;
+        // Version 0.2.0 lists some rows only at their end.
+        Ok(due.filter(|due| expiry(due) == Some(at) || due.ends_at == Some(at)))
     }
 }
 
