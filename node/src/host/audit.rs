@@ -72,7 +72,8 @@ impl Audit {
     }
 
     pub(super) fn began(&mut self, of: (ConnectionId, RequestId), by: &Arc<Principal>, request: &ClientRequest) {
-        let change = change(request);
+        // A change that will be refused is not described, because its client may disconnect before the refusal.
+        let change = by.check_rights(request).ok().and_then(|()| change(request));
         if change.is_some() || self.auth == Auth::On {
             self.under_way.insert(of, AuditedRequest { by: Arc::clone(by), change, name: None });
         }
@@ -186,7 +187,7 @@ const LINES_PER_S: NonZeroU32 = NonZeroU32::new(10).expect("ten is not zero");
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::access::{Credential, Proof};
+    use shoal_protocol::access::{Credential, Proof, Rights};
     use shoal_protocol::address::KeyspaceName;
 
     use super::*;
@@ -215,6 +216,18 @@ mod tests {
         let batch = vec![Err(RequestError::DiskFull), Err(error)];
         audit.answered(of, &Ok(ClientResponse::Batch(batch)), Instant(0));
         assert_eq!(audit.refusals.get_or_create(&[("code", "forbidden")]).get(), 1);
+    }
+
+    #[test]
+    fn a_change_without_the_right_is_not_kept_for_a_line() {
+        let mut audit = Audit::new(Auth::On, &mut Registry::default());
+        let of = (ConnectionId(1), RequestId(1));
+        let drop = ClientRequest::Keyspace(KeyspaceRequest::Drop { name: KeyspaceName::new("app").unwrap() });
+        for (grant, is_kept) in [("write:app", false), ("admin:app", true)] {
+            let rights = Rights::of(&[grant.parse().unwrap()]);
+            audit.began(of, &Arc::new(Principal { rights, ..Principal::operator() }), &drop);
+            assert_eq!(audit.under_way.remove(&of).unwrap().change.is_some(), is_kept, "{grant}");
+        }
     }
 
     #[test]

@@ -36,6 +36,33 @@ impl Principal {
     pub const fn operator() -> Self {
         Self { name: String::new(), rights: Rights::ALL, credential: None, expires_at: None }
     }
+
+    /// Checks the rights for a request that is not about data.
+    pub(crate) fn check_rights(&self, request: &ClientRequest) -> Result<(), RequestError> {
+        let rights = &self.rights;
+        match request {
+            ClientRequest::Keyspace(request) => match request {
+                KeyspaceRequest::Create { name, .. }
+                | KeyspaceRequest::Set { name, .. }
+                | KeyspaceRequest::Drop { name } => rights.check(Right::Admin, name, None),
+                KeyspaceRequest::Show { name } if rights.reach(name) => Ok(()),
+                KeyspaceRequest::Show { name } => rights.check(Right::Read, name, None),
+                KeyspaceRequest::List => Ok(()),
+            },
+            ClientRequest::Cluster(request) => match request {
+                ClusterRequest::MemberViews
+                | ClusterRequest::Layouts
+                | ClusterRequest::WeighLayouts
+                | ClusterRequest::Repair => rights.check_everywhere(Right::Read),
+                ClusterRequest::ChangeLayout(_) | ClusterRequest::Drain { .. } => rights.check_everywhere(Right::Admin),
+                // Every client needs some of these to find its way. `Explain` is about data, and is checked later.
+                ClusterRequest::Routes { .. } | ClusterRequest::Status | ClusterRequest::Explain { .. } => Ok(()),
+            },
+            ClientRequest::Access(_) => rights.check_everywhere(Right::Admin),
+            // The coordinator checks requests for data.
+            ClientRequest::Data(_) | ClientRequest::Batch(_) => Ok(()),
+        }
+    }
 }
 
 /// The origin of a client's request.
@@ -100,29 +127,7 @@ impl Node {
     /// Checks a caller's token, and its rights for a request that is not about data.
     pub(super) fn permit(&self, now: Now, principal: &Principal, request: &ClientRequest) -> Result<(), RequestError> {
         self.check_proof(now, principal)?;
-        let rights = &principal.rights;
-        match request {
-            ClientRequest::Keyspace(request) => match request {
-                KeyspaceRequest::Create { name, .. }
-                | KeyspaceRequest::Set { name, .. }
-                | KeyspaceRequest::Drop { name } => rights.check(Right::Admin, name, None),
-                KeyspaceRequest::Show { name } if rights.reach(name) => Ok(()),
-                KeyspaceRequest::Show { name } => rights.check(Right::Read, name, None),
-                KeyspaceRequest::List => Ok(()),
-            },
-            ClientRequest::Cluster(request) => match request {
-                ClusterRequest::MemberViews
-                | ClusterRequest::Layouts
-                | ClusterRequest::WeighLayouts
-                | ClusterRequest::Repair => rights.check_everywhere(Right::Read),
-                ClusterRequest::ChangeLayout(_) | ClusterRequest::Drain { .. } => rights.check_everywhere(Right::Admin),
-                // Every client needs some of these to find its way. `Explain` is about data, and is checked later.
-                ClusterRequest::Routes { .. } | ClusterRequest::Status | ClusterRequest::Explain { .. } => Ok(()),
-            },
-            ClientRequest::Access(_) => rights.check_everywhere(Right::Admin),
-            // The coordinator checks requests for data.
-            ClientRequest::Data(_) | ClientRequest::Batch(_) => Ok(()),
-        }
+        principal.check_rights(request)
     }
 
     pub(super) fn credentials_report(&self) -> ClientResponse {

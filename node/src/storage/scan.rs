@@ -182,10 +182,10 @@ fn visible(found: &KeyParts<'_>, lww: bool, cache: &mut Cache) -> Option<(Bytes,
         lsn = *row_lsn;
     }
     for entry in entries {
-        // A small delta can remove most of a large row.
-        cache.note_used(object.weight());
-        object.merge_into(&entry.object());
-        cache.note_used(object.weight());
+        // The result says nothing about the work: either side can remove most of the other.
+        let delta = entry.object();
+        cache.note_used(object.weight() + delta.weight());
+        object.merge_into(&delta);
         lsn = lsn.max(entry.lsn);
         if lww {
             // Prune after each join, like flushes and `Store::with_memtables`.
