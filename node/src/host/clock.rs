@@ -6,8 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::{Duration, SystemTime};
 
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::registry::{Registry, Unit};
 use rustix::time::{ClockId, clock_gettime};
 use shoal_protocol::time::{Instant, Now, WallTime};
+
+use crate::node::WorkerId;
 
 /// The machine's monotonic clock and its wall clock.
 #[derive(Clone, Copy, Debug)]
@@ -53,6 +58,23 @@ impl NodeTime {
 pub(super) struct CpuTime {
     last: Duration,
     refreshed_at: Instant,
+    seconds: Counter<f64>,
+}
+
+/// The processor time of each event loop, for `/metrics`. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LoopTimes(Family<[(&'static str, u8); 1], Counter<f64>>);
+
+impl LoopTimes {
+    /// Adds the metric `loop_cpu_seconds` to a registry.
+    pub(super) fn register(&self, registry: &mut Registry) {
+        registry.register_with_unit("loop_cpu", "Processor time of each event loop", Unit::Seconds, self.0.clone());
+    }
+
+    /// Returns the clock of one loop, which counts in the metric.
+    pub(super) fn of(&self, id: WorkerId) -> CpuTime {
+        CpuTime { seconds: self.0.get_or_create_owned(&[("loop", id.0)]), ..CpuTime::default() }
+    }
 }
 
 impl CpuTime {
@@ -69,7 +91,9 @@ impl CpuTime {
         let time = clock_gettime(ClockId::ThreadCPUTime);
         let nanos = u32::try_from(time.tv_nsec).unwrap_or_default();
         let now = Duration::new(u64::try_from(time.tv_sec).unwrap_or_default(), nanos);
-        now.saturating_sub(std::mem::replace(&mut self.last, now))
+        let lap = now.saturating_sub(std::mem::replace(&mut self.last, now));
+        self.seconds.inc_by(lap.as_secs_f64());
+        lap
     }
 }
 

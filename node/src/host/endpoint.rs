@@ -3,10 +3,11 @@
 //! One port serves all protocols, which ALPN tells apart.
 //! Source: docs/design/wire.md#quic-settings, with the measurements behind all numbers that are not marked as
 //! a guess.
-//! Invariant: the keys for stateless resets and connection ids depend only on the secret and the node's id.
+//! Invariant: the keys for stateless resets and connection ids depend only on the secret, the node's id and the number of the socket.
 //! So a peer or client of a killed process learns from the restarted one with its next packet that the
 //! connection is over, instead of waiting for a timeout. Both keys are needed, because quinn drops packets
-//! without a valid connection id before it considers a reset.
+//! without a valid connection id before it considers a reset. No two sockets share them, or one would give
+//! anybody the token that ends a live connection of the other (RFC 9000 §21.11).
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -69,21 +70,29 @@ pub(super) struct DialerSides {
     pub(super) gossip: quinn::ClientConfig,
 }
 
-/// Starts QUIC on a bound socket. With `sides` it accepts connections, which the `acceptor` takes.
+/// Starts QUIC on a bound socket. With `sides` it accepts connections, which the `acceptor` takes. `number` tells the
+/// sockets of a node apart.
 pub(super) fn open(
     socket: UdpSocket,
     sides: Option<&Sides>,
     secret: &ClusterSecret,
     node: NodeId,
+    number: u8,
 ) -> io::Result<quinn::Endpoint> {
-    let of = node.0.to_be_bytes();
-    let mut config = EndpointConfig::new(Arc::new(ResetKey(secret.derive("stateless reset", &of))));
-    let connection_ids = secret.derive("connection ids", &of);
-    let connection_ids = u64::from_be_bytes(*connection_ids.first_chunk().expect("a key has 32 bytes"));
-    config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(connection_ids)));
+    let (reset_key, ids_key) = keys(secret, node, number);
+    let mut config = EndpointConfig::new(Arc::new(reset_key));
+    config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(ids_key)));
     config.max_udp_payload_size(MTU_BYTES_MAX).expect("6,500 is above QUIC's least of 1,200");
 
     quinn::Endpoint::new(config, sides.map(|sides| sides.server.clone()), socket, Arc::new(quinn::TokioRuntime))
+}
+
+/// Returns the keys of a socket for stateless resets and for connection ids.
+fn keys(secret: &ClusterSecret, node: NodeId, number: u8) -> (ResetKey, u64) {
+    // The first socket keeps the keys of earlier versions.
+    let of: Vec<u8> = node.0.to_be_bytes().into_iter().chain((number > 0).then_some(number)).collect();
+    let ids_key = *secret.derive("connection ids", &of).first_chunk().expect("a key has 32 bytes");
+    (ResetKey(secret.derive("stateless reset", &of)), u64::from_be_bytes(ids_key))
 }
 
 /// Uses another certificate for new incoming connections.
@@ -232,3 +241,28 @@ const RETRY_ABOVE_COUNT: usize = 256;
 /// Most connections from addresses of cluster nodes, in addition to those of clients. Each node has up to
 /// four, and a cluster up to 100 nodes.
 pub(super) const MEMBERS_CONNECTIONS_COUNT: usize = 500;
+
+#[cfg(test)]
+mod tests {
+    use quinn_proto::ConnectionIdGenerator;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn no_loop_resets_the_connections_of_another_one() {
+        let (secret, node, loopback) = (ClusterSecret::new([1; 32]), NodeId(1), "127.0.0.1:0".parse().unwrap());
+        let endpoint = open(bind(loopback, false).unwrap(), None, &secret, node, 2).unwrap();
+        let ids =
+            [0, 2].map(|number| HashedConnectionIdGenerator::from_key(keys(&secret, node, number).1).generate_cid());
+
+        let stranger = tokio::net::UdpSocket::bind(loopback).await.unwrap();
+        for id in ids {
+            let packet = [&[0x40], &id[..], &[0; 80]].concat();
+            stranger.send_to(&packet, endpoint.local_addr().unwrap()).await.unwrap();
+        }
+        let (mut reset, mut token) = ([0; 100], [0; 32]);
+        let length = stranger.recv(&mut reset).await.unwrap();
+        keys(&secret, node, 2).0.sign(&ids[1], &mut token);
+        assert!(reset[..length].ends_with(&token[..16]), "the first reset is for the id of the endpoint itself");
+    }
+}

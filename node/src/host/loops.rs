@@ -77,6 +77,7 @@ struct LoopParts {
     storage: LoopStorage,
     mailbox: Mailbox,
     audit: Audit,
+    cpu: CpuTime,
     entropy: ChaCha8Rng,
     /// Only the first loop has these two.
     controls: Option<mpsc::Receiver<Control>>,
@@ -155,7 +156,7 @@ impl LoopParts {
     }
 
     fn start(self, common: &Common) -> EventLoop<'_> {
-        let Self { id, network, storage, mailbox, audit, mut entropy, controls, book } = self;
+        let Self { id, network, storage, mailbox, audit, cpu, mut entropy, controls, book } = self;
         let (Common { config, .. }, (node, _)) = (common, common.own);
         let (sender, events) = EventSender::new(id, common.resources.clone());
         common.http.serve(network.listener, sender.clone());
@@ -191,7 +192,7 @@ impl LoopParts {
             is_abandoned: false,
             awaiting: Vec::new(),
             looked_at: tokio::time::Instant::now(),
-            cpu: CpuTime::default(),
+            cpu,
         }
     }
 }

@@ -19,7 +19,7 @@ use crate::host::acceptor::AcceptorLimits;
 use crate::host::access::Authenticator;
 use crate::host::address_book::AddressBook;
 use crate::host::audit::Audit;
-use crate::host::clock::Clock;
+use crate::host::clock::{Clock, LoopTimes};
 use crate::host::config::ServerConfig;
 use crate::host::disk::DirectoryDisk;
 use crate::host::endpoint::{self, Sides};
@@ -65,13 +65,16 @@ pub(super) fn assemble(
     let certificates = Arc::new(WebCertificates::new(identity.secrets.clone(), provider()));
     let renewal = Renewal { identity: identity.clone(), web: Arc::clone(&certificates), window_bytes };
     let (sides, ca_pin) = renewal.sides()?;
-    let open = |(sockets, runtime)| open_network(sockets, runtime, &sides, &identity);
-    let networks = sockets.into_iter().zip(runtimes).map(open).collect::<io::Result<Vec<_>>>().map_err(system)?;
+    let open = |(id, (sockets, runtime))| open_network(WorkerId(id), sockets, runtime, &sides, &identity);
+    let networks =
+        (0..).zip(sockets.into_iter().zip(runtimes)).map(open).collect::<io::Result<Vec<_>>>().map_err(system)?;
     let facts = Facts { local_address, node: identity.node, cluster: config.cluster(), ca_pin };
 
     let mut measured = Registry::with_prefix(http::PREFIX);
     let (resources, web) = (LinkResources::new(&config.limits), Web::new(&config, certificates));
     commits.register(&mut measured);
+    let loop_times = LoopTimes::default();
+    loop_times.register(&mut measured);
     let audit = Audit::new(config.access.auth, &mut measured);
     resources.request_times.register(&mut measured);
     let http = HttpServer::new(http_setup(&config, local_address, measured)?, web.clone());
@@ -105,18 +108,34 @@ pub(super) fn assemble(
     let (mut controls, mut book) = (Some(controls), Some(book));
     let parts = |(id, ((network, storage), mailbox))| {
         let (audit, entropy) = (audit.another(), ChaCha8Rng::from_rng(&mut entropy));
-        LoopParts { id, network, storage, mailbox, audit, entropy, controls: controls.take(), book: book.take() }
+        LoopParts {
+            id,
+            network,
+            storage,
+            mailbox,
+            audit,
+            cpu: loop_times.of(id),
+            entropy,
+            controls: controls.take(),
+            book: book.take(),
+        }
     };
     let loops = (0..).map(WorkerId).zip(networks.into_iter().zip(storage).zip(mailboxes)).map(parts).collect();
     Ok(Assembled { common, loops, facts, renewal })
 }
 
 /// Starts QUIC on the sockets of one event loop.
-fn open_network(sockets: LoopSockets, runtime: &Runtime, sides: &Sides, own: &NodeIdentity) -> io::Result<LoopNetwork> {
+fn open_network(
+    id: WorkerId,
+    sockets: LoopSockets,
+    runtime: &Runtime,
+    sides: &Sides,
+    own: &NodeIdentity,
+) -> io::Result<LoopNetwork> {
     let _entered = runtime.enter();
-    let open = |socket, sides| endpoint::open(socket, sides, own.secrets.first(), own.node);
-    let endpoint = open(sockets.udp, Some(sides))?;
-    let dialing = sockets.dialing.map_or_else(|| Ok(endpoint.clone()), |socket| open(socket, None))?;
+    let open = |socket, sides, number| endpoint::open(socket, sides, own.secrets.first(), own.node, number);
+    let endpoint = open(sockets.udp, Some(sides), 2 * id.0)?;
+    let dialing = sockets.dialing.map_or_else(|| Ok(endpoint.clone()), |socket| open(socket, None, 2 * id.0 + 1))?;
     Ok(LoopNetwork { endpoint, dialing, listener: TcpListener::from_std(sockets.tcp)? })
 }
 
