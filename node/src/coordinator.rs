@@ -160,7 +160,7 @@ impl<T: Copy> Coordinator<T> {
             asks: Table::default(),
             timers: BTreeSet::new(),
             next_id: first_id,
-            hedge: Hedge::new(),
+            hedge: Hedge::default(),
             figures: CoordinatorFigures::default(),
             hot: HotCollections::default(),
             lingering_count: 0,
@@ -267,7 +267,7 @@ impl<T: Copy> Coordinator<T> {
         let took = around.now.instant.since(asked.at);
         self.figures.answered(asked.to, &response, took);
         if matches!(response, PeerResponse::State { .. } | PeerResponse::Same) && asked.to != around.me {
-            self.hedge.record(took);
+            self.hedge.record(asked.to, took);
         }
         // The replica may be behind the new horizon, and show a value whose removal the others have forgotten.
         let is_outdated = asked.horizon != around.calendar.horizon && response.shows_objects();
@@ -332,10 +332,7 @@ impl<T: Copy> Coordinator<T> {
         }
         self.start_waiting(around, out);
 
-        while let Some(&(at, id)) = self.timers.first() {
-            if at > around.now.instant {
-                return;
-            }
+        while let Some(&(at, id)) = self.timers.first().filter(|(at, _)| *at <= around.now.instant) {
             self.timers.remove(&(at, id));
             let Some(entry) = self.ops.get_mut(&id) else { continue };
 
@@ -403,7 +400,7 @@ impl<T: Copy> Coordinator<T> {
         let mut cx = StepContext {
             around,
             deadline: entry.deadline,
-            hedge_delay: self.hedge.delay(),
+            hedge: &self.hedge,
             next_id: &mut self.next_id,
             questions: std::mem::take(&mut self.questions),
             exchange: Vec::new(),

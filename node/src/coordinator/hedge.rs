@@ -1,26 +1,50 @@
 //! Decides when a read asks one more replica: when an answer takes longer than 95 % of the recent ones did.
 //!
-//! Shape: the last `SAMPLES_COUNT` latencies in a ring buffer. The percentile is computed again after every
+//! Shape: the last `SAMPLES_COUNT` latencies in a ring buffer, for all replicas together and for each one. The percentile is computed again after every
 //! `REFRESH_COUNT` samples. Units: `Duration` on the monotonic clock. Source: Dean & Barroso, The Tail at
 //! Scale (2013), hedged requests.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use shoal_protocol::id::NodeId;
+
 /// Recent latencies of replica reads.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Hedge {
-    samples: Vec<Duration>,
-    next: usize,
-    delay: Duration,
+    all: Latencies,
+    by_node: BTreeMap<NodeId, Latencies>,
 }
 
 impl Hedge {
-    pub(crate) fn new() -> Self {
-        Self { samples: Vec::new(), next: 0, delay: DELAY_FIRST }
+    /// Adds the latency of a replica's answer.
+    pub(crate) fn record(&mut self, node: NodeId, latency: Duration) {
+        self.all.record(latency);
+        self.by_node.entry(node).or_default().record(latency);
     }
 
-    /// Adds the latency of a replica's answer.
-    pub(crate) fn record(&mut self, latency: Duration) {
+    /// Returns how long to wait for the replicas that were asked first.
+    pub(crate) fn delay(&self) -> Duration {
+        self.all.slow.unwrap_or(DELAY_FIRST)
+    }
+
+    /// Returns how long to wait before `next` is asked. If the preferred replica is always slow, most latencies are its own,
+    /// and only those of `next` show that waiting is needless.
+    pub(crate) fn delay_before(&self, next: NodeId) -> Duration {
+        self.by_node.get(&next).and_then(|own| own.slow).map_or(self.delay(), |own| own.min(self.delay()))
+    }
+}
+
+#[derive(Debug, Default)]
+struct Latencies {
+    samples: Vec<Duration>,
+    next: usize,
+    /// The 95th percentile, within the bounds of a delay.
+    slow: Option<Duration>,
+}
+
+impl Latencies {
+    fn record(&mut self, latency: Duration) {
         if self.samples.len() < SAMPLES_COUNT {
             self.samples.push(latency);
         } else {
@@ -30,13 +54,8 @@ impl Hedge {
         if self.next.is_multiple_of(REFRESH_COUNT) {
             let mut samples = self.samples.clone();
             let (_, slow, _) = samples.select_nth_unstable(self.samples.len() * 95 / 100);
-            self.delay = (*slow).clamp(DELAY_MIN, DELAY_MAX);
+            self.slow = Some((*slow).clamp(DELAY_MIN, DELAY_MAX));
         }
-    }
-
-    /// Returns how long to wait for the replicas that were asked first.
-    pub(crate) fn delay(&self) -> Duration {
-        self.delay
     }
 }
 
@@ -58,14 +77,22 @@ mod tests {
 
     #[test]
     fn the_delay_follows_the_slow_tail() {
-        let mut hedge = Hedge::new();
+        let mut hedge = Hedge::default();
         for i in 0..100u64 {
-            hedge.record(Duration::from_millis(if i % 10 == 0 { 40 } else { 3 }));
+            hedge.record(NodeId(2), Duration::from_millis(if i % 10 == 0 { 40 } else { 3 }));
         }
         assert_eq!(hedge.delay(), Duration::from_millis(40));
         for _ in 0..SAMPLES_COUNT {
-            hedge.record(Duration::from_millis(3));
+            hedge.record(NodeId(2), Duration::from_millis(3));
         }
         assert_eq!(hedge.delay(), Duration::from_millis(3));
+    }
+
+    #[test]
+    fn a_replica_that_is_always_slow_does_not_set_the_delay_before_a_quick_one() {
+        let (mut hedge, [quick, slow]) = (Hedge::default(), [3, 80].map(Duration::from_millis));
+        (0..REFRESH_COUNT).for_each(|_| hedge.record(NodeId(3), quick));
+        (0..SAMPLES_COUNT).for_each(|_| hedge.record(NodeId(2), slow));
+        assert_eq!([2, 3, 4].map(|next| hedge.delay_before(NodeId(next))), [slow, quick, slow]);
     }
 }

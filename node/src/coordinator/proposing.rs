@@ -102,11 +102,14 @@ impl Proposing {
             return Step::Pending;
         }
 
-        // After a proposer's own refusal no other one is asked: two proposers of one key slow each other down.
+        // After a proposer's own refusal no other one is asked: two proposers of one key slow each other down. But one that cannot
+        // reach a majority may be the only one that is cut off.
         if let Refusal::Request(error) = refusal {
             self.may_be_applied |= error.may_have_happened();
+            if !matches!(error, RequestError::Unavailable { .. }) {
+                self.candidates.clear();
+            }
             self.refusal = Some(error);
-            self.candidates.clear();
         } else if refusal == Refusal::Full {
             self.refusal = Some(RequestError::DiskFull);
         }

@@ -134,7 +134,7 @@ impl Read {
         } else {
             self.ask_enough(cx);
         }
-        cx.wake_at(cx.around.now.instant + cx.hedge_delay);
+        self.await_hedge(cx);
         Step::Pending
     }
 
@@ -215,7 +215,7 @@ impl Read {
         }
         cx.noted.hedges += u64::from(self.ask_next(cx));
         if !self.candidates.is_empty() {
-            cx.wake_at(cx.around.now.instant + cx.hedge_delay);
+            self.await_hedge(cx);
         }
         Step::Pending
     }
@@ -410,6 +410,12 @@ impl Read {
             }
         }
         false
+    }
+
+    /// Sets the time at which one more replica is asked.
+    fn await_hedge(&self, cx: &mut StepContext<'_>) {
+        let delay = self.candidates.iter().map(|next| cx.hedge.delay_before(*next)).min();
+        cx.wake_at(cx.around.now.instant + delay.unwrap_or(cx.hedge.delay()));
     }
 
     fn ask_if_alive(&mut self, cx: &mut StepContext<'_>, node: NodeId) -> bool {

@@ -1,7 +1,8 @@
 //! One page of a scan: the sorted rows of R replicas, merged key by key.
 //!
-//! Shape: each replica that is read has a `Feed`. A row is merged only when every unfinished feed has shown
-//! its next row. Otherwise a feed could still bring an earlier one (docs/design/requests.md#scans).
+//! Shape: each replica that is read has a `Feed`. A row is merged only when a quorum of feeds has shown
+//! its next row or its end. Otherwise a feed could still bring an earlier one (docs/design/requests.md#scans).
+//! If a replica is slow, one more is read, and the page goes on with those that answer first.
 //! Tombstones and expired rows are merged but not returned. A replica that showed less than the merged object
 //! is sent what it lacks. A page ends after `limit` returned rows, `EXAMINED_ROWS_MAX` examined rows, or
 //! about `answer_bytes_max` bytes.
@@ -9,6 +10,7 @@
 //! cursor skips a row only in a page that is not `complete`.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 use shoal_protocol::address::Place;
@@ -20,7 +22,7 @@ use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{KeyspaceId, NodeId, PARTITIONS_COUNT, Partition};
 use shoal_protocol::object::{Conflict, Object};
 use shoal_protocol::peer::{ApplyCause, PeerResponse, PeerScan, Refusal, ReplicaRequest};
-use shoal_protocol::time::Day;
+use shoal_protocol::time::{Day, Instant};
 
 use super::confirming::CONFIRMED_ROWS_MAX;
 use super::quorum::Tally;
@@ -39,6 +41,10 @@ pub(crate) struct ScanPages {
     tally: Tally,
     candidates: Vec<NodeId>,
     feeds: BTreeMap<NodeId, Feed>,
+    /// Replicas that were too slow. They are no candidates until their answers, for an earlier position, have arrived.
+    passed_over: Vec<NodeId>,
+    /// When to read one more replica, unless the open questions are answered before.
+    hedge_at: Option<Instant>,
     /// The last examined row; the page continues after it.
     position: Option<ScanPosition>,
     rows: Vec<Row>,
@@ -62,6 +68,13 @@ struct Feed {
     waiting: bool,
     /// Whether the replica has refused because of a differing view, and must be asked again.
     is_behind: bool,
+}
+
+impl Feed {
+    /// Returns whether the feed has shown its next row, or its end.
+    fn is_ready(&self) -> bool {
+        !self.rows.is_empty() || self.finished
+    }
 }
 
 impl ScanPages {
@@ -124,6 +137,8 @@ impl ScanPages {
             tally,
             candidates,
             feeds: BTreeMap::new(),
+            passed_over: Vec::new(),
+            hedge_at: None,
             position,
             rows: Vec::new(),
             bytes: 0,
@@ -152,7 +167,9 @@ impl ScanPages {
             self.tally.also(tally);
         }
         let owners = cx.around.rings.owners(self.partition);
-        let is_new = |node: &NodeId| !self.candidates.contains(node) && !self.feeds.contains_key(node);
+        let is_new = |node: &NodeId| {
+            !self.candidates.contains(node) && !self.feeds.contains_key(node) && !self.passed_over.contains(node)
+        };
         let new: Vec<NodeId> =
             owners.into_iter().filter(|node| is_new(node) && !cx.around.replaced.contains_key(node)).collect();
         self.candidates.extend(new);
@@ -163,7 +180,10 @@ impl ScanPages {
             response = PeerResponse::Rows { rows: vec![(collection, key, Bytes::new())], finished: false };
         }
         if let PeerResponse::Rows { rows, finished } = response {
-            let Some(feed) = self.feeds.get_mut(&from) else { return Step::Pending };
+            let Some(feed) = self.feeds.get_mut(&from) else {
+                self.candidates.extend(self.passed_over.extract_if(.., |node| *node == from));
+                return Step::Pending;
+            };
             feed.waiting = false;
             feed.finished = finished;
             feed.rows.extend(rows);
@@ -180,12 +200,17 @@ impl ScanPages {
         }
     }
 
-    /// Repeats the questions that were refused because of a differing view.
+    /// Repeats the questions that were refused because of a differing view, and reads one more replica if one is slow.
     pub(crate) fn woken(&mut self, cx: &mut StepContext<'_>) -> Step {
         for feed in self.feeds.values_mut().filter(|feed| feed.is_behind) {
             (feed.is_behind, feed.waiting) = (false, false);
         }
         self.feeds.retain(|node, feed| feed.waiting || cx.around.alive.contains(node));
+        let is_slow = self.hedge_at.take_if(|at| *at <= cx.around.now.instant).is_some();
+        if is_slow && let Some(node) = self.next_candidate(cx, |feed| !feed.waiting) {
+            self.feeds.insert(node, Feed::default());
+        }
+        self.hedge_at.into_iter().for_each(|at| cx.wake_at(at));
         self.advance(cx)
     }
 
@@ -216,8 +241,8 @@ impl ScanPages {
         if self.answered {
             return Step::Pending;
         }
-        while self.is_short() {
-            let Some(node) = self.next_candidate(cx) else {
+        while self.is_short(|_| true) {
+            let Some(node) = self.next_candidate(cx, |_| true) else {
                 if self.feeds.is_empty() {
                     return self.unavailable();
                 }
@@ -230,17 +255,26 @@ impl ScanPages {
             if self.is_full(cx.answer_bytes_max) {
                 return self.finish(self.position.clone());
             }
-            let empty: Vec<NodeId> =
-                self.feeds.iter().filter(|(_, f)| f.rows.is_empty() && !f.finished).map(|(n, _)| *n).collect();
-            if !empty.is_empty() {
+            let empty: Vec<NodeId> = self.feeds.iter().filter(|(_, feed)| !feed.is_ready()).map(|(n, _)| *n).collect();
+            if !empty.is_empty() && self.is_short(Feed::is_ready) {
                 self.ask(cx, &empty);
                 return Step::Pending;
             }
+            empty.into_iter().for_each(|node| self.pass_over(node));
             let Some(next) = self.smallest_head() else { return self.finish(None) };
             if self.is_too_long(&next) {
                 return self.leave_out(next);
             }
             self.take(cx, next);
+        }
+    }
+
+    /// Stops reading a replica that has no rows ready, because the others are a quorum.
+    fn pass_over(&mut self, node: NodeId) {
+        if self.feeds.remove(&node).is_some_and(|feed| feed.waiting && !feed.is_behind) {
+            self.passed_over.push(node);
+        } else {
+            self.candidates.push(node);
         }
     }
 
@@ -264,15 +298,15 @@ impl ScanPages {
             || self.examined_bytes >= EXAMINED_PAGES_MAX * bytes_max
     }
 
-    /// Returns whether some layout needs more feeds for its quorum.
-    fn is_short(&self) -> bool {
-        let (feeds, needed) = self.tally.reach(|node| self.feeds.contains_key(node));
+    /// Returns whether some layout needs more feeds for its quorum than those that count.
+    fn is_short(&self, counts: fn(&Feed) -> bool) -> bool {
+        let (feeds, needed) = self.tally.reach(|node| self.feeds.get(node).is_some_and(counts));
         feeds < needed
     }
 
-    fn next_candidate(&mut self, cx: &StepContext<'_>) -> Option<NodeId> {
+    fn next_candidate(&mut self, cx: &StepContext<'_>, counts: fn(&Feed) -> bool) -> Option<NodeId> {
         let helps = |node: &NodeId| {
-            let is_coming = |coming: &NodeId| self.feeds.contains_key(coming);
+            let is_coming = |coming: &NodeId| self.feeds.get(coming).is_some_and(counts);
             cx.around.alive.contains(node) && self.tally.lacks(*node, is_coming)
         };
         let next = self.candidates.iter().position(helps)?;
@@ -290,6 +324,7 @@ impl ScanPages {
                 continue;
             }
             feed.waiting = true;
+            cx.wake_at(*self.hedge_at.insert(cx.around.now.instant + HEDGE_DELAY));
 
             // In a collection the prefix selects a range. In a partition it is a filter, with which a replica could
             // pass over any number of rows for one answer. So the coordinator applies that filter.
@@ -351,8 +386,8 @@ impl ScanPages {
         let (collection, key) = next;
         let (object, context) = if self.scan.values {
             let place = Place { keyspace: self.scan.keyspace, collection: collection.clone(), key: key.clone() };
-            let context = Object::context_in(&object).unwrap_or_default();
-            (object, Some(EncodedContext::seal(cx.around.context_keys, &place, &context)))
+            let context = EncodedContext::seal_of(cx.around.context_keys, &place, &object).ok();
+            (object, context)
         } else {
             (Bytes::new(), None)
         };
@@ -425,3 +460,5 @@ const EXAMINED_ROWS_MAX: usize = 20_000;
 const EXAMINED_PAGES_MAX: usize = 2;
 /// Rows requested from a replica at a time.
 const FEED_ROWS_MAX: usize = 2_000;
+/// Time after which a scan reads one more replica. Guess: a busy disk reads a page in less.
+const HEDGE_DELAY: Duration = Duration::from_millis(500);

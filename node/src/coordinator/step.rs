@@ -1,7 +1,5 @@
 //! One step of an operation: the data that it can use, and the effects that it asks for.
 
-use std::time::Duration;
-
 use shoal_protocol::client::ClientResponse;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, RequestId};
@@ -10,6 +8,7 @@ use shoal_protocol::time::Instant;
 
 use super::admitters::FullReplicas;
 use super::figures::StepCounters;
+use super::hedge::Hedge;
 use super::shared_rows::SharedRows;
 use super::{Ask, ClusterView, MissedWrite};
 
@@ -25,7 +24,7 @@ pub(crate) enum Step {
 pub(crate) struct StepContext<'a> {
     pub(crate) around: ClusterView<'a>,
     pub(crate) deadline: Instant,
-    pub(crate) hedge_delay: Duration,
+    pub(crate) hedge: &'a Hedge,
     pub(super) next_id: &'a mut u64,
     /// Questions to send, each with whether its answer is passed to the operation. The coordinator adds the caller.
     pub(super) questions: Vec<(Ask<()>, bool)>,

@@ -40,3 +40,15 @@ fn reads_of_all_keys_ask_the_same_one_of_equal_replicas() {
         assert_eq!(scene.asks.last().map(|(_, node)| *node), Some(NodeId(2)), "{key}");
     }
 }
+
+#[test]
+fn only_a_proposer_that_cannot_reach_a_majority_is_followed_by_the_next_one() {
+    for (error, asked_count) in [(RequestError::Unavailable { replied: 1, needed: 2 }, 2), (RequestError::DiskFull, 1)]
+    {
+        let mut scene = Scene::new();
+        scene.keyspaces.values_mut().for_each(|info| info.spec.conflict = Conflict::Refuse);
+        scene.start(get(None));
+        scene.answer(scene.asks[0].1.0, PeerResponse::Refused(Refusal::Request(error)));
+        assert_eq!(scene.asks.len(), asked_count, "{}", scene.trace);
+    }
+}

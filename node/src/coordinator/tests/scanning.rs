@@ -88,3 +88,18 @@ fn a_page_names_a_row_that_is_too_long_and_has_the_rows_before_it() {
     }
     assert!(scene.trace.ends_with("answer 9 1 rows, without b\"k\"\n"), "{}", scene.trace);
 }
+
+#[test]
+fn a_page_goes_on_with_another_replica_if_one_is_silent() {
+    let rows = || PeerResponse::Rows { rows: vec![("c".into(), "k".into(), put(1).encode())], finished: true };
+    for first in [2, 3] {
+        let mut scene = Scene::new();
+        scene.start(keys(10));
+        scene.answer(1, rows());
+        scene.wait(499);
+        assert!(!scene.trace.contains("ask 3"), "{}", scene.trace);
+        scene.wait(1);
+        scene.answer(first, rows());
+        assert!(scene.trace.ends_with("answer 9 1 rows, complete true\n"), "{}", scene.trace);
+    }
+}

@@ -64,7 +64,7 @@ impl Write {
             }
         }
         if self.stand_ins.left() > 0 {
-            let at = cx.around.now.instant + cx.hedge_delay;
+            let at = cx.around.now.instant + cx.hedge.delay();
             self.patience = Some(at);
             cx.wake_at(at);
         }
