@@ -109,7 +109,7 @@ impl Repair {
             calls: RepairCalls::default(),
             alive: BTreeSet::new(),
             budget: RateLimit::new(config.bytes_per_s as u64, config.objects_per_s as u64),
-            yielding: Yielding::default(),
+            yielding: Yielding::new(config.bytes_per_s),
             blocked_until: None,
             scrub: Scrub::new(Duration::from_secs(config.scrub_period_s as u64)),
             heals: Heals::default(),
@@ -279,6 +279,7 @@ impl Repair {
                 if !matches!(tag, Tag::Roots | Tag::Descent(_, DescentQuestion::Object(_))) {
                     self.yielding.stepped(self.now, call.to, self.now.since(call.began));
                 }
+                self.yielding.ended(self.now, &call);
                 let Some(exchange) = self.open(with) else { return };
                 let is_page = matches!(response, PeerResponse::Rows { .. });
                 let moved = exchange.answered(side, tag, response);
@@ -337,6 +338,7 @@ impl Repair {
     fn expire(&mut self, out: &mut Vec<RepairEffect>) {
         let now = self.now;
         while let Some(call) = self.calls.expired(now) {
+            self.yielding.ended(self.now, &call);
             self.unanswered(&call);
             if let CallPurpose::Compare { with, .. } = call.purpose {
                 self.settle(with.peer, out);
@@ -406,7 +408,7 @@ impl Repair {
             for node in peers {
                 let others = self.exchanges.iter().filter(|(other, _)| **other != node);
                 self.states.busy = others.flat_map(|(_, exchange)| exchange.open()).collect();
-                self.states.stride = self.yielding.stride(node);
+                self.states.stride = self.yielding.stride(now, node);
                 while let Some(exchange) = self.exchanges.get_mut(&node)
                     && let Some(action) = exchange.next(&self.states)
                 {

@@ -222,6 +222,7 @@ impl Pair {
     fn serve(&mut self, index: usize, effect: ServeEffect<Asker>) {
         let side = &mut self.sides[index];
         match effect {
+            ServeEffect::LostRows(partition) => panic!("{partition:?} has lost rows"),
             ServeEffect::Answer { to, response } => return self.answer(index, to, response),
             ServeEffect::Flush { question, .. } => {
                 let lsn = side.replica.store_mut().flush_all(&mut side.effects);

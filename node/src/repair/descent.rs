@@ -20,6 +20,7 @@ use super::objects::{Merging, Objects};
 use super::rate_limit::Moved;
 use super::stream::{Paged, RowStream, StreamPosition};
 use super::tree::{LEAVES, empty, fanout};
+use super::yielding::Stride;
 use crate::storage::RowKey;
 
 /// The node that is asked.
@@ -145,8 +146,8 @@ impl Descent {
         descent
     }
 
-    /// Returns the next step, or `None` while answers are missing. A page has at most `rows_max` rows.
-    pub(super) fn next(&mut self, rows_max: u32) -> Option<DescentStep> {
+    /// Returns the next step, or `None` while answers are missing.
+    pub(super) fn next(&mut self, stride: Stride) -> Option<DescentStep> {
         let partition = self.partition;
         match &mut self.stage {
             DescentStage::Nodes { level, nodes, pair } => {
@@ -172,7 +173,7 @@ impl Descent {
                 })
             }
             DescentStage::Objects { objects, .. } => objects.next(),
-            DescentStage::Stream(stream) => stream.next(rows_max),
+            DescentStage::Stream(stream) => stream.next(stride),
             DescentStage::Over { .. } => None,
         }
     }

@@ -150,7 +150,7 @@ impl Exchange {
         }
 
         for (partition, descent) in &mut self.descents {
-            match descent.next(states.stride.rows_max) {
+            match descent.next(states.stride) {
                 Some(DescentStep::Ask { side, question, request }) => {
                     return Some(ExchangeAction::Ask { side, tag: Tag::Descent(*partition, question), request });
                 }

@@ -3,7 +3,8 @@
 //! Shape: two levels, which rise with time, up to the amount of one second. What was moved is subtracted
 //! afterwards, because its size is not known earlier. While a level is below zero, nothing more may be requested.
 //! Units: bytes, objects, µs.
-//! Invariant: in any time span, no more is begun than the rates allow for it, plus the amount of one second.
+//! Invariant: in any time span, no more is moved than the rates allow for it, plus the amount of one second, plus the
+//! answers that were under way when a level fell below zero.
 
 use std::time::Duration;
 

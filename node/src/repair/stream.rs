@@ -17,6 +17,7 @@ use shoal_protocol::time::Day;
 
 use super::descent::{DescentQuestion, DescentStep, ExchangeSide};
 use super::rate_limit::Moved;
+use super::yielding::Stride;
 use crate::storage::RowKey;
 
 /// Where to continue a stream: after this row of this keyspace; `None` is the beginning of the keyspace.
@@ -71,7 +72,7 @@ impl RowStream {
         Some((*self.keyspaces.first()?, self.after.clone()))
     }
 
-    pub(super) fn next(&mut self, rows_max: u32) -> Option<DescentStep> {
+    pub(super) fn next(&mut self, stride: Stride) -> Option<DescentStep> {
         let keyspace = *self.keyspaces.first()?;
         match std::mem::replace(&mut self.state, StreamState::Asked) {
             StreamState::Idle => {
@@ -82,8 +83,8 @@ impl RowStream {
                     prefix: Bytes::new(),
                     after: self.after.clone(),
                     reverse: false,
-                    rows_max,
-                    bytes_max: BYTES_MAX,
+                    rows_max: stride.rows_max,
+                    bytes_max: stride.bytes_max,
                 };
                 let request = Box::new(PeerRequest::Replica(ReplicaRequest::Scan(scan)));
                 Some(DescentStep::Ask { side: ExchangeSide::There, question: DescentQuestion::Page, request })
@@ -152,6 +153,3 @@ impl RowStream {
         self.keyspaces.is_empty()
     }
 }
-
-/// Most bytes in a page. It is written in one transaction, and fits easily into a frame.
-const BYTES_MAX: u32 = 1 << 20;

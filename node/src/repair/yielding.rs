@@ -3,14 +3,19 @@
 //! Shape: while this node serves clients, an exchange compares few partitions at a time, in short pages. After each step it
 //! pauses for as long as the step has worked. That time is measured: the duration of the request, less the round trip to its node. So it
 //! includes the processor and the disk of both sides, and the pauses grow when either side is busy.
+//! Each peer also has a *window*, the bytes of all pages that are requested at once. It shrinks when pages are slow, as on a narrow link.
 //! Source: docs/design/repair.md#giving-way-to-clients.
-//! Invariant: without clients, only the configured rates limit an exchange.
+//! Invariant: without clients, and on a quick link, only the configured rates limit an exchange.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shoal_protocol::id::NodeId;
 use shoal_protocol::time::Instant;
+
+use super::calls::{CallPurpose, RepairCall};
+use super::descent::DescentQuestion;
+use super::exchange::Tag;
 
 /// How much an exchange may do at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,9 +24,11 @@ pub(super) struct Stride {
     pub(super) descents_max: usize,
     /// Rows in a page. It is written in one transaction.
     pub(super) rows_max: u32,
+    /// Bytes after which a page ends.
+    pub(super) bytes_max: u32,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Yielding {
     /// When the current span began, and the number of clients' requests until then.
     span: (Instant, u64),
@@ -29,9 +36,45 @@ pub(super) struct Yielding {
     /// The shortest duration of a request to each node.
     trips: BTreeMap<NodeId, Duration>,
     paused_until: Instant,
+    window_bytes_max: u32,
+    /// The window of each peer that has sent pages lately, and when it was set.
+    windows: BTreeMap<NodeId, (u32, Instant)>,
 }
 
 impl Yielding {
+    /// Takes the configured rate. A window holds at most the bytes of one second, so that no burst exceeds them by much.
+    pub(super) fn new(bytes_per_s: usize) -> Self {
+        let window_bytes_max = u32::try_from(bytes_per_s).unwrap_or(u32::MAX).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
+        let (span, trips, paused_until, windows) = Default::default();
+        Self { span, has_clients: false, trips, paused_until, window_bytes_max, windows }
+    }
+
+    /// Notes that a call was answered or given up.
+    pub(super) fn ended(&mut self, now: Instant, call: &RepairCall) {
+        if let CallPurpose::Compare { tag: Tag::Descent(_, DescentQuestion::Page), .. } = call.purpose {
+            self.paged(now, call.to, now.since(call.began));
+        }
+    }
+
+    /// Adapts the window of `node` to the time that a page has taken.
+    fn paged(&mut self, now: Instant, node: NodeId, took: Duration) {
+        let bytes = self.window_bytes(now, node);
+        let work = took.saturating_sub(self.trips.get(&node).copied().unwrap_or_default());
+        let bytes = if work > PAGE_WITHIN {
+            bytes / 2
+        } else if work < PAGE_WITHIN / 2 {
+            bytes + bytes / 8
+        } else {
+            bytes
+        };
+        self.windows.insert(node, (bytes.clamp(WINDOW_BYTES_MIN, self.window_bytes_max), now));
+    }
+
+    fn window_bytes(&self, now: Instant, node: NodeId) -> u32 {
+        let known = self.windows.get(&node).filter(|(_, at)| now.since(*at) < WINDOW_MEMORY);
+        known.map_or(self.window_bytes_max, |(bytes, _)| *bytes)
+    }
+
     /// Takes the number of requests that this node has served for clients since it started.
     pub(super) fn count_requests(&mut self, now: Instant, count: u64) {
         let (began, count_before) = self.span;
@@ -62,18 +105,22 @@ impl Yielding {
     }
 
     /// Returns the stride of an exchange with `peer`. A far peer gets more descents, because they mostly wait for the network.
-    pub(super) fn stride(&self, peer: NodeId) -> Stride {
+    pub(super) fn stride(&self, now: Instant, peer: NodeId) -> Stride {
+        let window_bytes = self.window_bytes(now, peer);
+        let bytes_max = window_bytes.min(Stride::FULL.bytes_max);
+        let stride = Stride { descents_max: (window_bytes / bytes_max) as usize, bytes_max, ..Stride::FULL };
         if !self.has_clients {
-            return Stride::FULL;
+            return stride;
         }
         let trips_count = self.trips.get(&peer).map_or(0, |trip| trip.div_duration_f32(TRIP_PER_DESCENT) as usize);
-        Stride { descents_max: (1 + trips_count).min(Stride::FULL.descents_max), rows_max: SHORT_ROWS_MAX }
+        Stride { descents_max: (1 + trips_count).min(stride.descents_max), rows_max: SHORT_ROWS_MAX, bytes_max }
     }
 }
 
 impl Stride {
-    /// Guess: enough descents that their round trips overlap, and few enough for the memory that their trees and lists take.
-    pub(super) const FULL: Self = Self { descents_max: 8, rows_max: 4_096 };
+    /// Guess: enough descents that their round trips overlap, and few enough for the memory that their trees and lists take. A page fits
+    /// easily into a frame.
+    pub(super) const FULL: Self = Self { descents_max: 8, rows_max: 4_096, bytes_max: 1 << 20 };
 }
 
 impl Default for Stride {
@@ -92,6 +139,13 @@ const SHORT_ROWS_MAX: u32 = 512;
 const TRIP_PER_DESCENT: Duration = Duration::from_millis(10);
 /// The longest pause. A step can also be slow because it has waited for a flush.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
+const WINDOW_BYTES_MAX: u32 = Stride::FULL.descents_max as u32 * Stride::FULL.bytes_max;
+/// The smallest window. It passes a link of 128 kbit/s in a second.
+const WINDOW_BYTES_MIN: u32 = 16 << 10;
+/// A slower page halves the window, because the answers for clients wait behind it.
+const PAGE_WITHIN: Duration = Duration::from_secs(1);
+/// How long a window lasts without a page. Guess: longer than the pause before a failed exchange is repeated.
+const WINDOW_MEMORY: Duration = Duration::from_secs(300);
 
 #[cfg(test)]
 mod tests {
@@ -105,21 +159,44 @@ mod tests {
 
     /// Lets two steps end after one second with `requests_count` requests. Returns the pause and the stride.
     fn after(requests_count: u64, steps_ms: [u64; 2]) -> (Duration, Stride) {
-        let (mut yielding, now) = (Yielding::default(), Instant::default() + ms(1_000));
+        let (mut yielding, now) = (Yielding::new(usize::MAX), Instant::default() + ms(1_000));
         yielding.count_requests(now, requests_count);
         steps_ms.into_iter().for_each(|took| yielding.stepped(now, PEER, ms(took)));
-        (yielding.ready_at().since(now), yielding.stride(PEER))
+        (yielding.ready_at().since(now), yielding.stride(now, PEER))
     }
 
     #[test]
     fn an_exchange_pauses_for_its_work_only_while_there_are_clients() {
         assert_eq!(after(10, [1, 31]), (Duration::ZERO, Stride::FULL));
-        assert_eq!(after(1_000, [1, 31]), (ms(30), Stride { descents_max: 1, rows_max: SHORT_ROWS_MAX }));
+        assert_eq!(
+            after(1_000, [1, 31]),
+            (ms(30), Stride { descents_max: 1, rows_max: SHORT_ROWS_MAX, ..Stride::FULL })
+        );
         assert_eq!(after(1_000, [1, 5_000]).0, PAUSE_MAX);
     }
 
     #[test]
     fn the_way_to_a_far_peer_is_no_work() {
-        assert_eq!(after(1_000, [80, 85]), (ms(5), Stride { descents_max: 8, rows_max: SHORT_ROWS_MAX }));
+        assert_eq!(after(1_000, [80, 85]), (ms(5), Stride { rows_max: SHORT_ROWS_MAX, ..Stride::FULL }));
+    }
+
+    #[test]
+    fn the_pages_under_way_fit_a_narrow_link_and_the_configured_rate() {
+        let (mut yielding, now) = (Yielding::new(usize::MAX), Instant(0));
+        let mut page_on = |bytes_per_s: f64| {
+            let Stride { descents_max, bytes_max, .. } = yielding.stride(now, PEER);
+            let took = Duration::from_secs_f64(descents_max as f64 * f64::from(bytes_max) / bytes_per_s);
+            yielding.paged(now, PEER, took);
+            took
+        };
+        let settled = (0..10).map(|_| page_on(125e3)).fold(Duration::MAX, Duration::min);
+        assert!((PAGE_WITHIN / 2..=PAGE_WITHIN).contains(&settled), "{settled:?}");
+        (0..100).for_each(|_| _ = page_on(1e9));
+        assert_eq!(yielding.stride(now, PEER), Stride::FULL);
+
+        assert_eq!(
+            Yielding::new(500_000).stride(now, PEER),
+            Stride { descents_max: 1, bytes_max: 500_000, ..Stride::FULL }
+        );
     }
 }
