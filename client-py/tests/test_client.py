@@ -183,6 +183,11 @@ class Blocking(unittest.TestCase):
         self.assertEqual([entry.key for entry in self.shoal.scan(self.collection)], keys)
         self.assertEqual([entry.key for entry in self.shoal.scan(self.collection, prefix=".", reverse=True)], ["..", "."])
 
+    def test_a_number_of_any_length_does_not_end_a_scan(self) -> None:
+        digits = "9" * 5000
+        self.shoal.put(self.key, digits.encode(), content_type="application/json")
+        self.assertEqual([str(entry.value) for entry in self.shoal.scan(self.collection)], [digits])
+
     def test_each_item_of_a_batch_has_its_own_result(self) -> None:
         self.shoal.put(self.key, 1)
         [refused] = self.shoal.apply_many([(self.key, Operation.counter_add(1))])

@@ -6,6 +6,7 @@ import base64
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from decimal import Decimal
 from typing import Any, Literal
 from urllib.parse import quote
 
@@ -249,3 +250,15 @@ def _encode_name(name: Element) -> Any:
 
 def _decode_name(name: Any) -> Any:
     return base64.b64decode(name["base64"]) if isinstance(name, dict) else name
+
+
+def decode_json(text: str | bytes) -> Any:
+    """Parses an answer that contains values. An integer that is too long for Python's `int` becomes a `Decimal`."""
+    return json.loads(text, parse_int=_integer)
+
+
+def _integer(digits: str) -> int | Decimal:
+    try:
+        return int(digits)
+    except ValueError:
+        return Decimal(digits)

@@ -11,7 +11,7 @@ from types import MethodType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, Literal, ParamSpec, TypeVar, overload
 
 from ._calls import CHANGED, Call, Cluster, Request, Sleep, error_of, hold
-from ._data import Address, CollectionSize, Document, Entry, Keyspace, Operation, Written, encode_json
+from ._data import Address, CollectionSize, Document, Entry, Keyspace, Operation, Written, decode_json, encode_json
 from ._errors import PendingWrite, ShoalError
 
 if TYPE_CHECKING:
@@ -244,14 +244,14 @@ class Methods:
 
     def _read(self, address: Address | str, deadline: float, r: int | None = None) -> Call[Entry]:
         answer = yield from self._cluster.ask(Request("GET", f"data/{Address.path_of(address)}", {"r": r}), deadline)
-        return Entry.of(answer.json()).with_context(answer.headers.get("Shoal-Context"))
+        return Entry.of(decode_json(answer.content)).with_context(answer.headers.get("Shoal-Context"))
 
     def _page(self, address: Address | str, parameters: Document) -> Call[tuple[list[Entry], str | None]]:
         """Reads the next page of a scan. Returns its entries, and the cursor if there are more."""
         if isinstance(parameters["prefix"], bytes):
             raise ShoalError("config", "a prefix must be text")
         request = Request("GET", f"data/{Address.path_of(address)}/", parameters)
-        page = (yield from self._cluster.ask(request, self._cluster.deadline())).json()
+        page = decode_json((yield from self._cluster.ask(request, self._cluster.deadline())).content)
         # An entry of an incomplete page is weak: it may be outdated, and others may be missing.
         return [Entry.of({"weak": not page["complete"], **row}) for row in page["rows"]], page.get("cursor")
 
@@ -259,7 +259,7 @@ class Methods:
         if not items:
             return []
         request = Request("POST", "batch", body=encode_json(items), repeat=repeat)
-        return list((yield from self._cluster.ask(request, self._cluster.deadline())).json())
+        return list(decode_json((yield from self._cluster.ask(request, self._cluster.deadline())).content))
 
     def _change_keyspace(self, verb: str, name: str, body: bytes) -> Call[None]:
         request = Request(verb, f"keyspaces/{Address.path_of(Address(name))}", body=body, repeat="counts_again")

@@ -1,13 +1,12 @@
 """The state of a watch across its connections. This module does no I/O."""
 
-import json
 import time
 from typing import Any
 
 import httpx
 
 from ._calls import RETRYABLE, Cluster, Failure, Request
-from ._data import Change, Entry
+from ._data import Change, Entry, decode_json
 from ._errors import ShoalError
 
 #: A node ends each stream within two minutes, so a longer silence means that the node is lost.
@@ -45,7 +44,7 @@ class Watch:
                 if "id" in event:
                     self.headers["Last-Event-ID"] = event["id"]
                 if "event" in event:
-                    changes.append(Change(event["event"], Entry.of(json.loads(event["data"]))))
+                    changes.append(Change(event["event"], Entry.of(decode_json(event["data"]))))
         return changes
 
     def pause_after(self, answer: httpx.Response | httpx.RequestError) -> float:
