@@ -90,6 +90,10 @@ impl Forgetting {
                 let (record, is_durable) = &self.written;
                 out.extend((cell.is_home() && !is_durable).then(|| Effect::Persist(record.encode())));
                 self.following.interrupt(out);
+                if self.record.check_rows(&view.own.flushed) {
+                    self.following = Following::default();
+                    self.following.begin(view, &mut self.record, out);
+                }
                 true
             }
             Input::Equal { partition, with, is_complete } => {

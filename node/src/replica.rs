@@ -228,6 +228,12 @@ impl<T: Clone> Replica<T> {
         self.turns.pause(now, principal, until);
     }
 
+    /// Returns whether answers wait for the disk, and it has synced nothing for long.
+    #[must_use]
+    pub fn is_stalled(&self, now: Instant) -> bool {
+        self.unsynced.is_stalled(now)
+    }
+
     /// Returns whether requests wait only for the next `tick`.
     #[must_use]
     pub const fn is_behind(&self) -> bool {
@@ -302,7 +308,7 @@ impl<T: Clone> Replica<T> {
 
     fn event(&mut self, now: Now, event: StoreEvent, out: &mut Vec<ReplicaEffect<T>>) {
         match event {
-            StoreEvent::Synced => self.unsynced.release(self.store.synced(), out),
+            StoreEvent::Synced => self.unsynced.release(now.instant, self.store.synced(), out),
             StoreEvent::Ready { keys } => {
                 for key in keys {
                     self.resume_parked(now, &key, out);

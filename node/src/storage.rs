@@ -320,8 +320,11 @@ impl Store {
 
         match done {
             StoreDone::Reopened(recovered) => {
-                events.push(StoreEvent::Reopened { damaged_records: recovered.damaged_records });
+                let (durable, damaged_count) = (self.progress.durable(), recovered.damaged_records);
                 self.recover(*recovered, out);
+                // A disk can come back in an earlier state, which its own log does not show.
+                let is_earlier = self.progress.durable() < durable;
+                events.push(StoreEvent::Reopened { damaged_records: damaged_count.max(is_earlier.into()) });
             }
             StoreDone::Failed(failure) => self.fail(failure, out, events),
             StoreDone::Synced { through, log_end } => {
@@ -374,7 +377,7 @@ impl Store {
 
     fn loaded(&mut self, rows: Vec<LoadedRow>, at: RowsAt, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
         let (mut keys, mut damaged) = (Vec::new(), Vec::new());
-        let full_at = self.cache.bytes() + JOINED_BYTES_MAX;
+        let (cached_before, mut joined_bytes) = (self.cache.bytes(), 0);
         for LoadedRow { key, row } in rows {
             if !self.loads.is_wanted(&key) {
                 continue;
@@ -385,11 +388,12 @@ impl Store {
             }
 
             self.loads.done(&key);
-            let Some(row) = row.filter(|_| self.cache.bytes() < full_at) else {
+            let used_bytes = self.cache.bytes().saturating_sub(cached_before).max(joined_bytes);
+            let Some(row) = row.filter(|_| used_bytes < JOINED_BYTES_MAX) else {
                 keys.push(key);
                 continue;
             };
-            let (cached, lost) = self.with_memtables(&key, row);
+            let (cached, lost) = self.with_memtables(&key, row, &mut joined_bytes);
             if matches!(cached, Cached::Damaged) {
                 damaged.push(key.clone());
             }
@@ -412,8 +416,8 @@ impl Store {
 
     /// Joins a row with both memtables. In an `lww` keyspace this may drop losing values, which are returned.
     /// They are dropped after each join, as flushes do: otherwise a loser could reappear until the next flush
-    /// if the value that beat it is deleted by a later delta.
-    fn with_memtables(&self, key: &RowKey, row: RowRead) -> (Cached, Context) {
+    /// if the value that beat it is deleted by a later delta. Adds the memory of both sides of each join to `joined_bytes`.
+    fn with_memtables(&self, key: &RowKey, row: RowRead, joined_bytes: &mut usize) -> (Cached, Context) {
         let entries = self.memtables.entries(key);
         let mut lost = Context::default();
         let stored = match row {
@@ -436,8 +440,9 @@ impl Store {
 
         let is_lww = self.rules.lww.contains(key.keyspace());
         for entry in entries.into_iter().flatten() {
-            let object = visible.held.change();
-            object.merge_into(&entry.object());
+            let (object, delta) = (visible.held.change(), entry.object());
+            *joined_bytes += object.weight() + delta.weight();
+            object.merge_into(&delta);
             if is_lww {
                 lost.join(&object.lww_losers());
                 object.prune_lww();

@@ -65,12 +65,15 @@ impl Record {
         }
     }
 
-    /// Takes how far the rows of each store go at a start. If they are older than this record, it says nothing about them.
-    pub(super) fn check_rows(&mut self, flushed: &[Lsn]) {
-        if flushed.iter().zip(&self.flushed).any(|(found, noted)| found < noted) {
+    /// Takes how far the rows of each store go after it was opened. If they are older than this record, it says nothing about them.
+    /// Returns whether they are.
+    pub(super) fn check_rows(&mut self, flushed: &[Lsn]) -> bool {
+        let is_older = flushed.iter().zip(&self.flushed).any(|(found, noted)| found < noted);
+        if is_older {
             tracing::warn!("the rows of a store are older than the rest of this data directory");
             *self = Self::default();
         }
+        is_older
     }
 
     /// Notes that the partitions which `is_lost` selects may lack writes.

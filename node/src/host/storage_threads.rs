@@ -242,7 +242,7 @@ impl<D: Disk> ThreadState<D> {
         let mut wait = REOPEN_WAIT_MIN;
         loop {
             let doubt = *locked(&self.doubt);
-            match Engine::open(&self.disk, &OpenOptions { doubt, ..self.options }) {
+            match Engine::reopen(&self.disk, &OpenOptions { doubt, ..self.options }) {
                 Ok((engine, recovered)) => {
                     tracing::info!(store = %self.options.place, "storage reopened");
                     *locked(&self.doubt) = self.options.doubt;

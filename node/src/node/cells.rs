@@ -16,6 +16,7 @@ use shoal_protocol::healing::Amount;
 use shoal_protocol::id::{Actor, Partition, ViewId};
 use shoal_protocol::member::StoreLease;
 use shoal_protocol::object::Limits;
+use shoal_protocol::time::Instant;
 
 use super::work::Work;
 use super::worker::WorkerWork;
@@ -178,10 +179,11 @@ impl Cells {
     }
 
     /// Returns the figures of all cells together.
-    pub(super) fn figures(&self) -> StoreFigures {
+    pub(super) fn figures(&self, now: Instant) -> StoreFigures {
         let mut sum = StoreFigures {
             count: self.count(),
             failed_count: self.replicas().filter(|cell| !cell.store().is_serving()).count(),
+            stalled_count: self.replicas().filter(|cell| cell.is_stalled(now)).count(),
             waiting_count: self.waiting_count(),
             pressure: self.replicas().map(|cell| cell.store().pressure()).fold(0.0, f32::max),
             disk_space: self.replicas().map(|cell| cell.store().room()).max().unwrap_or_default(),

@@ -116,7 +116,7 @@ impl Node {
                 clock_dispute_ms: self.cluster.peers.clocks.dispute_ms(),
                 failed_seeds: &self.cluster.peers.failed_seeds,
             },
-            stores: self.cells.figures(),
+            stores: self.cells.figures(now),
             coordinators: self.workers.iter().map(|(_, worker)| &worker.coordinator).collect(),
             proposer: self.workers.iter().map(|(_, worker)| worker.proposer.figures()).sum(),
             budget: &self.budget,

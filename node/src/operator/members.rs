@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use shoal_protocol::client::{MemberStatus, NodeEndpoint, Routes};
 use shoal_protocol::id::{Actor, Class, NodeId, PARTITIONS_COUNT, Partition};
-use shoal_protocol::layout::StoreMark;
+use shoal_protocol::layout::{NodeRole, StoreMark};
 use shoal_protocol::member::{Liveness, Member};
 
 use super::OperatorView;
@@ -79,14 +79,21 @@ impl OperatorView<'_> {
         self.gossip.member(node).map(|member| member.name.clone()).unwrap_or_default()
     }
 
+    /// Returns the role of a node in the newest layout. Its settings count only until it has one.
+    pub(super) fn role_of(&self, node: NodeId) -> Option<&NodeRole> {
+        self.system.target()?.intent().nodes.get(&node)
+    }
+
     /// Returns the address and placement of a node, as far as this one knows them.
     fn endpoint(&self, node: NodeId) -> NodeEndpoint {
-        let listed = self.system.target().and_then(|layout| layout.intent().nodes.get(&node)).map(|role| role.weight);
+        let role = self.role_of(node);
+        let listed = role.map(|role| role.weight);
+        let zone = |setting: &str| role.map_or(setting, |role| &role.zone).to_owned();
         if node == self.own.node {
             return NodeEndpoint {
                 node,
                 name: self.own.name.to_owned(),
-                zone: self.own.zone.to_owned(),
+                zone: zone(self.own.zone),
                 weight: listed.unwrap_or(self.own.weight),
                 addresses: self.own.advertise_client.to_vec(),
             };
@@ -96,14 +103,14 @@ impl OperatorView<'_> {
             Some(member) => NodeEndpoint {
                 node,
                 name: member.name.clone(),
-                zone: member.zone.clone(),
+                zone: zone(&member.zone),
                 weight: listed.unwrap_or(member.weight),
                 addresses: member.advertise_client.clone(),
             },
             None => NodeEndpoint {
                 node,
                 name: String::new(),
-                zone: String::new(),
+                zone: zone(""),
                 weight: listed.unwrap_or(0),
                 addresses: Vec::new(),
             },

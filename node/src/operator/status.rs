@@ -6,7 +6,7 @@ use shoal_protocol::client::Status;
 use shoal_protocol::member::Presence;
 use shoal_protocol::time::Instant;
 
-use super::{ReportView, StoreFigures};
+use super::{OwnSettings, ReportView, StoreFigures};
 use crate::coordinator::clock_dispute;
 use crate::departure::DRAINING;
 use crate::storage::DiskSpace;
@@ -31,9 +31,12 @@ impl<T: Copy> ReportView<'_, T> {
     }
 
     fn serving(&self) -> Result<(), String> {
-        let StoreFigures { failed_count, count, .. } = self.stores;
+        let StoreFigures { failed_count, stalled_count, count, .. } = self.stores;
         if failed_count > 0 {
             return Err(format!("storage failed and is being reopened ({failed_count} of {count} stores)"));
+        }
+        if stalled_count > 0 {
+            return Err(format!("the disk hangs: writes are not synced ({stalled_count} of {count} stores)"));
         }
         if self.health.waits_for_double {
             return Err("another process runs as this node: this one waits until that one has ended".into());
@@ -108,8 +111,19 @@ impl<T: Copy> ReportView<'_, T> {
                 "another process runs under this node's id: stop one, and give each a data directory of its own".into(),
             );
         }
+        warnings.extend(self.ignored_zone());
         warnings.extend(self.health.failed_seeds.iter().map(|(seed, reason)| format!("seed {seed}: {reason}")));
         warnings
+    }
+
+    /// Returns a warning if the setting `zone` has changed since this node joined. An operator would think it applied.
+    fn ignored_zone(&self) -> Option<String> {
+        let OwnSettings { node, name, zone, .. } = self.view.own;
+        let placed = &self.view.role_of(node).filter(|role| role.zone != zone)?.zone;
+        Some(format!(
+            "the setting `zone` is `{zone}`, but data is placed as if this node were in `{placed}`: \
+             change the setting, or run `shoal cluster set {name} --zone {zone}`"
+        ))
     }
 }
 

@@ -98,6 +98,8 @@ pub(crate) struct StoreFigures {
     pub(crate) count: u8,
     /// Stores that have failed, and are being reopened.
     pub(crate) failed_count: usize,
+    /// Stores whose disk has synced nothing for long.
+    pub(crate) stalled_count: usize,
     /// Requests that wait in replicas.
     pub(crate) waiting_count: usize,
     /// The highest pressure of any store.

@@ -148,6 +148,7 @@ impl<T: Clone> Replica<T> {
         let written_bytes = question.request.written_bytes().unwrap_or(0);
         let (memtables_bytes, unsynced_count) = (self.store.memtables_bytes(), self.unsynced.len());
         self.store.take_used_bytes();
+        self.unsynced.look(now.instant);
         let served = self.attempt(now, &mut question, out);
 
         // A short delta can make the store decode a long entry of a memtable.

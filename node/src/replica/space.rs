@@ -39,14 +39,19 @@ impl LastSpace {
         Ok(())
     }
 
-    /// Counts the bytes by which a removal makes its row longer.
+    /// Counts the bytes by which a removal makes its row longer. One that changes nothing can be repeated without end, so it
+    /// counts with its part of the log.
     pub(super) fn remove(
         &mut self,
         principal: Option<PrincipalId>,
         current: &Object,
         delta: &Object,
     ) -> Result<(), Refusal> {
-        let after = merge(current, delta).encode().len();
+        let merged = merge(current, delta);
+        if merged == *current {
+            return self.grow(principal, LOG_BLOCK_BYTES + delta.encode().len());
+        }
+        let after = merged.encode().len();
         let is_new = current.context().is_empty();
         self.grow(principal, if is_new { ROW_BYTES + after } else { after.saturating_sub(current.encode().len()) })
     }
@@ -68,6 +73,8 @@ pub(super) fn check_space(room: DiskSpace, delta: &Object) -> Result<(), Refusal
 
 /// Bytes of disk that a delta takes in addition to its content. Guess: a row with its key and its entry in the feed.
 pub(super) const ROW_BYTES: usize = 256;
+/// The least space that a write can take in the log.
+const LOG_BLOCK_BYTES: usize = 4_096;
 /// A principal's share of the last space: the deletes of about 50,000 counters, and a thirtieth of the default ballast.
 const GROWN_BYTES_MAX: usize = 1 << 20;
 
@@ -99,6 +106,13 @@ mod tests {
             }
         }
         assert_eq!(admit(DiskSpace::Enough, &nothing, &delta(1, &Operation::Delete, &nothing)), Ok(()));
+    }
+
+    #[test]
+    fn a_removal_cannot_be_repeated_without_end() {
+        let live = delta(1, &Operation::Enable, &Object::default());
+        let (delete, mut space) = (delta(2, &Operation::Delete, &live), LastSpace::default());
+        assert!((0..1_000).any(|_| space.admit(DiskSpace::Low, None, &merge(&live, &delete), &delete).is_err()));
     }
 
     #[test]

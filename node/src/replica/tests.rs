@@ -8,8 +8,8 @@ use shoal_protocol::watch::{Mark, WatchAnswer, WatchAsk};
 
 use super::*;
 use crate::storage::{
-    DiskSpace, LoadedRow, Memtable, ReadEffect, Recovered, RowRead, RowsAt, ScannedRows, StoreBudget, StoreLeases,
-    StoredRow,
+    DiskSpace, LoadedRow, Memtable, ReadEffect, Recovered, RowRead, RowsAt, ScannedRow, ScannedRows, StoreBudget,
+    StoreLeases, StoredRow, Visible,
 };
 
 const PARTITION: Partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 0 };
@@ -249,6 +249,39 @@ fn a_principal_has_few_pages_under_way_and_each_joins_few_large_objects() {
 }
 
 #[test]
+fn long_deltas_count_for_a_load_although_the_rows_have_removed_their_content() {
+    let mut bench = Bench::new();
+    let keys: Vec<RowKey> = (0..10).map(|key| RowKey::new(PARTITION, &place(key))).collect();
+    for key in &keys {
+        bench.replica.store.apply(key, &large(), large().encode(), &mut Vec::new());
+        bench.replica.store.visible(key, &mut Vec::new());
+    }
+
+    let object = Object::of_context(large().context().clone()).encode();
+    let row = Some(RowRead::Found(StoredRow { object, lsn: Lsn(0), digest: Digest(1) }));
+    let rows = keys.iter().map(|key| LoadedRow { key: key.clone(), row: row.clone() }).collect();
+    bench.replica.stored(bench.now, StoreDone::Loaded { rows, at: RowsAt::default() }, &mut bench.out);
+    let is_ready = |key: &&RowKey| matches!(bench.replica.store.visible(key, &mut Vec::new()), Visible::Ready(_));
+    assert_eq!(keys.iter().filter(is_ready).count(), 2);
+}
+
+#[test]
+fn long_deltas_count_for_a_page_although_later_ones_have_removed_their_content() {
+    let mut bench = Bench::new();
+    let keys: Vec<RowKey> = (0..10).map(|key| RowKey::new(PARTITION, &place(key))).collect();
+    keys.iter().for_each(|key| _ = bench.replica.store.apply(key, &large(), large().encode(), &mut Vec::new()));
+    bench.scan(HOG);
+    let Some(ReadEffect::Scan(request)) = bench.reads().pop() else { panic!("no page is read") };
+
+    let object = Some((Object::of_context(large().context().clone()).encode(), Lsn(0)));
+    let rows = keys.into_iter().map(|key| ScannedRow { key, object: object.clone(), damaged: false }).collect();
+    let read = ScannedRows { id: request.id, rows, nameless_count: 0, finished: true, at: RowsAt::default() };
+    bench.replica.stored(bench.now, StoreDone::Scanned(read), &mut bench.out);
+    let (bytes, _) = bench.replica.take_heaviest().unwrap();
+    assert_eq!(bytes / 3_000_000, 2);
+}
+
+#[test]
 fn only_the_principal_that_has_filled_the_memtables_is_refused() {
     let mut bench = Bench::new();
     let is_refused =
@@ -353,4 +386,21 @@ fn a_page_ends_before_a_row_that_is_too_long_and_the_next_one_names_it() {
     let sizes = [(1, 9), (2, PAGE_OBJECT_BYTES_MAX + 1), (3, 9)];
     assert!(matches!(rows(page(&sizes)), PeerResponse::Rows { rows, finished: false } if rows.len() == 1));
     assert!(matches!(rows(page(&sizes[1..])), PeerResponse::TooLong { key, .. } if key == place(2).key));
+}
+
+#[test]
+fn a_replica_is_stalled_while_its_writes_wait_and_none_is_synced() {
+    let mut bench = Bench::new();
+    bench.now.instant = bench.now.instant + Duration::from_secs(60);
+    let delta = field(1, 1).encode();
+    bench.ask(HOG, ReplicaRequest::Apply { place: place(0), delta, cause: ApplyCause::Write });
+    let is_stalled_after =
+        |bench: &Bench, seconds| bench.replica.is_stalled(bench.now.instant + Duration::from_secs(seconds));
+    assert!(!is_stalled_after(&bench, 19) && is_stalled_after(&bench, 20));
+
+    let leases = StoreLeases { incarnation: Actor(9), dots_end: 1 << 20, lsns_end: 1 << 20 };
+    for done in [StoreDone::Leased(leases), StoreDone::Synced { through: Lsn(1), log_end: 1 }] {
+        bench.replica.stored(bench.now, done, &mut bench.out);
+    }
+    assert!(!is_stalled_after(&bench, 20));
 }

@@ -127,11 +127,13 @@ pub(crate) struct Unsynced<T> {
     /// Each answer with the lsn that it waits for, in the order of their arrival.
     answers: Vec<(Lsn, ReplicaEffect<T>)>,
     last: Lsn,
+    /// When the store last synced, or was found without a waiting answer.
+    moved_at: Instant,
 }
 
 impl<T> Default for Unsynced<T> {
     fn default() -> Self {
-        Self { answers: Vec::new(), last: Lsn::default() }
+        Self { answers: Vec::new(), last: Lsn::default(), moved_at: Instant(0) }
     }
 }
 
@@ -142,11 +144,23 @@ impl<T> Unsynced<T> {
     }
 
     /// Sends every answer whose lsn is synced.
-    pub(crate) fn release(&mut self, synced: Lsn, out: &mut Vec<ReplicaEffect<T>>) {
+    pub(crate) fn release(&mut self, now: Instant, synced: Lsn, out: &mut Vec<ReplicaEffect<T>>) {
+        self.moved_at = now;
         out.extend(self.answers.extract_if(.., |(lsn, _)| *lsn <= synced).map(|(_, answer)| answer));
         if self.answers.is_empty() {
             self.answers.shrink_to(KEPT_COUNT);
         }
+    }
+
+    /// Notes the time before a request is served, whose answer may be the first that waits.
+    pub(crate) const fn look(&mut self, now: Instant) {
+        if self.answers.is_empty() {
+            self.moved_at = now;
+        }
+    }
+
+    pub(crate) fn is_stalled(&self, now: Instant) -> bool {
+        !self.answers.is_empty() && now.since(self.moved_at) >= STALLED_AFTER
     }
 
     /// Returns the highest lsn that an answer has waited for.
@@ -163,6 +177,8 @@ impl<T> Unsynced<T> {
     }
 }
 
+/// Time without a sync after which a disk counts as hung. Guess: longer than the slowest sync of a useful disk.
+const STALLED_AFTER: Duration = Duration::from_secs(20);
 /// Most answers for which an empty list keeps memory. Guess: as many as a busy store syncs at once.
 const KEPT_COUNT: usize = 256;
 /// Pause between two searches for expired requests. Guess: short compared with the usual deadlines.

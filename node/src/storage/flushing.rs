@@ -64,7 +64,7 @@ impl Store {
     }
 
     pub(super) fn flush_when_big(&mut self, out: &mut Vec<StoreEffect>) {
-        if self.memtables.is_big() {
+        if self.memtables.is_big(self.room) {
             self.flush(out);
         }
     }

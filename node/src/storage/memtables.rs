@@ -15,6 +15,7 @@ use shoal_protocol::causality::Context;
 use shoal_protocol::id::{Lsn, Partition};
 
 use super::budget::StoreBudget;
+use super::effect::DiskSpace;
 use super::key::{Extent, RowKey, RowRange};
 use super::memtable::{Delta, Memtable, MemtableEntry};
 
@@ -130,12 +131,21 @@ impl Memtables {
 
     pub(super) fn log_ends(&mut self, log_end: u64) {
         self.log_end = self.log_end.max(log_end);
+        // Records can be synced after their memtable was frozen. An unused memtable is never flushed, so they must not count for it.
+        if self.active.last() == Lsn::default() {
+            self.active_from = self.log_end;
+        }
     }
 
-    /// Returns whether the active memtable should be frozen.
-    pub(super) fn is_big(&self) -> bool {
+    /// Returns whether the active memtable should be frozen. While space is short, the log must not grow into the reserve. Without
+    /// any room, a flush could fail.
+    pub(super) fn is_big(&self, room: DiskSpace) -> bool {
+        let log_bytes_max = match room {
+            DiskSpace::Enough | DiskSpace::None => self.budget.log_bytes / 2,
+            DiskSpace::Scarce | DiskSpace::Low => self.budget.log_bytes / 64,
+        };
         self.active.bytes() >= self.budget.memtable_bytes_max()
-            || (self.log_end - self.active_from >= self.budget.log_bytes as u64 / 2 && !self.active.is_empty())
+            || (self.log_end - self.active_from >= log_bytes_max as u64 && !self.active.is_empty())
     }
 
     /// Freezes the active memtable, unless another one is frozen or it has had no delta after `flushed`. One that a drop has
@@ -211,6 +221,24 @@ mod tests {
     }
 
     #[test]
+    fn records_that_are_synced_after_their_memtable_was_frozen_cause_no_pressure_after_its_flush() {
+        let mut memtables = Memtables::new(BUDGET, Memtable::default());
+        fill(&mut memtables, &mut (1..), 1);
+        memtables.freeze(Lsn(0));
+        memtables.log_ends(2 * BUDGET.log_bytes as u64);
+        assert!(memtables.pressure() > 1.0 && memtables.next_piece(Lsn(1)).is_some() && memtables.flushed());
+        assert!(memtables.pressure() <= 0.0);
+    }
+
+    #[test]
+    fn the_log_stays_short_while_disk_space_is_short() {
+        let mut memtables = Memtables::new(BUDGET, Memtable::default());
+        fill(&mut memtables, &mut (1..), 1);
+        memtables.log_ends(BUDGET.log_bytes as u64 / 32);
+        assert!(memtables.is_big(DiskSpace::Low) && !memtables.is_big(DiskSpace::Enough));
+    }
+
+    #[test]
     fn a_flush_reaches_the_last_lsn_even_if_a_drop_has_removed_its_deltas() {
         let partition = Partition { class: Class { n: 3, r: 2, w: 2 }, index: 1 };
         for dropped_at in 0..3 {
@@ -234,7 +262,7 @@ mod tests {
         let mut memtables = Memtables::new(BUDGET, Memtable::default());
         let mut lsns = 1..;
         fill(&mut memtables, &mut lsns, BUDGET.memtable_bytes_max());
-        assert!(memtables.is_big() && memtables.pressure() <= 0.01);
+        assert!(memtables.is_big(DiskSpace::Enough) && memtables.pressure() <= 0.01);
 
         memtables.freeze(Lsn(0));
         let last = memtables.last().unwrap();

@@ -1,6 +1,6 @@
 //! The graceful stop of a node: open requests finish, other nodes are told, and every connection gets a goodbye.
 //!
-//! Invariant: each stage has a deadline, so a stop always ends.
+//! Invariant: each stage has a deadline, so a stop always ends, unless a disk or a name lookup hangs.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;

@@ -109,6 +109,17 @@ pub enum OpenError {
 }
 
 impl<D: Disk> Engine<D> {
+    /// Opens a store that was open before. If its files are gone, its disk is probably not mounted, so no new one is created.
+    ///
+    /// # Errors
+    /// See `OpenError`.
+    pub fn reopen(disk: &D, options: &OpenOptions) -> Result<(Self, Recovered), OpenError> {
+        if !exists(disk, META_FILE)? {
+            return Err(damaged(META_FILE, "the file is missing; mount the disk again, or restart the node"));
+        }
+        Self::open(disk, options)
+    }
+
     /// Opens the store on `disk`. Creates a home store if there is none.
     ///
     /// # Errors

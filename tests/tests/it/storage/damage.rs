@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use shoal_node::storage::engine::log::BLOCK_BYTES;
-use shoal_node::storage::engine::{Disk, Doubt, Lane, OpenError, OpenOptions};
-use shoal_node::storage::{RowKey, StoreEvent};
+use shoal_node::storage::engine::{Disk, Doubt, Engine, Lane, OpenError, OpenOptions};
+use shoal_node::storage::{RowKey, StoreDone, StoreEvent, StoreFailure};
+use shoal_protocol::causality::{Context, Dot};
 use shoal_protocol::id::{Actor, ClusterId, NodeId};
 use shoal_protocol::object::{Element, Object, Operation, Value};
 use shoal_tests::sim::disk::SimDisk;
@@ -259,3 +260,20 @@ fn a_missing_log_record_is_detected_by_the_record_after_it() {
 }
 
 const LOG_FILE: &str = "log-000001";
+
+#[test]
+fn a_failed_store_that_comes_back_empty_or_in_an_earlier_state_does_not_go_on_as_before() {
+    assert!(matches!(Engine::reopen(&SimDisk::default(), &options()), Err(OpenError::Damaged { .. })));
+
+    let earlier = SimDisk::default();
+    Rig::open(&earlier).unwrap().settle();
+    let (mut rig, mut context) = (Rig::open(&SimDisk::default()).unwrap(), Context::default());
+    context.insert(Dot { actor: Actor(3), n: 1 });
+    let delta = Object::of_context(context);
+    rig.store.apply(&key(0), &delta, delta.encode(), &mut rig.out);
+    rig.settle();
+
+    rig.take_in(StoreDone::Failed(StoreFailure::Full));
+    rig.take_in(StoreDone::Reopened(Box::new(Engine::reopen(&earlier, &options()).unwrap().1)));
+    assert!(rig.events.iter().any(|event| matches!(event, StoreEvent::Reopened { damaged_records: 1 })));
+}
