@@ -3,12 +3,14 @@
 //! A change is accepted once a majority of the nodes stored it. The data moves afterwards, while all requests
 //! are served. `--wait` waits for that, with a bar on a terminal. Source: docs/cli.md#members.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use indicatif::HumanBytes;
 use shoal_client::Client;
 use shoal_protocol::client::MemberStatus;
 use shoal_protocol::cluster::{LayoutChange, LayoutNode, Layouts, RoleChange};
+use shoal_protocol::healing::RepairView;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::layout::{NodeRole, NodeState};
 use shoal_protocol::member::Liveness;
@@ -185,21 +187,32 @@ async fn until_down(client: &Client, node: NodeId) -> Result<(), Failure> {
     tokio::time::timeout(DOWN_WITHIN, decided).await.unwrap_or(Ok(()))
 }
 
-/// Waits until only one layout is left and returns it.
+/// Waits until only one layout is left and all data has moved. Returns the layout.
 async fn settled(client: &Client) -> Result<Layouts, Failure> {
     let bar = progress::count_with_message();
     loop {
         let layouts = client.layouts().await?;
-        if layouts.active.len() <= 1 && layouts.parting.is_empty() {
+        let views = client.repair().await?;
+        if layouts.active.len() <= 1 && layouts.parting.is_empty() && !lacks_partitions(&views) {
             bar.finish_and_clear();
             return Ok(layouts);
         }
-        let transfer = Transfer::of(&client.repair().await?);
+        let transfer = Transfer::of(&views);
         bar.set_length(transfer.left + transfer.done);
         bar.set_position(transfer.done);
         bar.set_message(remark(&transfer));
         tokio::time::sleep(LOOK_AGAIN).await;
     }
+}
+
+/// Returns whether a node has a partition that it has never found equal to that of another holder which runs. A layout
+/// is retired as soon as a quorum has its data, and the last holder then gets it by comparing.
+fn lacks_partitions(views: &[RepairView]) -> bool {
+    let runs = |node: NodeId| views.iter().any(|view| view.node == node && view.report.is_some());
+    views.iter().filter_map(|view| view.report.as_ref()).any(|report| {
+        let equal: BTreeSet<_> = report.compared.iter().filter_map(|one| one.clean_s.map(|_| one.partition)).collect();
+        report.compared.iter().any(|one| runs(one.peer) && !equal.contains(&one.partition))
+    })
 }
 
 async fn print(client: &Client, layouts: &Layouts, out: &mut Output) -> Result<(), Failure> {
@@ -237,6 +250,11 @@ async fn print(client: &Client, layouts: &Layouts, out: &mut Output) -> Result<(
     out.line("")?;
     out.table(&table(layouts))?;
     unusable(layouts, out)?;
+    let holders = layouts.nodes.iter().filter(|node| node.partitions.1 > 0);
+    if holders.filter_map(|node| Some(&node.role.as_ref()?.zone)).collect::<BTreeSet<_>>().len() == 2 {
+        out.line("")?;
+        out.line("There are two zones. If one is lost, many keys have no majority: see docs/tuning.md#zones.")?;
+    }
     if layouts.nodes.iter().any(|node| node.staged.is_some()) {
         out.line("")?;
         out.line("Changes are staged: see `shoal cluster plan`, then `shoal cluster commit`.")?;
@@ -273,7 +291,7 @@ fn unusable(layouts: &Layouts, out: &mut Output) -> Result<(), Failure> {
         let name = name(layouts, node.node);
         let more = plural(node.unusable, "more partition");
         out.line(format_args!(
-            "unusable  {name} could hold {more}, but other nodes or zones have no room for the other copies"
+            "unusable  {name} has the weight for {more}, but a node holds a partition once, and a zone only its part of the copies"
         ))?;
     }
     Ok(())
@@ -336,3 +354,27 @@ const LOOK_AGAIN: Duration = Duration::from_millis(250);
 const JOINED_WITHIN: Duration = Duration::from_secs(60);
 /// Time after which gossip has declared a dead node down. Guess: a multiple of the usual time.
 const DOWN_WITHIN: Duration = Duration::from_secs(30);
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::healing::{Compared, RepairReport};
+    use shoal_protocol::id::{Class, Partition};
+
+    use super::*;
+
+    #[test]
+    fn data_has_moved_when_each_holder_was_equal_to_one_that_runs() {
+        let partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 0 };
+        let lacks = |peers: [(bool, Option<u64>); 2]| {
+            let compared =
+                (2..).zip(peers).map(|(n, (_, clean_s))| Compared { partition, peer: NodeId(n), clean_s, held_s: 0 });
+            let own = Some(RepairReport { compared: compared.collect(), ..RepairReport::default() });
+            let reports = [own].into_iter().chain(peers.map(|(runs, _)| runs.then(RepairReport::default)));
+            let views =
+                (1..).zip(reports).map(|(n, report)| RepairView { node: NodeId(n), name: String::new(), report });
+            lacks_partitions(&views.collect::<Vec<_>>())
+        };
+        assert!(lacks([(true, None), (false, None)]));
+        assert!(!lacks([(true, None), (true, Some(0))]) && !lacks([(false, None), (false, None)]));
+    }
+}

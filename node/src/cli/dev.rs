@@ -25,7 +25,7 @@ use super::failure::{ENDED, Failure};
 use super::output::Output;
 use super::signals::stop_ordered;
 use crate::host::access::Auth;
-use crate::host::config::CELLS_COUNT_MAX;
+use crate::host::config::{CELLS_COUNT_MAX, WORKERS_COUNT_MAX};
 use control::DevControl;
 use directory::DevDirectory;
 use nodes::DevNodes;
@@ -45,6 +45,9 @@ pub(super) struct Args {
     /// Number of stores per node; fixed when its data directory is created, and not needed later.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=i64::from(CELLS_COUNT_MAX)))]
     stores: Option<u8>,
+    /// Number of event loops per node [default: 1].
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=i64::from(WORKERS_COUNT_MAX)))]
+    processors: Option<u8>,
     /// Port of the first node; the others use the following ports.
     #[arg(long, default_value_t = crate::host::config::PORT_DEFAULT, value_parser = clap::value_parser!(u16).range(1..))]
     port_base: u16,
@@ -111,6 +114,7 @@ impl Args {
         let settings = [
             ("--log", Some(self.log.clone())),
             ("--stores", self.stores.map(|stores| stores.to_string())),
+            ("--processors", self.processors.map(|count| count.to_string())),
             ("--web-dir", self.web_dir.as_deref().map(path)),
             ("--auth", Some(if self.auth == Auth::On { "on" } else { "off" }.to_owned())),
             ("--web-origins", Some(DEVELOPERS_ORIGINS.to_owned())),

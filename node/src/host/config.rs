@@ -48,11 +48,12 @@ pub struct Settings {
     /// This node's name, unique in the cluster and the same at every start.
     #[cfg_attr(feature = "cli", arg(long))]
     pub name: Option<String>,
-    /// Name of everything that fails together with this node, such as a rack, a room or a provider's zone
-    /// [default: default].
+    /// Name of everything that fails together with this node, such as a rack, a room or a provider's zone.
+    /// It counts when the node joins; later, use `shoal cluster set` [default: default].
     #[cfg_attr(feature = "cli", arg(long))]
     pub zone: Option<String>,
-    /// This node's share of the data, relative to the others' weights [default: 100].
+    /// This node's share of the data, relative to the others' weights. It counts when the node joins; later, use
+    /// `shoal cluster set` [default: 100].
     #[cfg_attr(feature = "cli", arg(long))]
     pub weight: Option<u32>,
     /// The cluster's name [default: shoal].

@@ -51,6 +51,12 @@ pub(super) fn print(args: &Args, pids: &[u32], subjects: &[Workload], out: &mut 
     out.table(&std::iter::once(head.map(str::to_owned).to_vec()).chain(rows).collect::<Vec<_>>())
 }
 
+/// Returns the allocations of the nodes for each operation. Only the nodes of `shoal dev` are asked for them.
+fn allocations(measured: &Measured) -> Option<f64> {
+    let count = measured.usage.nodes_allocations;
+    (count > 0).then(|| per_operation(count, measured))
+}
+
 /// Returns one row for the mix, and one per action if there are several.
 fn rows(Workload { mix, measured, .. }: &Workload, are_nodes_here: bool) -> Vec<Vec<String>> {
     let nodes = |amount: f64| if are_nodes_here { format!("{amount:.1}") } else { "-".to_owned() };
@@ -59,7 +65,7 @@ fn rows(Workload { mix, measured, .. }: &Workload, are_nodes_here: bool) -> Vec<
         format!("{:.1}", per_operation(usage.client_ns, measured) / 1e3),
         nodes(per_operation(usage.nodes_ns, measured) / 1e3),
         nodes(per_operation(usage.nodes_written, measured)),
-        nodes(per_operation(usage.nodes_allocations, measured)),
+        allocations(measured).map_or_else(|| "-".to_owned(), nodes),
         format!("{:.0}", per_operation(usage.loopback, measured)),
     ];
 
@@ -90,7 +96,7 @@ fn document(args: &Args, pids: &[u32], Workload { mix, measured, .. }: &Workload
         "client_cpu_us_per_op": per_operation(usage.client_ns, measured) / 1e3,
         "nodes_cpu_us_per_op": nodes(per_operation(usage.nodes_ns, measured) / 1e3),
         "nodes_written_bytes_per_op": nodes(per_operation(usage.nodes_written, measured)),
-        "nodes_allocations_per_op": nodes(per_operation(usage.nodes_allocations, measured)),
+        "nodes_allocations_per_op": allocations(measured).and_then(nodes),
         "loopback_bytes_per_op": per_operation(usage.loopback, measured),
         "timeline": measured.timeline.iter().map(moment).collect::<Vec<_>>(),
     })

@@ -206,6 +206,9 @@ fn with_manual_joining_the_plan_shows_the_data_that_would_move() {
     let status = servers.until_says(2, &["cluster", "status"], |_| true);
     let [role, ..] = node3(&status).unwrap();
     assert_eq!((&role["zone"], &role["weight"]), (&"b".into(), &1.into()), "{status}");
+    assert!(servers.run(2, &["cluster", "status"]).ok().contains("There are two zones."));
+    let own = servers.until_says(3, &["status"], |own| own["warnings"].to_string().contains("the setting `zone` is"));
+    assert_eq!(own["members"][0]["zone"], "b", "{own}");
     assert_eq!(filled(&servers, 3), 300);
 }
 
