@@ -72,7 +72,7 @@ impl Yielding {
 
     fn window_bytes(&self, now: Instant, node: NodeId) -> u32 {
         let known = self.windows.get(&node).filter(|(_, at)| now.since(*at) < WINDOW_MEMORY);
-        known.map_or(self.window_bytes_max, |(bytes, _)| *bytes)
+        known.map_or(WINDOW_BYTES_FIRST.min(self.window_bytes_max), |(bytes, _)| *bytes)
     }
 
     /// Takes the number of requests that this node has served for clients since it started.
@@ -107,8 +107,9 @@ impl Yielding {
     /// Returns the stride of an exchange with `peer`. A far peer gets more descents, because they mostly wait for the network.
     pub(super) fn stride(&self, now: Instant, peer: NodeId) -> Stride {
         let window_bytes = self.window_bytes(now, peer);
-        let bytes_max = window_bytes.min(Stride::FULL.bytes_max);
-        let stride = Stride { descents_max: (window_bytes / bytes_max) as usize, bytes_max, ..Stride::FULL };
+        let descents_max = ((window_bytes / PAGE_BYTES_MIN) as usize).clamp(1, Stride::FULL.descents_max);
+        let bytes_max = window_bytes / descents_max as u32;
+        let stride = Stride { descents_max, bytes_max, ..Stride::FULL };
         if !self.has_clients {
             return stride;
         }
@@ -140,6 +141,10 @@ const TRIP_PER_DESCENT: Duration = Duration::from_millis(10);
 /// The longest pause. A step can also be slow because it has waited for a flush.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 const WINDOW_BYTES_MAX: u32 = Stride::FULL.descents_max as u32 * Stride::FULL.bytes_max;
+/// The window of an unknown link. Those of two peers pass 1 Mbit/s before their calls time out.
+const WINDOW_BYTES_FIRST: u32 = Stride::FULL.descents_max as u32 * PAGE_BYTES_MIN;
+/// A smaller window has fewer pages, and not shorter ones, until only one is left.
+const PAGE_BYTES_MIN: u32 = 64 << 10;
 /// The smallest window. It passes a link of 128 kbit/s in a second.
 const WINDOW_BYTES_MIN: u32 = 16 << 10;
 /// A slower page halves the window, because the answers for clients wait behind it.
@@ -160,6 +165,7 @@ mod tests {
     /// Lets two steps end after one second with `requests_count` requests. Returns the pause and the stride.
     fn after(requests_count: u64, steps_ms: [u64; 2]) -> (Duration, Stride) {
         let (mut yielding, now) = (Yielding::new(usize::MAX), Instant::default() + ms(1_000));
+        (0..30).for_each(|_| yielding.paged(now, PEER, Duration::ZERO));
         yielding.count_requests(now, requests_count);
         steps_ms.into_iter().for_each(|took| yielding.stepped(now, PEER, ms(took)));
         (yielding.ready_at().since(now), yielding.stride(now, PEER))
@@ -189,14 +195,13 @@ mod tests {
             yielding.paged(now, PEER, took);
             took
         };
-        let settled = (0..10).map(|_| page_on(125e3)).fold(Duration::MAX, Duration::min);
-        assert!((PAGE_WITHIN / 2..=PAGE_WITHIN).contains(&settled), "{settled:?}");
+        let times: Vec<Duration> = (0..10).map(|_| page_on(125e3)).collect();
+        assert!(times[0] < 5 * PAGE_WITHIN && (PAGE_WITHIN / 2..=PAGE_WITHIN).contains(&times[9]), "{times:?}");
         (0..100).for_each(|_| _ = page_on(1e9));
         assert_eq!(yielding.stride(now, PEER), Stride::FULL);
 
-        assert_eq!(
-            Yielding::new(500_000).stride(now, PEER),
-            Stride { descents_max: 1, bytes_max: 500_000, ..Stride::FULL }
-        );
+        let mut limited = Yielding::new(100_000);
+        limited.paged(now, PEER, Duration::ZERO);
+        assert_eq!(limited.stride(now, PEER), Stride { descents_max: 1, bytes_max: 100_000, ..Stride::FULL });
     }
 }
