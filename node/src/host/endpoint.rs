@@ -7,7 +7,7 @@
 //! So a peer or client of a killed process learns from the restarted one with its next packet that the
 //! connection is over, instead of waiting for a timeout. Both keys are needed, because quinn drops packets
 //! without a valid connection id before it considers a reset. No two sockets share them, or one would give
-//! anybody the token that ends a live connection of the other (RFC 9000 §21.11).
+//! a stranger the token that ends a live connection of the other (RFC 9000 §21.11).
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
