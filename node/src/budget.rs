@@ -8,6 +8,7 @@
 //! `pauses` shares the time of the event loop.
 //! Invariant: the counters equal the sums of the existing holds.
 
+mod buckets;
 mod pauses;
 
 use std::collections::BTreeMap;
@@ -16,6 +17,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use shoal_protocol::id::PrincipalId;
 
+pub(crate) use self::buckets::LeakyBuckets;
 pub(crate) use self::pauses::{InputTime, LONG_INPUT, Pauses};
 
 /// The memory limit for all clients. Clones share their counters.

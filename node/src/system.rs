@@ -44,7 +44,7 @@ use shoal_protocol::layout::{Layout, NodeRole};
 use shoal_protocol::peer::StoreGeneration;
 use shoal_protocol::time::{Calendar, Instant, Now};
 
-pub use changes::{KEYSPACES_COUNT_MAX, KeyspaceCall, KeyspaceCommand, KeyspaceResult};
+pub use changes::{KeyspaceCall, KeyspaceCommand, KeyspaceResult};
 pub use formation::{FormationConfig, Standing};
 pub use input::{SystemAnswer, SystemAsk, SystemEffect, SystemInput};
 pub use intents::{IntentCall, IntentCommand};

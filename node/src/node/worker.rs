@@ -26,7 +26,7 @@ use super::old_clients::OldClients;
 use super::work::{PassedWork, Turn, Work};
 use super::writers::{WriteSpace, Writers};
 use super::{Asker, ClientTag, Effect, Input, Node, PeerTag};
-use crate::budget::{Budget, Pauses};
+use crate::budget::{Budget, LeakyBuckets, Pauses};
 use crate::coordinator::{self, Coordinator, MissedWrite};
 use crate::leases::Acked;
 use crate::proposer::{Proposer, ProposerInput, ReceiptLimits};
@@ -85,6 +85,7 @@ pub(super) struct WorkerState {
     pauses: Pauses<(PeerTag, PeerCall)>,
     accounts: Accounts,
     quick_answers: QuickAnswers,
+    keyspace_changes: LeakyBuckets,
     writers: Writers,
     pub(super) old_clients: OldClients,
     /// The load of the other workers, a moment ago.
@@ -208,6 +209,7 @@ impl WorkerState {
             pauses: Pauses::new(),
             accounts: Accounts::default(),
             quick_answers: QuickAnswers::default(),
+            keyspace_changes: LeakyBuckets::new(clients::KEYSPACE_CHANGES_BURST),
             writers: Writers::new(),
             old_clients: OldClients::default(),
             others: WorkerLoad::default(),

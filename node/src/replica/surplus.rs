@@ -6,19 +6,22 @@
 //! Units: bytes of weight.
 //! Invariant: an operation with a small delta is never refused here.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use shoal_protocol::error::RequestError;
 use shoal_protocol::id::PrincipalId;
 use shoal_protocol::object::{Object, Operation};
 use shoal_protocol::peer::Refusal;
 use shoal_protocol::time::Instant;
 
-#[derive(Debug, Default)]
-pub(super) struct Surplus {
-    /// When each bucket is empty again. Requests of nodes that name no principal share one.
-    empty_at: BTreeMap<Option<PrincipalId>, Instant>,
+use crate::budget::LeakyBuckets;
+
+#[derive(Debug)]
+pub(super) struct Surplus(LeakyBuckets);
+
+impl Default for Surplus {
+    fn default() -> Self {
+        Self(LeakyBuckets::new(BURST))
+    }
 }
 
 impl Surplus {
@@ -33,7 +36,10 @@ impl Surplus {
         operation: &Operation,
         object: &Object,
     ) -> Result<(), Refusal> {
-        if object.resets_more_than(operation, FREE_FLOORS_COUNT) { self.check_room(now, of) } else { Ok(()) }
+        if object.resets_more_than(operation, FREE_FLOORS_COUNT) {
+            self.0.check(now, of).map_err(Refusal::Request)?;
+        }
+        Ok(())
     }
 
     /// Counts the bytes by which a delta is larger than its operation.
@@ -42,18 +48,9 @@ impl Surplus {
     /// `overloaded`: the delta must not be used.
     pub(super) fn add(&mut self, now: Instant, of: Option<PrincipalId>, bytes: usize) -> Result<(), Refusal> {
         if bytes > FREE_BYTES {
-            self.check_room(now, of)?;
-            self.empty_at.retain(|_, at| *at > now);
-            let empty_at = self.empty_at.entry(of).or_insert(now);
-            *empty_at = *empty_at + Duration::from_micros(bytes as u64 / BYTES_PER_US);
+            self.0.add(now, of, Duration::from_micros(bytes as u64 / BYTES_PER_US)).map_err(Refusal::Request)?;
         }
         Ok(())
-    }
-
-    fn check_room(&self, now: Instant, of: Option<PrincipalId>) -> Result<(), Refusal> {
-        let Some(empty_at) = self.empty_at.get(&of).filter(|at| **at > now + BURST) else { return Ok(()) };
-        let retry_after_ms = u32::try_from(empty_at.since(now + BURST).as_millis()).unwrap_or(u32::MAX);
-        Err(Refusal::Request(RequestError::Overloaded { retry_after_ms }))
     }
 }
 

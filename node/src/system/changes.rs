@@ -14,7 +14,6 @@
 use std::collections::BTreeMap;
 
 use rand_chacha::ChaCha8Rng;
-use rand_core::Rng;
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceSpec, QuorumMode};
 use shoal_protocol::error::{RequestError, saturating_u8};
@@ -283,15 +282,7 @@ impl Changes {
         if !state.keyspaces.named(&name).is_empty() {
             return Err(RequestError::KeyspaceExists { name });
         }
-        let count = state.keyspaces.records.len() + state.keyspaces.dropped.read().len();
-        if count >= KEYSPACES_COUNT_MAX {
-            let (actual, max) = (count as u64 + 1, KEYSPACES_COUNT_MAX as u64);
-            return Err(RequestError::Limit { limit: "keyspaces".into(), actual, max });
-        }
-        let mut id = KeyspaceId(rng.next_u64());
-        while state.keyspaces.records.contains_key(&id) || state.is_dropped(id) {
-            id = KeyspaceId(rng.next_u64());
-        }
+        let id = state.keyspaces.unused_id(&name, rng)?;
         let record = KeyspaceRecord::proposed(name, spec, self.node, Marker(self.hlc, self.store));
         let info = record.info(id);
         state.keyspaces.records.insert(id, record);
@@ -361,7 +352,5 @@ fn check(name: &KeyspaceName, spec: &KeyspaceSpec) -> Result<(), RequestError> {
     Err(RequestError::BadRequest { reason: reason.into() })
 }
 
-/// Most keyspaces ever created, including dropped ones: their ids stay in every node's state.
-pub const KEYSPACES_COUNT_MAX: usize = 10_000;
 /// The same limit as in the ring.
 const REPLICAS_MAX: u8 = 15;

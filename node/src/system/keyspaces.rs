@@ -12,10 +12,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crdts::{CvRDT, GSet, LWWReg};
+use rand_core::Rng;
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceSpec, QuorumMode};
+use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, Class, KeyspaceId, NodeId};
 use shoal_protocol::time::Hlc;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// Time and store of a write. No two writes have the same marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -89,6 +92,26 @@ impl KeyspaceTable {
         self.records.retain(|id, _| !self.dropped.contains(id));
     }
 
+    /// Draws the id for a new keyspace. Its first bits are a hash of the name, so that the dropped ids of a name can be counted.
+    ///
+    /// # Errors
+    /// `limit`: the name has used as many ids as are left. So a client that may manage one name cannot use up all ids.
+    pub(super) fn unused_id(&self, name: &KeyspaceName, rng: &mut impl Rng) -> Result<KeyspaceId, RequestError> {
+        let (dropped, prefix) = (self.dropped.read(), xxh3_64(name.as_str().as_bytes()) & !RANDOM_BITS);
+        let count = self.records.len() + dropped.len();
+        let own_count = dropped.range(KeyspaceId(prefix)..=KeyspaceId(prefix | RANDOM_BITS)).count();
+        if count + own_count >= IDS_COUNT_MAX {
+            let max = (IDS_COUNT_MAX - own_count.min(IDS_COUNT_MAX)) as u64;
+            return Err(RequestError::Limit { limit: "keyspaces".into(), actual: count as u64 + 1, max });
+        }
+        loop {
+            let id = KeyspaceId(prefix | rng.next_u64() & RANDOM_BITS);
+            if !self.records.contains_key(&id) && !dropped.contains(&id) {
+                return Ok(id);
+            }
+        }
+    }
+
     pub(super) fn drop(&mut self, id: KeyspaceId) {
         self.dropped.insert(id);
         self.records.remove(&id);
@@ -121,5 +144,28 @@ impl KeyspaceTable {
     pub(super) fn newest_hlc(&self) -> Hlc {
         let readings = self.records.values().flat_map(|r| [r.created, r.quorum.marker, r.ttl_s.marker]);
         readings.map(|marker| marker.0).max().unwrap_or_default()
+    }
+}
+
+/// Most keyspaces ever created, including dropped ones: their ids stay in every node's state.
+const IDS_COUNT_MAX: usize = 10_000;
+/// The bits of an id that do not depend on the name.
+const RANDOM_BITS: u64 = (1 << 44) - 1;
+
+#[cfg(test)]
+mod tests {
+    use rand_chacha::ChaCha8Rng;
+    use rand_core::SeedableRng;
+
+    use super::*;
+
+    #[test]
+    fn one_name_cannot_use_up_the_ids_of_keyspaces() {
+        let (mut table, mut rng) = (KeyspaceTable::default(), ChaCha8Rng::seed_from_u64(1));
+        let mut use_all = |name| {
+            let name = KeyspaceName::new(name).unwrap();
+            std::iter::from_fn(|| table.unused_id(&name, &mut rng).map(|id| table.drop(id)).ok()).count()
+        };
+        assert_eq!(["hog", "other", "hog"].map(&mut use_all), [IDS_COUNT_MAX / 2, IDS_COUNT_MAX / 4, 0]);
     }
 }

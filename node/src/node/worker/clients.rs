@@ -77,7 +77,8 @@ impl WorkerRun<'_> {
     }
 
     /// Returns the reason to refuse a request before any work is done for it, if there is one.
-    fn not_now(&mut self, now: Now, Call { account, request, .. }: &Call<ClientRequest>) -> Option<RequestError> {
+    fn not_now(&mut self, now: Now, call: &Call<ClientRequest>) -> Option<RequestError> {
+        let Call { account, request, rights, .. } = call;
         if matches!(request, ClientRequest::Cluster(_) | ClientRequest::Keyspace(KeyspaceRequest::List))
             && !self.state.quick_answers.admit(now.instant, account.name())
         {
@@ -102,6 +103,9 @@ impl WorkerRun<'_> {
         if let Err(error) = self.check_requests_count(account) {
             return Some(error);
         }
+        if changes_keyspace(request) && rights.check_everywhere(Right::Admin).is_err() {
+            return self.state.keyspace_changes.add(now.instant, Some(account.id()), KEYSPACE_CHANGE_INTERVAL).err();
+        }
         let left = self.write_space();
         writes.then(|| self.state.writers.admit(now.instant, account.id(), request, left).err()).flatten()
     }
@@ -117,6 +121,11 @@ impl WorkerRun<'_> {
         let has_room = is_small(count_max, own + 1) || admits(count_max, under_way, own, 1);
         if has_room { Ok(()) } else { Err(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS }) }
     }
+}
+
+const fn changes_keyspace(request: &ClientRequest) -> bool {
+    use KeyspaceRequest::{Create, Drop, Set};
+    matches!(request, ClientRequest::Keyspace(Create { .. } | Set { .. } | Drop { .. }))
 }
 
 /// The accounts that a worker has used lately. The budget finds one only behind a lock, which all workers share.
@@ -160,6 +169,10 @@ impl QuickAnswers {
 /// Questions about the cluster that a client can ask in one turn. Together they take about 5 ms. Many clients with one
 /// credential may connect at the same time.
 const QUICK_ANSWERS_MAX: usize = 128;
+/// Time between two changes of keyspaces by a client that is no operator. Each one makes all nodes store the system state.
+const KEYSPACE_CHANGE_INTERVAL: Duration = Duration::from_millis(500);
+/// Such a client can make the changes of this time at once.
+pub(super) const KEYSPACE_CHANGES_BURST: Duration = Duration::from_secs(10);
 /// Longest time that a request may take; longer deadlines are shortened to it.
 const DEADLINE_MS_MAX: u32 = 120_000;
 /// Most accounts that a worker keeps. Guess: more than the clients that are busy at the same time.
@@ -167,6 +180,8 @@ const ACCOUNTS_COUNT_MAX: usize = 256;
 
 #[cfg(test)]
 mod tests {
+    use shoal_protocol::access::Rights;
+    use shoal_protocol::address::KeyspaceName;
     use shoal_protocol::client::{BatchItem, Get};
     use shoal_protocol::id::{Actor, RequestId};
 
@@ -191,6 +206,20 @@ mod tests {
             rig.answers.pop().is_none()
         };
         assert_eq!([is_admitted("hog", 200), is_admitted("hog", 1), is_admitted("other", 1)], [true, false, true]);
+    }
+
+    #[test]
+    fn only_an_operator_can_change_keyspaces_without_a_pause() {
+        let mut rig = Rig::start(1);
+        let drop = ClientRequest::Keyspace(KeyspaceRequest::Drop { name: KeyspaceName::new("mine").unwrap() });
+        let mut is_slowed = |name: &str, grant: &str, count| {
+            let rights = Rights::of(&[grant.parse().unwrap()]);
+            let principal = Principal { name: name.into(), rights, ..Principal::operator() };
+            (0..count)
+                .any(|_| matches!(rig.ask_as(principal.clone(), drop.clone()), Err(RequestError::Overloaded { .. })))
+        };
+        assert!(is_slowed("hog", "admin:mine", 30));
+        assert!(!is_slowed("other", "admin:mine", 10) && !is_slowed("operator", "admin:*", 30));
     }
 
     #[test]
