@@ -13,6 +13,7 @@
 //!   Only `Admit`, `Mint` and `Bind` refuse a delta for its type or size (docs/design/data-model.md#limits).
 
 mod authors;
+mod doubling;
 mod growth;
 mod losses;
 mod minting;

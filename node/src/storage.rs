@@ -95,7 +95,7 @@ pub use rowset::{
     ScannedRow, ScannedRows, StoredRow, VerifyReport, WriteVolume,
 };
 pub use stock::{Compaction, RowTally, Stock};
-pub use sweeping::{Sweep, Swept};
+pub use sweeping::{FLUSH_DELAY, Sweep, Swept};
 pub use watching::{Changed, WatchId, WatchRequest};
 
 /// The visible state of an object.
@@ -125,6 +125,8 @@ pub struct Store {
     watches: FeedWatches,
     sweeper: Sweeper,
     room: DiskSpace,
+    /// See `StoreDone::Spare`.
+    spare_bytes: Option<u64>,
     /// Totals written by flushes and ingests since this store was created.
     written: WriteVolume,
     persists_count: u64,
@@ -160,6 +162,7 @@ impl Store {
             watches: FeedWatches::default(),
             sweeper: Sweeper::default(),
             room: DiskSpace::default(),
+            spare_bytes: None,
             written: WriteVolume::default(),
             persists_count: 0,
             ingests_count: 0,
@@ -310,6 +313,15 @@ impl Store {
         self.room
     }
 
+    /// Returns the spare bytes of the disk if it is *tight*: they would not suffice if all rows doubled their space.
+    #[must_use]
+    pub const fn spare_if_tight(&self) -> Option<u64> {
+        match self.spare_bytes {
+            Some(spare) if spare / 2 < self.sweeper.rows_bytes => Some(spare),
+            Some(_) | None => None,
+        }
+    }
+
     /// Handles a completion from the engine.
     pub fn handle(&mut self, done: StoreDone, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
         self.shrink_cache();
@@ -362,6 +374,7 @@ impl Store {
             StoreDone::Dropped { work, written } => self.dropped(work, &written, events),
             StoreDone::Swept(swept) => self.swept(*swept, out, events),
             StoreDone::Persisted { ticket } => events.push(StoreEvent::Persisted { ticket }),
+            StoreDone::Spare { bytes } => self.spare_bytes = Some(bytes),
             StoreDone::Space(room) => {
                 // Only a flush shows how much space the memtables need.
                 if (self.room, room) == (DiskSpace::Enough, DiskSpace::Scarce) {

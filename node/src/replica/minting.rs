@@ -16,6 +16,7 @@ use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::{Day, Hlc, WallTime};
 
 use super::serving::{RequestContext, Unserved};
+use super::space::RowWrite;
 use super::{Replica, ReplicaEffect, check, is_near_limit};
 use crate::storage::RowKey;
 
@@ -61,7 +62,7 @@ impl<T: Clone> Replica<T> {
         let incarnation = self.store.leases().incarnation;
         let dot = Dot { actor: incarnation.until(self.last_day(cx.now.wall)), n: n.ok_or(Unserved::Unleased)? };
 
-        let room = self.store.room();
+        let write = RowWrite::new(cx.now.instant, cx.principal, key, &self.store);
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let visible = visible.object();
         self.writes_near_limits += u64::from(is_near_limit(visible, &self.limits));
@@ -85,7 +86,7 @@ impl<T: Clone> Replica<T> {
         let delta = bound(operation, basis.observed, visible, Mint { dot, prev, hlc, total: None })?;
         self.surplus.add(cx.now.instant, cx.principal, delta.weight().saturating_sub(operation.bytes_count()))?;
         check(visible, &delta, &self.limits, cx.now.wall, self.calendar)?;
-        self.last_space.admit(room, cx.principal, visible, &delta)?;
+        self.last_space.admit(write, visible, &delta)?;
 
         let bytes = delta.encode();
         let lsn = self.store.apply(key, &delta, bytes.clone(), &mut self.store_effects);
@@ -103,7 +104,8 @@ impl<T: Clone> Replica<T> {
         operation: &Operation,
         basis: Basis<'_>,
     ) -> Result<(), Unserved> {
-        let (room, last_day) = (self.store.room(), self.last_day(cx.now.wall));
+        let write = RowWrite::new(cx.now.instant, cx.principal, key, &self.store);
+        let last_day = self.last_day(cx.now.wall);
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let Some(dot) = self.authors.next(cx.now.instant, key, last_day) else {
             // A waiting request takes room on its link, and the delta that brings an author back needs that link, too.
@@ -126,7 +128,7 @@ impl<T: Clone> Replica<T> {
         let delta = bound(operation, basis.observed, visible, Mint { dot, prev, hlc, total: None })?;
         self.surplus.add(cx.now.instant, cx.principal, delta.weight().saturating_sub(operation.bytes_count()))?;
         check(visible, &delta, &self.limits, cx.now.wall, self.calendar)?;
-        self.last_space.admit(room, cx.principal, visible, &delta)?;
+        self.last_space.admit(write, visible, &delta)?;
 
         self.authors.leaves(cx.now.instant, key, dot);
         let response = PeerResponse::Bound { delta: delta.encode(), author: dot.actor };

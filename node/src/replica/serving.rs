@@ -16,7 +16,7 @@ use shoal_protocol::time::{Instant, Now};
 use shoal_protocol::watch::{WatchAnswer, WatchAsk};
 
 use super::minting::Basis;
-use super::space::{ROW_BYTES, check_space};
+use super::space::{ROW_BYTES, RowWrite, check_space};
 use super::turns::{Gate, Released, Turns};
 use super::watching::WatchEnd;
 use super::{Question, Replica, ReplicaEffect, check, check_actor, is_near_limit, refuse};
@@ -275,7 +275,7 @@ impl<T: Clone> Replica<T> {
         bytes: &mut Bytes,
         visitor: Option<Actor>,
     ) -> Result<(), Unserved> {
-        let room = self.store.room();
+        let write = RowWrite::new(cx.now.instant, cx.principal, key, &self.store);
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let object = visible.object();
         self.writes_near_limits += u64::from(is_near_limit(object, &self.limits));
@@ -286,7 +286,7 @@ impl<T: Clone> Replica<T> {
         // The delta stays encoded while it waits, because a decoded one can take many times the memory.
         let delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
         check(object, &delta, &self.limits, cx.now.wall, self.calendar)?;
-        self.last_space.admit(room, cx.principal, object, &delta)?;
+        self.last_space.admit(write, object, &delta)?;
 
         let lsn = self.store.apply(key, &delta, take(bytes), &mut self.store_effects);
         cx.out.push(ReplicaEffect::Answer { to: cx.from.clone(), response: PeerResponse::Admitted });
@@ -315,7 +315,7 @@ impl<T: Clone> Replica<T> {
             check_space(room, &delta)?;
             if room >= DiskSpace::Low {
                 let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
-                self.last_space.remove(principal, visible.object(), &delta)?;
+                self.last_space.remove(key, principal, visible.object(), &delta)?;
             }
         }
         // A hint is kept for another node, so it repairs nothing here.

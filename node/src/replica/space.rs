@@ -9,40 +9,61 @@ use std::collections::BTreeMap;
 use shoal_protocol::id::PrincipalId;
 use shoal_protocol::object::{Object, merge};
 use shoal_protocol::peer::Refusal;
+use shoal_protocol::time::Instant;
 
-use crate::storage::DiskSpace;
+use super::doubling::{Allowance, Doubling, LONG_BYTES, doubled_bytes};
+use crate::storage::{DiskSpace, RowKey, Store};
+
+/// A write to one row, with the state of the disk.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RowWrite<'a> {
+    pub(super) now: Instant,
+    pub(super) principal: Option<PrincipalId>,
+    key: &'a RowKey,
+    room: DiskSpace,
+    pub(super) allowance: Option<Allowance>,
+}
+
+impl<'a> RowWrite<'a> {
+    pub(super) fn new(now: Instant, principal: Option<PrincipalId>, key: &'a RowKey, store: &Store) -> Self {
+        Self { now, principal, key, room: store.room(), allowance: Allowance::of(store, key) }
+    }
+}
 
 /// The bytes by which each principal has used the last space of the disk.
 #[derive(Debug, Default)]
 pub(super) struct LastSpace {
     /// `None` stands for repair and handoff.
     grown: BTreeMap<Option<PrincipalId>, usize>,
+    doubling: Doubling,
 }
 
 impl LastSpace {
     /// Checks that the disk has room for a delta that no replica has admitted yet. A removal must remove something as soon as space
     /// is scarce, because one of an absent key would add a row.
-    pub(super) fn admit(
-        &mut self,
-        room: DiskSpace,
-        principal: Option<PrincipalId>,
-        current: &Object,
-        delta: &Object,
-    ) -> Result<(), Refusal> {
+    pub(super) fn admit(&mut self, write: RowWrite<'_>, current: &Object, delta: &Object) -> Result<(), Refusal> {
+        let RowWrite { principal, key, room, .. } = write;
         check_space(room, delta)?;
         if room == DiskSpace::Enough {
             self.grown.clear();
+            self.doubling.admit(write, current, delta)
         } else if delta.is_removal() {
             current.is_reduced_by(delta).then_some(()).ok_or(Refusal::Full)?;
-            self.remove(principal, current, delta)?;
+            self.remove(key, principal, current, delta)
+        } else if current.weight() >= LONG_BYTES {
+            let doubled = doubled_bytes(key, current.encode().len(), merge(current, delta).encode().len());
+            // The space for the delta's own bytes is counted when it is logged.
+            self.grow(principal, doubled.saturating_sub(4 * delta.weight()))
+        } else {
+            Ok(())
         }
-        Ok(())
     }
 
     /// Counts the bytes by which a removal makes its row longer. One that changes nothing can be repeated without end, so it
     /// counts with its part of the log.
     pub(super) fn remove(
         &mut self,
+        key: &RowKey,
         principal: Option<PrincipalId>,
         current: &Object,
         delta: &Object,
@@ -52,8 +73,11 @@ impl LastSpace {
             return self.grow(principal, LOG_BLOCK_BYTES + delta.encode().len());
         }
         let after = merged.encode().len();
-        let is_new = current.context().is_empty();
-        self.grow(principal, if is_new { ROW_BYTES + after } else { after.saturating_sub(current.encode().len()) })
+        if current.context().is_empty() {
+            return self.grow(principal, ROW_BYTES + after);
+        }
+        let before = current.encode().len();
+        self.grow(principal, after.saturating_sub(before).max(doubled_bytes(key, before, after)))
     }
 
     /// Counts the bytes by which a row becomes longer. Refuses them if the principal has added its share.
@@ -80,12 +104,22 @@ const GROWN_BYTES_MAX: usize = 1 << 20;
 
 #[cfg(test)]
 mod tests {
+    use shoal_protocol::address::Place;
     use shoal_protocol::causality::Dot;
-    use shoal_protocol::id::Actor;
+    use shoal_protocol::id::{Actor, Class, KeyspaceId, Partition};
     use shoal_protocol::object::{Mint, Operation, Totals, Value, bind};
     use shoal_protocol::time::Hlc;
 
     use super::*;
+
+    fn key() -> RowKey {
+        let place = Place { keyspace: KeyspaceId(1), collection: "".into(), key: "key".into() };
+        RowKey::new(Partition { class: Class { n: 3, r: 2, w: 2 }, index: 1 }, &place)
+    }
+
+    const fn write_to(key: &RowKey, room: DiskSpace, principal: u64) -> RowWrite<'_> {
+        RowWrite { now: Instant(0), principal: Some(PrincipalId(principal)), key, room, allowance: None }
+    }
 
     fn delta(n: u64, operation: &Operation, seen: &Object) -> Object {
         let total = Some(Totals { p: 1, n: 0 });
@@ -95,7 +129,9 @@ mod tests {
     #[test]
     fn a_disk_that_fills_up_takes_a_delete_only_if_it_removes_something() {
         let nothing = Object::default();
-        let admit = |room, current: &Object, delta: &Object| LastSpace::default().admit(room, None, current, delta);
+        let admit = |room, current: &Object, delta: &Object| {
+            LastSpace::default().admit(write_to(&key(), room, 1), current, delta)
+        };
         for room in [DiskSpace::Scarce, DiskSpace::Low, DiskSpace::None] {
             for write in [Operation::Enable, Operation::CounterAdd { by: 1 }] {
                 let live = delta(1, &write, &nothing);
@@ -109,10 +145,25 @@ mod tests {
     }
 
     #[test]
+    fn while_space_is_scarce_a_principal_can_double_few_rows() {
+        let put =
+            |n, bytes| delta(n, &Operation::AddSibling { value: Value::json("1".repeat(bytes)) }, &Object::default());
+        let mut space = LastSpace::default();
+        let mut grows =
+            |bytes| space.admit(write_to(&key(), DiskSpace::Scarce, 1), &put(1, bytes), &put(2, 1_000)).is_ok();
+        assert!((0..100).any(|_| !grows((64 << 10) - 500)));
+        assert!(grows(60 << 10), "this row keeps its space");
+    }
+
+    #[test]
     fn a_removal_cannot_be_repeated_without_end() {
         let live = delta(1, &Operation::Enable, &Object::default());
         let (delete, mut space) = (delta(2, &Operation::Delete, &live), LastSpace::default());
-        assert!((0..1_000).any(|_| space.admit(DiskSpace::Low, None, &merge(&live, &delete), &delete).is_err()));
+        assert!(
+            (0..1_000).any(|_| {
+                space.admit(write_to(&key(), DiskSpace::Low, 1), &merge(&live, &delete), &delete).is_err()
+            })
+        );
     }
 
     #[test]
@@ -122,7 +173,7 @@ mod tests {
                 .map(|write| delta(1, &write, &Object::default()));
         let mut space = LastSpace::default();
         let mut deletes = |room, principal, live: &Object| {
-            space.admit(room, Some(PrincipalId(principal)), live, &delta(2, &Operation::Delete, live)).is_ok()
+            space.admit(write_to(&key(), room, principal), live, &delta(2, &Operation::Delete, live)).is_ok()
         };
         assert!((0..GROWN_BYTES_MAX).any(|_| !deletes(DiskSpace::Scarce, 1, &counter)));
         assert!(deletes(DiskSpace::None, 1, &value), "this delete frees space");

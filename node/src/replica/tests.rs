@@ -8,8 +8,8 @@ use shoal_protocol::watch::{Mark, WatchAnswer, WatchAsk};
 
 use super::*;
 use crate::storage::{
-    DiskSpace, LoadedRow, Memtable, ReadEffect, Recovered, RowRead, RowsAt, ScannedRow, ScannedRows, StoreBudget,
-    StoreLeases, StoredRow, Visible,
+    DiskSpace, FLUSH_DELAY, LoadedRow, Memtable, ReadEffect, Recovered, RowRead, RowTally, RowsAt, ScannedRow,
+    ScannedRows, Stock, StoreBudget, StoreLeases, StoredRow, Swept, Visible,
 };
 
 const PARTITION: Partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 0 };
@@ -148,6 +148,30 @@ fn a_full_disk_takes_a_little_read_repair_and_no_other_repair() {
     assert!(!is_taken(Some(DiskSpace::None), ApplyCause::Exchange, 10));
     assert!((0..1_000).all(|_| is_taken(None, ApplyCause::ReadRepair, 10)));
     assert!((0..10).any(|_| !is_taken(None, ApplyCause::ReadRepair, 1 << 20)));
+}
+
+#[test]
+fn on_a_tight_disk_a_principal_changes_few_long_rows_between_two_flushes() {
+    let mut bench = Bench::new();
+    let keyspaces = [(KeyspaceId(1), RowTally { bytes: 1 << 30, ..RowTally::default() })].into();
+    let swept = Swept { stock: Stock { keyspaces, ..Stock::default() }, ..Swept::default() };
+    bench.replica.stored(bench.now, StoreDone::Swept(Box::new(swept)), &mut bench.out);
+    let (mut keys, map) = (0.., large());
+    let mut is_admitted = |bench: &mut Bench, principal, spare: u64| {
+        bench.replica.stored(bench.now, StoreDone::Spare { bytes: spare }, &mut bench.out);
+        bench.now.instant = bench.now.instant + Duration::from_millis(200);
+        bench.replica.tick(bench.now, &mut bench.out);
+        bench.out.clear();
+        bench.write(principal, keys.next().unwrap(), 10);
+        bench.complete(&map);
+        bench.answers(principal) == [&PeerResponse::Admitted]
+    };
+    assert!((0..10).all(|_| is_admitted(&mut bench, HOG, 4 << 30)), "all rows could double");
+    assert!((0..10).any(|_| !is_admitted(&mut bench, HOG, 256 << 20)));
+    assert!(is_admitted(&mut bench, OTHER, 256 << 20));
+
+    bench.now.instant = bench.now.instant + FLUSH_DELAY;
+    assert!(is_admitted(&mut bench, HOG, 256 << 20));
 }
 
 #[test]

@@ -9,6 +9,7 @@ use shoal_protocol::conditional::{Standing, Vote, VoteAsk};
 use shoal_protocol::object::Object;
 use shoal_protocol::peer::Refusal;
 
+use super::doubling::doubled_bytes;
 use super::serving::{RequestContext, Unserved};
 use super::{Replica, ReplicaEffect};
 use crate::rules::Rule;
@@ -66,7 +67,8 @@ impl<T: Clone> Replica<T> {
             return Err(Refusal::Full.into());
         }
         if room >= DiskSpace::Low {
-            self.last_space.grow(cx.principal, bytes.len().saturating_sub(held.len()))?;
+            let doubled = doubled_bytes(key, held.len(), bytes.len());
+            self.last_space.grow(cx.principal, bytes.len().saturating_sub(held.len()).max(doubled))?;
         }
 
         let lsn = self.store.apply(key, &delta, bytes, &mut self.store_effects);

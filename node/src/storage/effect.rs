@@ -218,6 +218,8 @@ pub enum StoreDone {
     Repair(RepairEvent),
     /// The room left on the disk changed.
     Space(DiskSpace),
+    /// The store's part of the free space above the reserve has changed. It is rounded down to a power of two.
+    Spare { bytes: u64 },
     /// A piece of a memtable is in the rows.
     Flushed {
         /// The value in the `Flush`.

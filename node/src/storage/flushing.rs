@@ -11,6 +11,7 @@ use shoal_protocol::id::{Lsn, Partition};
 
 use super::Store;
 use super::effect::{Flush, LogEffect, RowsEffect, StoreEffect};
+use super::key::RowKey;
 use super::memtables::Piece;
 
 impl Store {
@@ -43,6 +44,12 @@ impl Store {
     #[must_use]
     pub fn holds_unflushed(&self, partition: Partition) -> bool {
         self.memtables.holds(partition)
+    }
+
+    /// Returns whether a memtable has a delta of `key`.
+    #[must_use]
+    pub fn has_unflushed(&self, key: &RowKey) -> bool {
+        self.memtables.entries(key).iter().any(Option::is_some)
     }
 
     pub(super) fn flushed(&mut self, replay_from: Option<Lsn>, out: &mut Vec<StoreEffect>) {

@@ -62,6 +62,8 @@ pub struct Swept {
 pub(super) struct Sweeper {
     dropped: Arc<BTreeSet<KeyspaceId>>,
     stock: Stock,
+    /// The bytes of all keyspaces in `stock`.
+    pub(super) rows_bytes: u64,
     /// Whether the rows or the dropped keyspaces have changed since the last sweep began.
     is_outdated: bool,
     /// Whether a memtable may have a delta that a sweep should see.
@@ -82,8 +84,9 @@ impl Sweeper {
         self.is_flush_wanted = has_replayed;
     }
 
-    pub(super) fn joined(&mut self, delta: &Object) {
-        self.is_flush_wanted = self.is_flush_wanted || delta.is_vacant() || !delta.expiring().is_empty();
+    /// Notes a new delta. If the disk `is_tight`, every delta is flushed soon, because only that shows the space of its row.
+    pub(super) fn joined(&mut self, delta: &Object, is_tight: bool) {
+        self.is_flush_wanted = self.is_flush_wanted || is_tight || delta.is_vacant() || !delta.expiring().is_empty();
     }
 
     /// Lets the next sweep begin at once.
@@ -171,6 +174,7 @@ impl Store {
             self.cache.forget(ended.iter());
         }
         self.written.add(&written);
+        self.sweeper.rows_bytes = stock.keyspaces.values().map(|tally| tally.bytes).sum();
         self.sweeper.stock = stock;
         if is_unfinished {
             self.sweeper.is_outdated = true;
@@ -195,4 +199,4 @@ const PASS_PERIOD: Duration = Duration::from_millis(50);
 const PERIOD_PER_TALLY: Duration = Duration::from_micros(20);
 /// Longest stay of a removal or an expiring value in the active memtable. Guess: a busy store fills a memtable in
 /// this time anyway, and an operator can wait this long for the counts.
-const FLUSH_DELAY: Duration = Duration::from_secs(5);
+pub const FLUSH_DELAY: Duration = Duration::from_secs(5);

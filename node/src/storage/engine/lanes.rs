@@ -167,6 +167,7 @@ impl<D: Disk> LogWork<D> {
 
     fn look(&mut self, done: &mut Vec<StoreDone>) -> Result<(), StoreFailure> {
         done.extend(self.room.look(&self.disk)?.map(StoreDone::Space));
+        done.extend(self.room.take_spare().map(|bytes| StoreDone::Spare { bytes }));
         Ok(())
     }
 }

@@ -221,7 +221,7 @@ impl<F: StorageBackend> Log<F> {
     /// The disk failed.
     pub fn keep_ahead<D: Disk<LogFile = F>>(&mut self, disk: &D) -> Result<(), StoreFailure> {
         let used = self.active.as_ref().map_or(0, |active| active.offset);
-        let piece = (self.options.segment_bytes / PIECES_COUNT).next_multiple_of(BLOCK_BYTES as u64);
+        let piece = self.piece_bytes();
         self.stopping(|log| log.make_free(disk, (2 * used).next_multiple_of(piece)))
     }
 
@@ -291,6 +291,10 @@ impl<F: StorageBackend> Log<F> {
         describe(self.free.iter(), self.full.iter(), active)
     }
 
+    const fn piece_bytes(&self) -> u64 {
+        (self.options.segment_bytes / PIECES_COUNT).next_multiple_of(BLOCK_BYTES as u64)
+    }
+
     /// Runs `work`. After an error or a panic in it, the log refuses everything until it is opened again.
     fn stopping<T>(&mut self, work: impl FnOnce(&mut Self) -> Result<T, StoreFailure>) -> Result<T, StoreFailure> {
         if self.has_failed {
@@ -307,8 +311,13 @@ impl<F: StorageBackend> Log<F> {
         if let Some(Active { segment, .. }) = self.active.take() {
             if segment.records.is_some() { self.full.push_back(segment) } else { self.free.push_back(segment) }
         }
-        let bytes = self.options.segment_bytes.max(BLOCK_BYTES as u64 + bytes);
+        let least = BLOCK_BYTES as u64 + bytes;
+        let mut bytes = self.options.segment_bytes.max(least);
         let fits = self.free.iter().position(|segment| segment.bytes == bytes);
+        // On a full disk, the flush that frees the other segments needs the last space.
+        if fits.is_none() && self.unfinished.is_none() && disk.free_bytes().is_ok_and(|free| free < 2 * bytes) {
+            bytes = self.piece_bytes().max(least);
+        }
         let segment = match fits.and_then(|index| self.free.remove(index)) {
             Some(segment) => segment,
             None => self.create(disk, bytes)?,

@@ -125,7 +125,7 @@ impl<D: Disk> Engine<D> {
     /// # Errors
     /// See `OpenError`.
     pub fn open(disk: &D, options: &OpenOptions) -> Result<(Self, Recovered), OpenError> {
-        let room = RoomWatch::begin(disk, options.reserve_bytes, options.place.cell.is_home());
+        let room = RoomWatch::begin(disk, options.reserve_bytes, options.place);
         let room = room.map_err(|error| OpenError::Disk(error.into()))?;
         clear_temporary(disk)?;
 

@@ -15,28 +15,46 @@ use redb::StorageBackend;
 use shoal_protocol::id::Lsn;
 
 use super::Disk;
+use crate::storage::cell::CellPlace;
 use crate::storage::effect::DiskSpace;
 
 /// Watches the disk of one store.
 #[derive(Debug)]
 pub(super) struct RoomWatch {
     reserve_bytes: u64,
-    has_ballast: bool,
+    place: CellPlace,
     room: DiskSpace,
+    /// This store's part of the free space above the reserve, rounded down to a power of two; `None` until it is known.
+    spare_bytes: Option<u64>,
+    /// The last value that `take_spare` has returned.
+    reported_bytes: Option<u64>,
     /// The bytes of the records that are not in the rows yet, in steps, each with its last lsn.
     unflushed: VecDeque<(Lsn, u64)>,
 }
 
 impl RoomWatch {
     /// Checks the free space for the first time, before any file is opened.
-    pub(super) fn begin<D: Disk>(disk: &D, reserve_bytes: u64, has_ballast: bool) -> io::Result<Self> {
-        let mut watch = Self { reserve_bytes, has_ballast, room: DiskSpace::Enough, unflushed: VecDeque::new() };
+    pub(super) fn begin<D: Disk>(disk: &D, reserve_bytes: u64, place: CellPlace) -> io::Result<Self> {
+        let mut watch = Self {
+            reserve_bytes,
+            place,
+            room: DiskSpace::Enough,
+            spare_bytes: None,
+            reported_bytes: None,
+            unflushed: VecDeque::new(),
+        };
         watch.look(disk)?;
         Ok(watch)
     }
 
     pub(super) fn room(&self) -> DiskSpace {
         self.room
+    }
+
+    /// Returns the spare bytes if they have changed since the last call.
+    pub(super) fn take_spare(&mut self) -> Option<u64> {
+        let before = std::mem::replace(&mut self.reported_bytes, self.spare_bytes);
+        self.spare_bytes.filter(|_| before != self.spare_bytes)
     }
 
     /// Notes that the records up to `through` have brought `bytes` more.
@@ -74,7 +92,10 @@ impl RoomWatch {
             DiskSpace::Enough
         };
 
-        if self.has_ballast {
+        let spare = free.saturating_sub(promised + self.reserve_bytes) / u64::from(self.place.count);
+        self.spare_bytes = Some(1 << spare.max(1).ilog2());
+
+        if self.place.cell.is_home() {
             self.keep_ballast(disk, free)?;
         }
         Ok((self.room != before).then_some(self.room))

@@ -17,8 +17,8 @@ fn space_is_scarce_before_a_flush_would_take_it() {
     // The log takes 5 MiB, which leaves more than twice the reserve. The rows can take 10 MiB more.
     let record = LogRecord { lsn: Lsn(1), key: key(0), delta: vec![1; 5 << 20].into(), heals: false };
     let done = engine.perform(vec![StoreEffect::Log(LogEffect::Append(record))]);
-    assert!(matches!(done[..], [StoreDone::Synced { .. }, StoreDone::Space(DiskSpace::Scarce)]), "{done:?}");
+    assert!(matches!(done[..], [StoreDone::Synced { .. }, StoreDone::Space(DiskSpace::Scarce), ..]), "{done:?}");
 
     engine.perform(vec![StoreEffect::Log(LogEffect::Trim { replay_from: Lsn(1) })]);
-    assert!(matches!(engine.into_lanes().0.idle()[..], [StoreDone::Space(DiskSpace::Enough)]));
+    assert!(matches!(engine.into_lanes().0.idle()[..], [StoreDone::Space(DiskSpace::Enough), ..]));
 }

@@ -72,3 +72,12 @@ fn on_a_full_disk_the_log_stays_readable_and_removes_its_unfinished_segment() {
         assert_eq!(open_whole(&disk, 0, "later").1.len(), visited.len() + 1, "{space:?}");
     }
 }
+
+#[test]
+fn a_log_that_is_opened_on_a_nearly_full_disk_continues_in_a_short_segment() {
+    let disk = SimDisk::default();
+    open_whole(&disk, 0, "new").0.append(&disk, &[record(1, 10)]).unwrap();
+    disk.set_space(Space::Reserve(2 * OPTIONS.segment_bytes - 1));
+    open_whole(&disk, 0, "full").0.append(&disk, &[record(2, 10)]).unwrap();
+    assert_eq!(open_whole(&disk, 0, "later").1.len(), 2);
+}
