@@ -32,7 +32,7 @@ mod witness;
 use std::time::Duration;
 
 use shoal_protocol::id::NodeId;
-use shoal_protocol::peer::NodeRequest;
+use shoal_protocol::peer::{NodeRequest, SyncedStores};
 use shoal_protocol::time::Instant;
 
 pub(crate) use self::acked::Acked;
@@ -115,6 +115,11 @@ impl<T: Copy> Leases<T> {
                 self.confirm_anew(now, view, out);
             }
         }
+    }
+
+    /// Notes how far the stores of another node are synced.
+    pub(crate) fn note_synced(&mut self, synced: &SyncedStores) {
+        self.witness.acked.note_synced(synced);
     }
 
     /// Takes over the acks of other nodes. All that have arrived must be here before the next input.

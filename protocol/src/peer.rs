@@ -293,6 +293,9 @@ pub enum NodeRequest {
         /// As in `PeerHello`.
         #[serde(default)]
         agreed_wall: Option<WallTime>,
+        /// How far the sender's stores are synced.
+        #[serde(default)]
+        synced: Option<SyncedStores>,
     },
     /// Join this system state (canonical bytes). Answer: `System`, with the result once it is durable.
     JoinSystem {
@@ -509,6 +512,18 @@ pub struct Applied {
     /// The newest store generation that this replica knows of each other holder of the partition, at the time of the
     /// answer. A missing holder still has its first store.
     pub known: Vec<(NodeId, StoreGeneration)>,
+}
+
+/// How far the stores of a process are synced. A later process of the node that has less runs on an outdated copy
+/// (docs/decisions/0016-leases-are-confirmed-by-witnesses.md).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SyncedStores {
+    /// Boot nonce of the process.
+    pub boot_nonce: u64,
+    /// Incarnation of its home store.
+    pub incarnation: Actor,
+    /// The last synced lsn of each store, by store number.
+    pub held: Vec<Lsn>,
 }
 
 /// The store with which a node holds a partition, and how often that store had to be refilled. The greater of two

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use shoal_protocol::id::{Actor, Lsn};
-use shoal_protocol::peer::Applied;
+use shoal_protocol::peer::{Applied, SyncedStores};
 
 use super::Claim;
 
@@ -25,6 +25,14 @@ impl Acked {
     /// Notes an ack of a process.
     pub(crate) fn note(&mut self, process: u64, applied: &Applied) {
         self.note_lsn((applied.store.incarnation, applied.cell), process, applied.lsn);
+    }
+
+    /// Notes the positions that a process has reported. They include the writes that it has coordinated itself, whose acks
+    /// no other node gets.
+    pub(super) fn note_synced(&mut self, synced: &SyncedStores) {
+        for (cell, lsn) in (0..=u8::MAX).zip(&synced.held) {
+            self.note_lsn((synced.incarnation, cell), synced.boot_nonce, *lsn);
+        }
     }
 
     /// Moves the acks of `later` here.

@@ -9,7 +9,9 @@ use shoal_protocol::client::PROTOCOL_VERSIONS;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Class, KeyspaceId, Partition, SystemId};
 use shoal_protocol::layout::Layout;
-use shoal_protocol::peer::{NodeRequest, PeerCall, PeerHello, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
+use shoal_protocol::peer::{
+    NodeRequest, PeerCall, PeerHello, PeerRequest, PeerResponse, Refusal, ReplicaRequest, SyncedStores,
+};
 use shoal_protocol::time::Instant;
 
 use super::clocks::ClockReport;
@@ -37,10 +39,12 @@ impl Node {
         }
     }
 
-    /// Returns the request that compares the system state, and tells the other node the time.
+    /// Returns the request that compares the system state, and tells the other node the time and how far the stores are synced.
     pub(super) fn comparison(&self, fingerprint: SystemId) -> PeerRequest {
         let ClockReport { wall, agreed } = self.cluster.peers.clocks.report();
-        PeerRequest::Node(NodeRequest::CompareSystem { fingerprint, wall, agreed_wall: agreed })
+        let held = self.cells.iter().map(|(_, replica)| replica.store().synced()).collect();
+        let synced = SyncedStores { boot_nonce: self.config.boot_nonce, incarnation: self.cells.incarnation(), held };
+        PeerRequest::Node(NodeRequest::CompareSystem { fingerprint, wall, agreed_wall: agreed, synced: Some(synced) })
     }
 
     /// Checks whether this node may work with the sender of a hello.
@@ -128,7 +132,8 @@ impl Node {
     fn node_asked(&mut self, turn: &mut Turn<'_>, peer: PeerTag, ask: NodeRequest) {
         let (now, out) = (turn.now, &mut *turn.out);
         let response = match ask {
-            NodeRequest::CompareSystem { fingerprint, wall, agreed_wall } => {
+            NodeRequest::CompareSystem { fingerprint, wall, agreed_wall, synced } => {
+                synced.iter().for_each(|synced| self.leases.note_synced(synced));
                 self.cluster.peers.clocks.heard(peer.from, ClockReport { wall, agreed: agreed_wall }, now.instant);
                 return self.system_asked(now, peer, SystemAsk::Compare(fingerprint), out);
             }
@@ -211,7 +216,9 @@ mod tests {
     use std::time::Duration;
 
     use shoal_protocol::causality::Context;
+    use shoal_protocol::client::{ClientRequest, DataRequest, Operate};
     use shoal_protocol::id::Actor;
+    use shoal_protocol::member::StoreLease;
     use shoal_protocol::object::{Object, Operation};
     use shoal_protocol::peer::ApplyCause;
 
@@ -219,7 +226,7 @@ mod tests {
     use shoal_protocol::time::Day;
 
     use super::*;
-    use crate::storage::{LoadedRow, RowKey, RowRead, RowsAt, StoreDone};
+    use crate::storage::{CellId, LoadedRow, RowKey, RowRead, RowsAt, StoreDone};
 
     #[test]
     fn the_dots_of_an_unused_delta_are_not_stored() {
@@ -238,6 +245,39 @@ mod tests {
             assert_eq!(rig.node.cells.waiting_count(), waiting_count, "{cause:?}");
         }
         assert_eq!(rig.refusals, []);
+    }
+
+    /// No other node has an ack of the writes that a node has coordinated itself.
+    #[test]
+    fn a_copy_that_lacks_writes_which_its_original_has_coordinated_is_recognized() {
+        let mut original = Rig::start(1);
+        original.is_storing = true;
+        let place = place_in(original.keyspace(), 0, 1);
+        let position = |rig: &Rig| rig.node.cells.get(CellId::HOME).store().synced();
+        let copied = position(&original);
+        let operate = Operate { place, operation: Operation::Enable, context: None, w: None, quorum: None };
+        original.ask(ClientRequest::Data(DataRequest::Operate(operate))).unwrap();
+
+        let is_confirmed = |held| {
+            let mut witness = Rig::start(1);
+            let incarnation = Actor::incarnation(77);
+            let mut comparison = original.node.comparison(SystemId(0));
+            if let PeerRequest::Node(NodeRequest::CompareSystem { synced: Some(synced), .. }) = &mut comparison {
+                // All rigs have the same store.
+                synced.incarnation = incarnation;
+            }
+            witness.asked(comparison);
+            let (stores, earlier) =
+                (vec![StoreLease { incarnation, lease_end: 9 }], vec![original.node.config.boot_nonce]);
+            witness.asked(PeerRequest::Node(NodeRequest::ConfirmLeases {
+                stores,
+                boot_nonce: 2,
+                earlier,
+                held: vec![held],
+            }));
+            matches!(witness.responses.last(), Some(PeerResponse::Leases { seen }) if seen[0].boot_nonce == 2)
+        };
+        assert_eq!([copied, position(&original)].map(is_confirmed), [false, true]);
     }
 
     /// Content from another horizon could bring back a value whose tombstone is forgotten.

@@ -31,6 +31,8 @@ pub(super) struct Rig {
     pub(super) answers: Vec<Result<ClientResponse, RequestError>>,
     /// Refusals that were sent to other nodes.
     pub(super) refusals: Vec<Refusal>,
+    /// The other answers to other nodes.
+    pub(super) responses: Vec<PeerResponse>,
     /// Whether all reads of rows are completed, and log records are synced at once.
     pub(super) is_storing: bool,
     /// The time of the next input. It passes only while a client waits for its answer.
@@ -53,6 +55,7 @@ impl Rig {
             reads: BTreeSet::new(),
             answers: Vec::new(),
             refusals: Vec::new(),
+            responses: Vec::new(),
             is_storing: false,
             now: now(),
             appended_count: 0,
@@ -106,8 +109,8 @@ impl Rig {
                 }
                 Effect::AnswerClient { result, .. } => self.answers.push(result),
                 Effect::AnswerPeer { response: PeerResponse::Refused(why), .. } => self.refusals.push(why),
-                Effect::AnswerPeer { .. }
-                | Effect::DropPeerCall { .. }
+                Effect::AnswerPeer { response, .. } => self.responses.push(response),
+                Effect::DropPeerCall { .. }
                 | Effect::Call { .. }
                 | Effect::Gossip { .. }
                 | Effect::Learn { .. }
