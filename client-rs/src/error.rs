@@ -125,6 +125,12 @@ impl Error {
         }
     }
 
+    /// Creates the error for an operation that may have happened. `last` is the result of its last attempt.
+    pub(crate) fn unknown(operation: Option<&BoundOperation>, last: &impl std::fmt::Display) -> Self {
+        let reason = last.to_string().trim_start_matches("unknown outcome: ").into();
+        Self::Unknown { operation: operation.cloned().map(Box::new), reason }
+    }
+
     /// Returns the bound operation of an unknown outcome.
     #[must_use]
     pub fn operation(&self) -> Option<&BoundOperation> {
@@ -255,6 +261,7 @@ mod tests {
     fn an_unknown_outcome_has_the_same_code_from_node_and_client() {
         let found = Error::Unknown { operation: None, reason: String::new() };
         let answered = Error::from(RequestError::Unknown { acked: 1, needed: 2 });
+        assert_eq!(Error::unknown(None, &answered).to_string(), answered.to_string());
         assert_eq!((found.code(), found.exit_code()), ("unknown", 6));
         assert_eq!(answered.code(), found.code());
     }

@@ -311,8 +311,7 @@ fn close(open: &mut OpenGuard, answer: Result<ClientResponse, Error>, has_rival:
     };
     let unknown = has_rival || error.may_have_happened();
     open.decide(if unknown { Verdict::Unknown } else { Verdict::Refused });
-    let operation = Some(Box::new(open.operation.clone()));
-    Err(if unknown { Error::Unknown { operation, reason: error.to_string() } } else { error })
+    Err(if unknown { Error::unknown(Some(&open.operation), &error) } else { error })
 }
 
 /// Most bytes of operations in one request: half of what a node accepts, because a single operation may be as

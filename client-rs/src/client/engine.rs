@@ -90,7 +90,7 @@ impl Failure {
         let answer = self.give_up.answer;
         if self.give_up.may_have_happened {
             let reason = answer.map_or_else(|| "no answer before the deadline".into(), |answer| answer.to_string());
-            return Error::Unknown { operation: operation.cloned().map(Box::new), reason };
+            return Error::unknown(operation, &reason);
         }
         match (answer, self.connect) {
             (Some(answer), _) => Error::Request(answer),
