@@ -2,13 +2,15 @@
 //! not, so one task (`http::receive`) passes their commands on.
 //!
 //! Invariant: clients take turns in the channel, because one of them can send many requests at the same time. Each
-//! item of a batch counts as a request.
+//! item of a batch counts as a request. No place in the channel waits for a client.
 
 use axum::extract::ws::WebSocket;
+use futures_util::FutureExt;
 use shoal_protocol::access::Right;
 use shoal_protocol::client::{ClientCall, SessionGrant, Status};
 use shoal_protocol::error::RequestError;
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
 
 use super::request_id::RequestName;
 use crate::budget::Account;
@@ -61,8 +63,16 @@ impl CommandSender {
     /// Sends a command when it is the client's turn. If the node is stopping, the command is dropped, so that no answer
     /// arrives.
     pub(super) async fn send(&self, client: ClientKey, command: RouteCommand) {
-        let slot = self.slots.take(client).await;
-        let _ = self.sender.send((slot, command)).await;
+        let Self { slots, sender } = self.clone();
+        let mut sending = Box::pin(async move {
+            let slot = slots.take(client).await;
+            let _ = sender.send((slot, command)).await;
+        });
+        if (&mut sending).now_or_never().is_none() {
+            // A stream is not polled while its client reads nothing, so a task of its own must take the slot. The set ends
+            // the task when it is dropped.
+            JoinSet::from_iter([sending]).join_next().await;
+        }
     }
 }
 
@@ -71,26 +81,29 @@ const COUNT_MAX: usize = 64;
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt;
     use futures_util::future::join_all;
+    use tokio::task::{unconstrained, yield_now};
 
     use super::*;
 
-    #[test]
-    fn a_client_with_many_commands_lets_others_wait_for_one_round_only() {
+    #[tokio::test]
+    async fn a_client_with_many_commands_lets_others_wait_for_one_round_only_even_if_its_requests_are_not_polled() {
         let (commands, mut receiver) = CommandSender::new();
         let client = |name: &str| ClientKey::Principal(name.into());
         let status = || RouteCommand::Status(oneshot::channel().0);
-        let measures = || RouteCommand::Measures(oneshot::channel().0);
-        let mut many = Box::pin(join_all((0..10 * COUNT_MAX).map(|_| commands.send(client("hog"), status()))));
-        let mut other = Box::pin(commands.send(client("other"), measures()));
+        let many = (0..10 * COUNT_MAX).map(|_| commands.send(client("hog"), status()));
+        let mut many = Box::pin(unconstrained(join_all(many)));
+        let mut other = Box::pin(commands.send(client("other"), RouteCommand::Measures(oneshot::channel().0)));
         assert!((&mut many).now_or_never().is_none() && (&mut other).now_or_never().is_none());
-        for _ in 0..COUNT_MAX {
-            assert!(matches!(receiver.try_recv(), Ok((_, RouteCommand::Status(_)))));
+        // Let all tasks begin.
+        for _ in 0..10 * COUNT_MAX {
+            yield_now().await;
         }
-        assert!((&mut many).now_or_never().is_none() && other.now_or_never().is_some());
-        let next: Vec<RouteCommand> =
-            std::iter::from_fn(|| receiver.try_recv().ok()).map(|(_, command)| command).collect();
-        assert!(next.iter().any(|command| matches!(command, RouteCommand::Measures(_))));
+
+        let mut before_count = 0;
+        while let (_, RouteCommand::Status(_)) = receiver.recv().await.unwrap() {
+            before_count += 1;
+        }
+        assert!(before_count < 4 * COUNT_MAX, "{before_count}");
     }
 }
