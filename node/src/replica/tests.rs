@@ -361,6 +361,21 @@ fn operations_that_wait_for_an_author_leave_places_to_other_principals() {
 }
 
 #[test]
+fn the_watches_of_one_principal_do_not_keep_out_those_of_another() {
+    let mut bench = Bench::new();
+    let mut is_refused = |principal, ticket| {
+        let after = Some(Mark { store: Actor(9), lsn: Lsn(0) });
+        bench.ask(
+            principal,
+            ReplicaRequest::Watch(WatchAsk::Changes { place: place(0), after, wait_ms: 9_000, ticket }),
+        );
+        !bench.answers(principal).is_empty()
+    };
+    assert!((1..100_000).any(|ticket| is_refused(HOG, ticket)));
+    assert!(!is_refused(OTHER, 0));
+}
+
+#[test]
 fn a_watch_with_a_mark_beyond_the_feed_is_answered_at_once() {
     let mut bench = Bench::new();
     for lsn in [0, 1 << 62] {

@@ -2,26 +2,29 @@
 //!
 //! Shape: a question waits in the store until there is a change, or until its time is over. After the answer,
 //! nothing about it is kept.
-//! Bound: at most `WATCHES_MAX` questions wait.
+//! Bound: at most `WATCHES_MAX` questions wait, and some more of principals that have few.
 //! Invariant: a mark counts only in the store that made it. A question with another store's mark is answered
 //! at once with the current mark and a gap. The coordinator decides whether the client must start again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_protocol::address::Place;
-use shoal_protocol::id::Lsn;
+use shoal_protocol::id::{Lsn, PrincipalId};
 use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::Instant;
 use shoal_protocol::watch::{Mark, WatchAnswer};
 
 use super::serving::RequestContext;
 use super::{Replica, ReplicaEffect, refuse};
+use crate::budget::admits;
 use crate::storage::{Changed, RowKey, WatchId, WatchRequest};
 
 /// Questions that wait for a change.
 #[derive(Debug)]
 pub(super) struct WatchAskers<T> {
-    askers: BTreeMap<WatchId, (T, WatchEnd)>,
+    askers: BTreeMap<WatchId, (T, WatchEnd, Option<PrincipalId>)>,
+    /// The number of questions of each principal that has any.
+    counts: BTreeMap<Option<PrincipalId>, usize>,
     ends: BTreeSet<(Instant, WatchId)>,
     tickets: BTreeMap<u64, WatchId>,
 }
@@ -35,7 +38,7 @@ pub(super) struct WatchEnd {
 
 impl<T> Default for WatchAskers<T> {
     fn default() -> Self {
-        Self { askers: BTreeMap::new(), ends: BTreeSet::new(), tickets: BTreeMap::new() }
+        Self { askers: BTreeMap::new(), counts: BTreeMap::new(), ends: BTreeSet::new(), tickets: BTreeMap::new() }
     }
 }
 
@@ -45,7 +48,10 @@ impl<T> WatchAskers<T> {
     }
 
     fn take(&mut self, id: WatchId) -> Option<T> {
-        let (asker, wait) = self.askers.remove(&id)?;
+        let (asker, wait, principal) = self.askers.remove(&id)?;
+        if let Some(count @ 2..) = self.counts.remove(&principal) {
+            self.counts.insert(principal, count - 1);
+        }
         self.ends.remove(&(wait.until, id));
         self.tickets.remove(&wait.ticket);
         Some(asker)
@@ -53,7 +59,7 @@ impl<T> WatchAskers<T> {
 
     /// Removes and returns all questions, after the store has failed.
     pub(super) fn take_all(&mut self) -> Vec<T> {
-        std::mem::take(self).askers.into_values().map(|(asker, _)| asker).collect()
+        std::mem::take(self).askers.into_values().map(|(asker, ..)| asker).collect()
     }
 }
 
@@ -70,12 +76,14 @@ impl<T: Clone> Replica<T> {
             let through = self.store.feed_limit();
             return out.push(self.changed(from, Vec::new(), through, true));
         };
-        if self.watches.askers.len() >= WATCHES_MAX {
+        let own_count = self.watches.counts.get(&principal).copied().unwrap_or(0);
+        if !admits(WATCHES_MAX, self.watches.askers.len(), own_count, 1) {
             return out.push(refuse(from, Refusal::Overloaded));
         }
         let id =
             self.store.watch(WatchRequest { partition, place, after: after.lsn, principal }, &mut self.store_effects);
-        self.watches.askers.insert(id, (from, wait));
+        self.watches.askers.insert(id, (from, wait, principal));
+        self.watches.counts.insert(principal, own_count + 1);
         self.watches.ends.insert((wait.until, id));
         self.watches.tickets.insert(wait.ticket, id);
     }
