@@ -1,8 +1,8 @@
-//! The threads of one store: one each for the log, the rows and reads.
+//! The threads of one store: one each for the log, the rows, reads, and the lists of keys that comparisons need.
 //!
 //! Shape: each thread has an inbox. It takes all work in it at once, performs it, and sends the results as
 //! one batch. Log records that arrive during a sync therefore form the next group, without any artificial
-//! delay. Reads and syncs never wait for a flush. A flush pauses between its chunks of rows, if there is
+//! delay. Reads and syncs never wait for a flush or for a list, which may read a whole partition. A flush pauses between its chunks of rows, if there is
 //! other work and enough memory left.
 //! Bounds: the work in the inboxes is bounded by the node's open requests and by the store's memory
 //! (`pressure`). There are never more results than work.
@@ -58,6 +58,7 @@ struct Added {
     log: Vec<LogEffect>,
     rows: Vec<RowsEffect>,
     reads: Vec<ReadEffect>,
+    lists: Vec<ReadEffect>,
 }
 
 #[derive(Debug, Default)]
@@ -65,6 +66,7 @@ struct Inboxes {
     log: Inbox<LogEffect>,
     rows: Inbox<RowsEffect>,
     reads: Inbox<ReadEffect>,
+    lists: Inbox<ReadEffect>,
     /// The store's pressure as the bits of an `f32`.
     pressure: AtomicU32,
     /// How often work for the log or for reads was submitted.
@@ -81,6 +83,7 @@ struct ThreadState<D: Disk> {
     log: Mutex<Option<LogLane<D>>>,
     rows: Mutex<Option<RowsLane>>,
     reads: Mutex<Option<ReadLane>>,
+    lists: Mutex<Option<ReadLane>>,
     /// How much of the files must be distrusted at the next opening, because of the failures since the last
     /// one.
     doubt: Mutex<Doubt>,
@@ -108,6 +111,7 @@ impl StorageThreads {
             inboxes: Arc::clone(&inboxes),
             log: Mutex::new(Some(log)),
             rows: Mutex::new(Some(rows)),
+            lists: Mutex::new(Some(reads.clone())),
             reads: Mutex::new(Some(reads)),
             doubt: Mutex::new(options.doubt),
             done,
@@ -116,12 +120,14 @@ impl StorageThreads {
 
         let for_log = Arc::clone(&shared);
         let for_rows = Arc::clone(&shared);
+        let for_lists = Arc::clone(&shared);
         let for_reads = shared;
         let name = |lane: &str| format!("shoal-{lane}-{}", options.place.cell.0);
         let threads = vec![
             spawn(name("log"), move || for_log.run_log()),
             spawn(name("rows"), move || for_rows.run(&for_rows.inboxes.rows, &for_rows.rows)),
             spawn(name("reads"), move || for_reads.run(&for_reads.inboxes.reads, &for_reads.reads)),
+            spawn(name("lists"), move || for_lists.run(&for_lists.inboxes.lists, &for_lists.lists)),
         ];
         Ok((Self { inboxes, threads, added: Added::default() }, recovered))
     }
@@ -131,11 +137,13 @@ impl StorageThreads {
         match effect {
             StoreEffect::Log(effect) => self.added.log.push(effect),
             StoreEffect::Rows(effect) => self.added.rows.push(effect),
+            StoreEffect::Reads(effect @ ReadEffect::Keys(_)) => self.added.lists.push(effect),
             StoreEffect::Reads(effect) => self.added.reads.push(effect),
             StoreEffect::Reopen => {
                 self.added = Added::default();
                 self.inboxes.rows.clear();
                 self.inboxes.reads.clear();
+                self.inboxes.lists.clear();
                 self.inboxes.log.reopen();
             }
         }
@@ -145,13 +153,14 @@ impl StorageThreads {
     /// a flush may pause.
     pub fn submit(&mut self, pressure: f32) {
         self.inboxes.pressure.store(pressure.to_bits(), Ordering::Relaxed);
-        let Added { log, rows, reads } = &mut self.added;
+        let Added { log, rows, reads, lists } = &mut self.added;
         if !log.is_empty() || !reads.is_empty() {
             self.inboxes.foreground_count.fetch_add(1, Ordering::Relaxed);
         }
         self.inboxes.log.push(log);
         self.inboxes.rows.push(rows);
         self.inboxes.reads.push(reads);
+        self.inboxes.lists.push(lists);
     }
 
     /// Drops all work that has not begun, as if the process had been killed. Work that has begun may still be
@@ -160,11 +169,13 @@ impl StorageThreads {
         self.inboxes.log.forget();
         self.inboxes.rows.forget();
         self.inboxes.reads.forget();
+        self.inboxes.lists.forget();
     }
 }
 
 impl Drop for StorageThreads {
     fn drop(&mut self) {
+        self.inboxes.lists.stop();
         self.inboxes.reads.stop();
         self.inboxes.rows.stop();
         self.inboxes.log.stop();
@@ -237,7 +248,8 @@ impl<D: Disk> ThreadState<D> {
         let mut log = locked(&self.log);
         let mut rows = locked(&self.rows);
         let mut reads = locked(&self.reads);
-        (*log, *rows, *reads) = (None, None, None);
+        let mut lists = locked(&self.lists);
+        (*log, *rows, *reads, *lists) = (None, None, None, None);
 
         let mut wait = REOPEN_WAIT_MIN;
         loop {
@@ -247,6 +259,7 @@ impl<D: Disk> ThreadState<D> {
                     tracing::info!(store = %self.options.place, "storage reopened");
                     *locked(&self.doubt) = self.options.doubt;
                     let (log_lane, rows_lane, read_lane) = lanes(engine, &self.inboxes);
+                    *lists = Some(read_lane.clone());
                     (*log, *rows, *reads) = (Some(log_lane), Some(rows_lane), Some(read_lane));
                     return self.send_results(vec![StoreDone::Reopened(Box::new(recovered))]);
                 }
@@ -318,3 +331,23 @@ const REOPEN_WAIT_MAX: Duration = Duration::from_secs(30);
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// How often the log thread checks the free disk space while it has work. A full disk takes only deletes, which write little.
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::id::{Class, Partition};
+    use shoal_protocol::repair::KeyPaging;
+
+    use super::*;
+    use crate::storage::{KeysId, KeysRequest};
+
+    #[test]
+    fn a_list_of_keys_does_not_use_the_thread_for_reads() {
+        let mut threads = StorageThreads { inboxes: Arc::default(), threads: Vec::new(), added: Added::default() };
+        let (partition, paging) = (Partition { class: Class { n: 3, r: 0, w: 0 }, index: 0 }, KeyPaging::FirstPage);
+        let list = KeysRequest { id: KeysId(1), partition, buckets: [0].into(), after: None, paging, bytes_max: 1 };
+        threads.add(StoreEffect::Reads(ReadEffect::Keys(list)));
+        threads.add(StoreEffect::Reads(ReadEffect::Load { keys: Vec::new() }));
+        assert!(matches!(threads.added.reads[..], [ReadEffect::Load { .. }]));
+        assert!(matches!(threads.added.lists[..], [ReadEffect::Keys(_)]));
+    }
+}

@@ -31,7 +31,7 @@ pub trait Lane {
 }
 
 /// A resource that is dropped after its first failure.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Mortal<T>(Option<T>);
 
 impl<T> Mortal<T> {
@@ -272,8 +272,8 @@ fn ingest(rows: &mut RowsWriter, loads: Vec<Ingest>, rest: &mut Rest) -> Result<
     Ok(loads.into_iter().map(done).collect())
 }
 
-/// Reads rows, without waiting for the other lanes.
-#[derive(Debug)]
+/// Reads rows, without waiting for the other lanes. Clones can work in parallel.
+#[derive(Clone, Debug)]
 pub struct ReadLane(Mortal<RowsReader>);
 
 impl ReadLane {
