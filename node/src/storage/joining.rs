@@ -2,7 +2,8 @@
 //!
 //! Shape: if the object is cached and not much larger than the delta, the memtable takes the whole object, which
 //! avoids decoding and joining its own entry. Otherwise the delta is joined into the memtable's entry. The log
-//! gets the delta. If values of an `lww` keyspace lost, the log also gets their removal.
+//! gets the delta. If values of an `lww` keyspace lost, the log also gets their removal. When an entry first takes the whole
+//! object, so does the log: a replay reads no rows, and would keep all parts of later deltas that the row covers.
 //! Source: docs/decisions/0036.
 //! Invariant: a memtable's entry contains every change of the object that was logged since the last freeze, and
 //! no change that was not logged.
@@ -46,8 +47,8 @@ impl Store {
         let is_lww = self.rules.lww.contains(key.keyspace());
         let bytes = match self.cache.join(key, delta, lsn, is_lww) {
             Some(CacheJoin { whole: Some(whole), lost }) => {
-                self.memtables.hold(key, &whole, lsn, heals);
-                if lost.is_empty() { bytes } else { whole }
+                let was_whole = self.memtables.hold(key, &whole, lsn, heals);
+                if was_whole && lost.is_empty() { bytes } else { whole }
             }
             at_hand => {
                 let lost = at_hand.map(|joined| joined.lost);

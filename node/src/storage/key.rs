@@ -65,6 +65,11 @@ impl RowKey {
         [&self.0[..HEAD_BYTES], &self.0[..self.0.len() - key_bytes], &self.0]
     }
 
+    /// Returns the memory of a copy, in addition to its own size.
+    pub(super) fn heap_bytes(&self) -> usize {
+        if self.0.len() > INLINE_BYTES { self.0.len() } else { 0 }
+    }
+
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0

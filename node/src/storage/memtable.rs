@@ -48,6 +48,8 @@ pub struct MemtableEntry {
     held: EntryForm,
     /// Number of deltas joined, up to 255.
     joined_count: u8,
+    /// Whether the entry includes the row's content.
+    is_whole: bool,
     /// Lsn of the newest delta.
     pub lsn: Lsn,
     /// Whether one of the deltas repairs a damaged row.
@@ -73,18 +75,23 @@ impl Memtable {
     }
 
     /// Replaces an entry by the canonical bytes of a whole object that already contains it. Takes the lsn of
-    /// the newest delta, and whether it repairs a damaged row. This avoids decoding the entry.
-    pub(super) fn hold(&mut self, key: &RowKey, whole: &[u8], lsn: Lsn, heals: bool) {
+    /// the newest delta, and whether it repairs a damaged row. This avoids decoding the entry. Returns whether
+    /// the entry was a whole object before.
+    pub(super) fn hold(&mut self, key: &RowKey, whole: &[u8], lsn: Lsn, heals: bool) -> bool {
         self.last = self.last.max(lsn);
         self.orders.note(key, lsn);
-        let mut entry = MemtableEntry { held: EntryForm::Encoded(whole.into()), joined_count: 1, lsn, heals };
+        let mut entry =
+            MemtableEntry { held: EntryForm::Encoded(whole.into()), joined_count: 1, is_whole: true, lsn, heals };
         self.bytes += entry.bytes();
         if let Some(held) = self.entries.get_mut(key) {
             entry.heals |= held.heals;
-            self.bytes -= std::mem::replace(held, entry).bytes();
+            let before = std::mem::replace(held, entry);
+            self.bytes -= before.bytes();
+            before.is_whole
         } else {
-            self.bytes += key.as_bytes().len();
+            self.bytes += key_bytes(key);
             self.entries.insert(key.clone(), entry);
+            false
         }
     }
 
@@ -103,10 +110,11 @@ impl Memtable {
                 let entry = MemtableEntry {
                     held: EntryForm::Encoded(bytes),
                     joined_count: 1,
+                    is_whole: false,
                     lsn: delta.lsn,
                     heals: delta.heals,
                 };
-                self.bytes += key.as_bytes().len() + entry.bytes();
+                self.bytes += key_bytes(key) + entry.bytes();
                 self.entries.insert(key.clone(), entry);
                 self.orders.note(key, delta.lsn);
             }
@@ -166,6 +174,11 @@ impl Memtable {
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes + self.orders.bytes()
+    }
+
+    /// Returns the part of `bytes` that has grown with the writes. The rest can appear at once, when a feed is read.
+    pub(super) fn written_bytes(&self) -> usize {
+        self.bytes + self.orders.noted_bytes()
     }
 
     /// Returns the highest lsn joined or passed.
@@ -244,7 +257,12 @@ impl MemtableEntry {
 
 /// Returns the approximate memory of an entry with its key.
 fn row_bytes(key: &RowKey, entry: &MemtableEntry) -> usize {
-    key.as_bytes().len() + entry.bytes()
+    key_bytes(key) + entry.bytes()
+}
+
+/// Returns the memory of an entry's key. A long key counts twice, because a reader of the feed copies it (see `order`).
+fn key_bytes(key: &RowKey) -> usize {
+    key.as_bytes().len() + key.heap_bytes()
 }
 
 /// Adds `losers` to `lost`. Returns an object that removes all of `lost`, or `None` if there are none.
@@ -294,7 +312,7 @@ mod tests {
     }
 
     fn counted(memtable: &Memtable) -> usize {
-        memtable.iter().map(|(key, entry)| key.as_bytes().len() + entry.bytes()).sum()
+        memtable.iter().map(|(key, entry)| key_bytes(key) + entry.bytes()).sum()
     }
 
     #[test]
@@ -356,8 +374,13 @@ mod tests {
     fn a_decoded_entry_keeps_no_part_of_a_frame() {
         let mint = Mint { dot: Dot { actor: Actor(1), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
         let frame = bind(&Operation::Put { value: Value::json("1") }, &mint, &Object::default()).unwrap().encode();
-        let mut entry =
-            MemtableEntry { held: EntryForm::Decoded(Box::default()), joined_count: 9, lsn: Lsn(1), heals: false };
+        let mut entry = MemtableEntry {
+            held: EntryForm::Decoded(Box::default()),
+            joined_count: 9,
+            is_whole: false,
+            lsn: Lsn(1),
+            heals: false,
+        };
         entry.join(&Object::decode_shared(&frame).unwrap(), None);
         assert!(frame.is_unique());
     }

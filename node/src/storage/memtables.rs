@@ -67,9 +67,9 @@ impl Memtables {
         }
     }
 
-    /// Replaces the entry of an object by the whole object.
-    pub(super) fn hold(&mut self, key: &RowKey, whole: &[u8], lsn: Lsn, heals: bool) {
-        self.active.hold(key, whole, lsn, heals);
+    /// Replaces the entry of an object by the whole object. Returns whether the entry was a whole object before.
+    pub(super) fn hold(&mut self, key: &RowKey, whole: &[u8], lsn: Lsn, heals: bool) -> bool {
+        self.active.hold(key, whole, lsn, heals)
     }
 
     /// Removes what is held of `extent` up to an lsn, except for the piece being flushed.
@@ -191,7 +191,8 @@ impl Memtables {
         let log = (self.log_end - log_from) as f32 / self.budget.log_bytes as f32;
         let begin = self.budget.memtable_bytes_max();
         let full = self.budget.memtables_bytes_max();
-        let memory = self.bytes().saturating_sub(begin) as f32 / (full - begin) as f32;
+        let written: usize = self.tables().iter().flatten().map(|memtable| memtable.written_bytes()).sum();
+        let memory = written.saturating_sub(begin) as f32 / (full - begin) as f32;
         (2.0 * log - 1.0).max(memory).max(0.0)
     }
 }
@@ -228,6 +229,15 @@ mod tests {
         memtables.log_ends(2 * BUDGET.log_bytes as u64);
         assert!(memtables.pressure() > 1.0 && memtables.next_piece(Lsn(1)).is_some() && memtables.flushed());
         assert!(memtables.pressure() <= 0.0);
+    }
+
+    #[test]
+    fn a_reader_of_the_feed_does_not_raise_the_pressure() {
+        let mut memtables = Memtables::new(BUDGET, Memtable::default());
+        fill(&mut memtables, &mut (1..), BUDGET.memtables_bytes_max());
+        let (bytes, pressure) = (memtables.bytes(), memtables.pressure());
+        memtables.put_in_order(Partition { class: Class { n: 3, r: 2, w: 2 }, index: 1 });
+        assert!(memtables.bytes() > bytes && memtables.pressure() <= pressure);
     }
 
     #[test]

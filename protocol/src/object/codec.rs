@@ -39,6 +39,8 @@ pub const DEPTH_MAX: usize = 16;
 pub const DELTA_PARTS_MAX: usize = 4 << 10;
 /// Most places from which a client's delta says that something is gone. One operation names one.
 const DELTA_PLACES_MAX: usize = 1;
+/// Most fields in the path of that place. `admit` allows far fewer, with a clearer error.
+const DELTA_LEVELS_MAX: usize = 4 * DEPTH_MAX;
 /// Most actors and range bounds in the contexts of a client's delta. It is more than a delta needs that empties
 /// an object of the greatest size.
 const DELTA_BOUNDS_MAX: usize = 256 << 10;
@@ -114,7 +116,12 @@ impl Object {
     pub fn decode_delta(input: &Bytes) -> Result<Self, DecodeError> {
         Self::read(
             Reader::shared(input),
-            Allowed { bounds: DELTA_BOUNDS_MAX, parts: DELTA_PARTS_MAX, places: DELTA_PLACES_MAX },
+            Allowed {
+                bounds: DELTA_BOUNDS_MAX,
+                parts: DELTA_PARTS_MAX,
+                places: DELTA_PLACES_MAX,
+                levels: DELTA_LEVELS_MAX,
+            },
         )
     }
 
@@ -171,7 +178,7 @@ impl Object {
         let mut input = BodyReader { reader, actors, context, live: Vec::new() };
         let body = input.body(0)?;
         input.reader.allow(allowed.bounds);
-        let gone = if has_gone { input.gone()? } else { Gone::default() };
+        let gone = if has_gone { input.gone(allowed.levels)? } else { Gone::default() };
         if gone.len() > allowed.places {
             return Err(DecodeError::TooMany);
         }
@@ -220,10 +227,12 @@ struct Allowed {
     parts: usize,
     /// Places from which something is gone.
     places: usize,
+    /// Fields in the path of such a place.
+    levels: usize,
 }
 
 impl Allowed {
-    const ALL: Self = Self { bounds: usize::MAX, parts: usize::MAX, places: usize::MAX };
+    const ALL: Self = Self { bounds: usize::MAX, parts: usize::MAX, places: usize::MAX, levels: usize::MAX };
 }
 
 /// Reads the body and the removals of an object, after its actors and its context.
@@ -320,7 +329,7 @@ impl BodyReader<'_> {
         }
     }
 
-    fn gone(&mut self) -> Result<Gone, DecodeError> {
+    fn gone(&mut self, levels_max: usize) -> Result<Gone, DecodeError> {
         let mut gone = Gone::default();
         let count = self.reader.array()?;
         if count == 0 || count % 3 != 0 {
@@ -328,7 +337,11 @@ impl BodyReader<'_> {
         }
         for _ in 0..count / 3 {
             let mut path = Path::new();
-            for _ in 0..self.reader.array()? {
+            let levels = self.reader.array()?;
+            if levels > levels_max {
+                return Err(DecodeError::TooMany);
+            }
+            for _ in 0..levels {
                 path.push(self.reader.str()?.to_owned());
             }
             let spot = Spot { path, part: self.part()? };
@@ -538,6 +551,15 @@ mod tests {
         assert_eq!(Object::decode_delta(&few), Object::decode_shared(&few));
         assert_eq!(Object::decode_delta(&many), Err(DecodeError::TooMany));
         assert!(Object::decode_shared(&many).is_ok());
+    }
+
+    #[test]
+    fn a_delta_cannot_name_a_place_with_thousands_of_levels() {
+        let (mut deep, mut context) = (Object::default(), Context::default());
+        context.insert_range(Actor(1), 0, 1);
+        deep.gone.add(&Spot { path: vec![String::new(); 1_000], part: Part::All }, &context);
+        assert_eq!(Object::decode_delta(&deep.encode()), Err(DecodeError::TooMany));
+        assert_eq!(Object::decode_shared(&deep.encode()), Ok(deep));
     }
 
     #[test]

@@ -17,20 +17,26 @@ use crate::storage::memtable::MemtableEntry;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Orders {
     by_partition: BTreeMap<Partition, Order>,
-    /// Approximate memory of all lists in bytes.
-    bytes: usize,
+    /// The pairs with which the lists were built. Their entries have counted the copies of long keys.
+    built_count: usize,
+    /// Approximate memory of all later pairs in bytes.
+    noted_bytes: usize,
 }
 
 #[derive(Clone, Debug)]
 struct Order {
     changes: Vec<(Lsn, RowKey)>,
-    len_max: usize,
-    bytes: usize,
+    built_count: usize,
+    noted_bytes: usize,
 }
 
 impl Orders {
     pub(super) const fn bytes(&self) -> usize {
-        self.bytes
+        self.built_count * PAIR_BYTES + self.noted_bytes
+    }
+
+    pub(super) const fn noted_bytes(&self) -> usize {
+        self.noted_bytes
     }
 
     /// Notes that the newest delta of `key` has this lsn.
@@ -40,14 +46,16 @@ impl Orders {
         }
         let partition = key.partition();
         let Some(order) = self.by_partition.get_mut(&partition) else { return };
-        if order.changes.len() >= order.len_max || order.changes.last().is_some_and(|(last, _)| *last > lsn) {
-            self.bytes -= order.bytes;
+        let len_max = 2 * order.built_count + SPARE_MIN;
+        if order.changes.len() >= len_max || order.changes.last().is_some_and(|(last, _)| *last > lsn) {
+            self.built_count -= order.built_count;
+            self.noted_bytes -= order.noted_bytes;
             self.by_partition.remove(&partition);
             return;
         }
-        let bytes = change_bytes(key);
-        order.bytes += bytes;
-        self.bytes += bytes;
+        let bytes = PAIR_BYTES + key.heap_bytes();
+        order.noted_bytes += bytes;
+        self.noted_bytes += bytes;
         order.changes.push((lsn, key.clone()));
     }
 }
@@ -61,10 +69,8 @@ impl Memtable {
         let entries = self.entries.range(partition_bounds(partition));
         let mut changes: Vec<_> = entries.map(|(key, entry)| (entry.lsn, key.clone())).collect();
         changes.sort_unstable_by_key(|(lsn, _)| *lsn);
-        let len_max = 2 * changes.len() + SPARE_MIN;
-        let bytes = changes.iter().map(|(_, key)| change_bytes(key)).sum();
-        self.orders.bytes += bytes;
-        self.orders.by_partition.insert(partition, Order { changes, len_max, bytes });
+        self.orders.built_count += changes.len();
+        self.orders.by_partition.insert(partition, Order { built_count: changes.len(), noted_bytes: 0, changes });
     }
 
     /// Returns the entries of a partition that changed after an lsn, in the order of their changes; at most
@@ -88,10 +94,7 @@ impl Memtable {
     }
 }
 
-fn change_bytes(key: &RowKey) -> usize {
-    size_of::<(Lsn, RowKey)>() + key.as_bytes().len()
-}
-
+const PAIR_BYTES: usize = size_of::<(Lsn, RowKey)>();
 /// Changes that a new list can take, in addition to twice its length.
 const SPARE_MIN: usize = 1_024;
 
@@ -125,7 +128,8 @@ mod tests {
             }
         }
 
-        assert_eq!(kept.orders.bytes(), kept.orders.by_partition.values().map(|order| order.bytes).sum::<usize>());
+        let bytes = kept.orders.by_partition.values().map(|order| order.built_count * PAIR_BYTES + order.noted_bytes);
+        assert_eq!(kept.orders.bytes(), bytes.sum::<usize>());
     }
 
     #[test]
