@@ -126,6 +126,7 @@ impl Error {
     }
 
     /// Creates the error for an operation that may have happened. `last` is the result of its last attempt.
+    #[cfg(feature = "quic")]
     pub(crate) fn unknown(operation: Option<&BoundOperation>, last: &impl std::fmt::Display) -> Self {
         let reason = last.to_string().trim_start_matches("unknown outcome: ").into();
         Self::Unknown { operation: operation.cloned().map(Box::new), reason }

@@ -3,7 +3,7 @@
 //! Shape: cheap checks on the delta come first. The merged state is computed only when an object is near a limit.
 //! Expired values do not count, neither as content of another type nor as siblings.
 //! Invariants: a limit refuses only an operation that brings more of what the limit counts. So an operation that is
-//! already applied is admitted again. A removal adds to the context, so it has a reserve beyond the limits, which is
+//! already applied is admitted again, unless it exceeds a limit by itself. A removal adds to the context, so it has a reserve beyond the limits, which is
 //! bounded. Beyond that reserve, an operation cannot pay for new content by removing other content: several replicas
 //! could admit such exchanges at once, each for the same removal, and the object would grow without end. A greater
 //! value under a known dot is new content, too, and the same holds for removals that wait for missing writes.
@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::causality::{Context, Dot};
 use crate::id::Actor;
 use crate::object::body::Body;
+use crate::object::gone::Part;
 use crate::object::join::DotStore;
 use crate::object::value::JSON_DEPTH_MAX;
 use crate::object::{CONTEXT_RANGE_WEIGHT, DEPTH_MAX, Object, TypeTag};
@@ -160,6 +161,10 @@ pub fn admit(current: &Object, delta: &Object, limits: &Limits, wall: WallTime) 
     if fits {
         return Ok(());
     }
+    // Content that this replica has removed already is new at a replica that has missed its dot.
+    if delta.weight > limit(limits.object_bytes_max, true).max(current.weight) {
+        return Err(AdmitError::ObjectTooLarge { bytes: delta.weight, bytes_max: limits.object_bytes_max });
+    }
     // The outline cannot tell what such a delta frees, so it must fit beside the object.
     let bytes = current.weight() + delta.weight();
     if bytes > limit(limits.object_bytes_max, true) && current.is_reshaped_by(delta) {
@@ -267,10 +272,19 @@ struct Admission<'a> {
 }
 
 impl<'a> Admission<'a> {
-    /// Checks the paths of the removals that the object would have to keep.
+    /// Checks the places of the removals. Another replica may have to keep one that this object need not keep.
     fn gone(&self, current: &Body) -> Result<(), AdmitError> {
         for (spot, context) in self.delta.gone.iter() {
-            if !self.seen.covers_all(context) && current.at(&spot.path).is_none() {
+            let here = current.at(&spot.path);
+            if let Part::Element(element) = &spot.part
+                && here.is_none_or(|here| here.set.get(element).is_none())
+            {
+                self.bytes(element.bytes_count())?;
+            }
+            if here.is_none() {
+                self.bytes(spot.path.iter().map(String::len).sum())?;
+            }
+            if !self.seen.covers_all(context) && here.is_none() {
                 if spot.path.len() > DEPTH_MAX {
                     return Err(AdmitError::TooDeep { depth: spot.path.len(), depth_max: DEPTH_MAX });
                 }
@@ -435,7 +449,7 @@ mod tests {
     use super::*;
     use crate::id::Actor;
     use crate::object::counter::{Cell, Counter};
-    use crate::object::gone::{Part, Spot};
+    use crate::object::gone::Spot;
     use crate::object::keyed::Keyed;
     use crate::object::{Element, Mint, Operation, Totals, Value, bind, merge};
     use crate::time::Day;
@@ -474,6 +488,23 @@ mod tests {
 
     fn element(size: usize) -> Operation {
         Operation::SetAdd { element: Element::Text("e".repeat(size)) }
+    }
+
+    #[test]
+    fn a_removal_of_a_long_element_that_is_absent_is_refused() {
+        let (set, text) = (state(&[element(1)]), "e".repeat(Limits::default().value_bytes_max + 1));
+        let removal = Operation::SetRemove { element: Element::Text(text.clone()) };
+        assert!(matches!(check(&set, &removal), Err(AdmitError::ValueTooLarge { .. })));
+        assert_eq!(check(&state(&[element(text.len())]), &removal), Ok(()));
+    }
+
+    #[test]
+    fn a_delta_above_the_limit_is_refused_even_if_its_content_was_removed() {
+        let limits = Limits { object_bytes_max: 1_000, ..Limits::default() };
+        let long = delta(1, 1, &element(2_000), &Object::default());
+        let emptied = Object::of_context(long.context.clone());
+        assert!(matches!(admit(&emptied, &long, &limits, WallTime(0)), Err(AdmitError::ObjectTooLarge { .. })));
+        assert_eq!(admit(&long, &long, &limits, WallTime(0)), Ok(()));
     }
 
     #[test]

@@ -100,16 +100,20 @@ impl Gone {
         self.is_light() || self.iter().all(|(_, context)| context.minus_within(seen, &mut splits_max).is_some())
     }
 
-    /// Settles the spots that grow by at most `splits_max` ranges. Drops the spots beyond `RANGES_MAX`.
+    /// Settles the spots that grow by at most `splits_max` ranges. Drops the spots beyond `RANGES_MAX` or
+    /// `NAMES_BYTES_MAX`.
     fn settle_within(&mut self, seen: &Context, splits_max: usize) {
         self.has_unsplit = false;
-        let mut room = Some(RANGES_MAX);
-        self.spots.retain(|_, context| {
+        let (mut room, mut names_room) = (Some(RANGES_MAX), NAMES_BYTES_MAX);
+        self.spots.retain(|spot, context| {
             room = room.and_then(|room| {
                 match context.minus_within(seen, &mut splits_max.min(room)) {
                     Some(unseen) => *context = unseen,
                     None if splits_max < room => self.has_unsplit = true,
                     None => return None,
+                }
+                if !context.is_empty() {
+                    names_room = names_room.checked_sub(spot.names_bytes())?;
                 }
                 room.checked_sub(context.ranges_count())
             });
@@ -218,9 +222,13 @@ impl Eq for Gone {}
 impl Spot {
     /// Estimates how many bytes it takes with its context.
     fn weight(&self, context: &Context) -> usize {
+        SPOT_WEIGHT + self.names_bytes() + CONTEXT_RANGE_WEIGHT * context.ranges_count()
+    }
+
+    /// Estimates the bytes of its path and its element.
+    fn names_bytes(&self) -> usize {
         let element = if let Part::Element(element) = &self.part { element.bytes_count() } else { 0 };
-        let names = self.path.iter().map(|field| NAME_WEIGHT + field.len()).sum::<usize>();
-        SPOT_WEIGHT + names + element + CONTEXT_RANGE_WEIGHT * context.ranges_count()
+        element + self.path.iter().map(|field| NAME_WEIGHT + field.len()).sum::<usize>()
     }
 }
 
@@ -247,7 +255,30 @@ const SPLITS_MAX: usize = 4;
 /// Most ranges of all spots together, once they are settled. Without this limit, the size of an object could be the product
 /// of its removals and its gaps. Source: docs/design/data-model.md#limits.
 const RANGES_MAX: usize = 128 << 10;
+/// Most bytes of the paths and elements of all spots, once they are settled. The replica that admits a removal may have
+/// seen the write for which it waits here, so admission does not limit them.
+const NAMES_BYTES_MAX: usize = 8 << 20;
 /// Up to this weight, every merge settles all. Guess: it takes some 10 us.
 const LIGHT_WEIGHT_MAX: usize = 8 << 10;
 /// Above it, all is settled after one merge for each so many bytes. Guess: this adds less than a microsecond to each.
 const WEIGHT_PER_MERGE: usize = 128;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::Actor;
+    use crate::object::Object;
+
+    #[test]
+    fn long_removals_cannot_grow_an_object_without_end_at_a_replica_that_has_missed_a_write() {
+        let (mut object, mut missed) = (Object::default(), Context::default());
+        missed.insert_range(Actor(1), 0, 1);
+        for number in 0..20 {
+            let element = Element::Text(format!("{number}{}", "e".repeat(1 << 20)));
+            let mut removal = Object::default();
+            removal.gone.add(&Spot { path: Path::new(), part: Part::Element(element) }, &missed);
+            object.merge_into(&removal);
+        }
+        assert!((NAMES_BYTES_MAX / 2..NAMES_BYTES_MAX).contains(&object.encode().len()));
+    }
+}
