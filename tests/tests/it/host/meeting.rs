@@ -1,7 +1,7 @@
 //! Nodes that look for each other: with different secrets, with a seed that starts later or is replaced, and
 //! without the seed.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::path::Path;
 
 use shoal_client::Client;
@@ -10,6 +10,7 @@ use shoal_node::host::secret::ClusterSecrets;
 use shoal_node::host::{RunningServer, Server};
 use shoal_node::testing::Cluster;
 use shoal_protocol::client::Status;
+use shoal_tests::programs::Ports;
 
 use super::caller::{config, secret};
 
@@ -17,7 +18,9 @@ const ANOTHER_SECRET: &str = "its certificate is not of this cluster";
 
 /// Returns a loopback address with a port that was just free.
 pub(super) fn free_address() -> SocketAddr {
-    UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
+    // The port stays reserved until the test ends.
+    let ports = Box::leak(Box::new(Ports::reserve()));
+    SocketAddr::from(([127, 0, 0, 1], ports.base))
 }
 
 /// Configures one of two nodes that form a cluster together.
