@@ -17,7 +17,7 @@ const ROOMS: &[(&str, &[&str])] = &[
     ("system", &["rules"]),
     ("coordinator", &["budget", "ring", "rules", "table"]),
     ("proposer", &["budget", "coordinator", "rules", "table"]),
-    ("replica", &["rules", "storage"]),
+    ("replica", &["budget", "rules", "storage"]),
     ("repair", &["budget", "ring", "rules", "storage"]),
     ("leases", &["storage", "system"]),
     ("transition", &["ring", "rules", "storage", "system"]),
