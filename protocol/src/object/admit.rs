@@ -3,7 +3,7 @@
 //! Shape: cheap checks on the delta come first. The merged state is computed only when an object is near a limit.
 //! Expired values do not count, neither as content of another type nor as siblings.
 //! Invariants: a limit refuses only an operation that brings more of what the limit counts. So an operation that is
-//! already applied is admitted again, unless it exceeds a limit by itself. A removal adds to the context, so it has a reserve beyond the limits, which is
+//! already applied is admitted again, unless it holds more than one write can bring. A removal adds to the context, so it has a reserve beyond the limits, which is
 //! bounded. Beyond that reserve, an operation cannot pay for new content by removing other content: several replicas
 //! could admit such exchanges at once, each for the same removal, and the object would grow without end. A greater
 //! value under a known dot is new content, too, and the same holds for removals that wait for missing writes.
@@ -162,7 +162,8 @@ pub fn admit(current: &Object, delta: &Object, limits: &Limits, wall: WallTime) 
         return Ok(());
     }
     // Content that this replica has removed already is new at a replica that has missed its dot.
-    if delta.weight > limit(limits.object_bytes_max, true).max(current.weight) {
+    let one_write = limits.value_bytes_max.saturating_add(PATH_WEIGHT_MAX);
+    if delta.weight > limit(limits.object_bytes_max, true).max(current.weight).max(one_write) {
         return Err(AdmitError::ObjectTooLarge { bytes: delta.weight, bytes_max: limits.object_bytes_max });
     }
     // The outline cannot tell what such a delta frees, so it must fit beside the object.
@@ -429,6 +430,8 @@ fn spared(store: &impl DotStore, end: impl Fn(Dot) -> Option<u64>) -> impl Itera
 
 /// Most bytes of the field names in one path. A merge compares the names once for each dot that it removes below them.
 const PATH_BYTES_MAX: usize = 4 << 10;
+/// More than the weight of the maps around a value.
+const PATH_WEIGHT_MAX: usize = 64 << 10;
 /// An operation that removes content may exceed a limit by this part of it.
 const RESERVE_DIVISOR: usize = 4;
 /// What is gone may weigh this part of an object's limit. The removal of the largest element fits.
@@ -500,8 +503,8 @@ mod tests {
 
     #[test]
     fn a_delta_above_the_limit_is_refused_even_if_its_content_was_removed() {
-        let limits = Limits { object_bytes_max: 1_000, ..Limits::default() };
-        let long = delta(1, 1, &element(2_000), &Object::default());
+        let limits = Limits { object_bytes_max: 1_000, value_bytes_max: 1_000, ..Limits::default() };
+        let long = state(&(900..1_000).map(element).collect::<Vec<_>>());
         let emptied = Object::of_context(long.context.clone());
         assert!(matches!(admit(&emptied, &long, &limits, WallTime(0)), Err(AdmitError::ObjectTooLarge { .. })));
         assert_eq!(admit(&long, &long, &limits, WallTime(0)), Ok(()));
