@@ -228,12 +228,14 @@ impl ReplicaRequest {
         }
     }
 
-    /// Returns the bytes of the delta or the operation that the request writes; `None` if it writes nothing.
+    /// Returns the bytes of the delta that the request writes, or of its operation and context; `None` if it writes nothing.
     #[must_use]
     pub fn written_bytes(&self) -> Option<usize> {
         match self {
             Self::Apply { delta, .. } | Self::Admit { delta, .. } | Self::Hold { delta, .. } => Some(delta.len()),
-            Self::Mint { operation, .. } | Self::Bind { operation, .. } => Some(operation.bytes_count()),
+            Self::Mint { operation, observed, .. } | Self::Bind { operation, observed, .. } => {
+                Some(operation.bytes_count() + observed.as_ref().map_or(0, Context::weight))
+            }
             Self::Vote { ask: VoteAsk::Accept { object }, .. } => Some(object.len()),
             Self::Propose(proposal) if proposal.write.is_some() => Some(proposal.written_bytes()),
             Self::Get { .. }

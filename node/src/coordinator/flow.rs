@@ -219,12 +219,11 @@ fn weight(request: &ReplicaRequest) -> usize {
         ReplicaRequest::Watch(WatchAsk::Show { bytes_max, .. }) | ReplicaRequest::Get { bytes_max, .. } => {
             long(bytes_max.map_or(WINDOW_BYTES, |bytes| bytes as usize))
         }
-        ReplicaRequest::Apply { delta, .. }
-        | ReplicaRequest::Admit { delta, .. }
-        | ReplicaRequest::Hold { delta, .. } => long(delta.len()),
-        ReplicaRequest::Mint { operation, .. } | ReplicaRequest::Bind { operation, .. } => {
-            long(operation.bytes_count())
-        }
+        ReplicaRequest::Apply { .. }
+        | ReplicaRequest::Admit { .. }
+        | ReplicaRequest::Hold { .. }
+        | ReplicaRequest::Mint { .. }
+        | ReplicaRequest::Bind { .. } => request.written_bytes().map_or(0, long),
         // The longest answer has twice this size, and a link buffers four windows.
         ReplicaRequest::Propose(proposal) if proposal.write.is_none() => MEDIUM_BYTES as usize,
         ReplicaRequest::Propose(proposal) => long(proposal.written_bytes()),
@@ -255,9 +254,11 @@ const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(20);
 mod tests {
     use bytes::Bytes;
     use shoal_protocol::address::Place;
-    use shoal_protocol::id::{Class, KeyspaceId, Partition};
+    use shoal_protocol::causality::{Context, Dot};
+    use shoal_protocol::id::{Actor, Class, KeyspaceId, Partition};
+    use shoal_protocol::object::Operation;
     use shoal_protocol::peer::PeerScan;
-    use shoal_protocol::time::Day;
+    use shoal_protocol::time::{Day, Hlc};
 
     use super::*;
 
@@ -299,6 +300,20 @@ mod tests {
         assert_eq!(sent(&mut out), [3]);
         flow.answered(Instant(1), RequestId(2), &mut out);
         assert!(sent(&mut out).is_empty(), "an answer counts once");
+    }
+
+    #[test]
+    fn an_operation_counts_with_its_context() {
+        let observed: Context = (1..10_000).map(|actor| Dot { actor: Actor(actor), n: 1 }).collect();
+        let encoded_bytes = observed.encode().len();
+        let request = ReplicaRequest::Bind {
+            place: Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() },
+            operation: Box::new(Operation::SetClear),
+            expires_at: None,
+            observed: Some(observed),
+            dated_after: Hlc::default(),
+        };
+        assert!(weight(&request) >= encoded_bytes);
     }
 
     #[test]

@@ -38,7 +38,9 @@ impl Payload {
     pub(super) fn bytes_count(&self) -> usize {
         match self {
             Self::Bound { delta, .. } => delta.len(),
-            Self::Unbound { operation, .. } => operation.bytes_count(),
+            Self::Unbound { operation, observed, .. } => {
+                operation.bytes_count() + observed.as_ref().map_or(0, Context::weight)
+            }
             Self::Sent => 0,
         }
     }

@@ -9,7 +9,6 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use shoal_protocol::causality::Context;
 use shoal_protocol::id::{Lsn, PrincipalId};
 use shoal_protocol::peer::ReplicaRequest;
 use shoal_protocol::time::Instant;
@@ -303,11 +302,7 @@ impl<T> PrincipalLine<T> {
 }
 
 fn memory_of(request: &ReplicaRequest) -> usize {
-    let mut ranges_count = 0;
-    if let ReplicaRequest::Mint { observed, .. } | ReplicaRequest::Bind { observed, .. } = request {
-        ranges_count = observed.as_ref().map_or(0, Context::ranges_count);
-    }
-    REQUEST_BYTES + request.written_bytes().unwrap_or(0) + ranges_count * size_of::<[u64; 3]>()
+    REQUEST_BYTES + request.written_bytes().unwrap_or(0)
 }
 
 /// Work of one principal in one turn. Decoding an object of this size can take 20 ms.

@@ -192,6 +192,12 @@ impl Context {
         part
     }
 
+    /// Returns the bytes that the ranges take in memory. The encoded context has fewer.
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        self.ranges_count() * size_of::<(Dot, u64)>()
+    }
+
     /// Returns the number of ranges, including vector entries.
     #[must_use]
     pub fn ranges_count(&self) -> usize {

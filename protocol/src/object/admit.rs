@@ -152,6 +152,7 @@ pub enum AdmitError {
 /// The first limit that it breaks.
 pub fn admit(current: &Object, delta: &Object, limits: &Limits, wall: WallTime) -> Result<(), AdmitError> {
     let admission = Admission { seen: &current.context, delta, limits, wall };
+    admit_splits(current, delta, limits)?;
     admission.gone(&current.body)?;
     admission.body(&current.body, &delta.body, &mut Vec::new())?;
     let fits = current.weight() + delta.weight() <= limits.object_bytes_max
@@ -174,6 +175,17 @@ pub fn admit(current: &Object, delta: &Object, limits: &Limits, wall: WallTime) 
     let adds = TypeTag::ALL.into_iter().any(|tag| admission.adds(tag, &current.body, &delta.body))
         || replaces_value(&current.body, &delta.body);
     admit_joined(current, delta, limits, adds)
+}
+
+/// Checks the gaps of the delta as it was sent. A delta can split dots that the object has seen, and a merge would not show that.
+/// But each replica has to read all its ranges, and the answer to the write would seal them.
+fn admit_splits(current: &Object, delta: &Object, limits: &Limits) -> Result<(), AdmitError> {
+    let count =
+        delta.gone.iter().map(|(_, gone)| gone.all_gaps_count()).sum::<usize>() + delta.context.all_gaps_count();
+    // The client may have read the object with gaps that are closed by now.
+    let closed_max = limits.gaps_max.saturating_mul(2 * OBJECT_GAPS_FACTOR).max(CLOSED_GAPS_MIN);
+    let count_max = current.context.all_gaps_count().saturating_add(closed_max);
+    if count > count_max { Err(AdmitError::TooManyGaps { count, count_max }) } else { Ok(()) }
 }
 
 /// Returns whether the delta reuses the dot of a live value, here or below, for a greater value. A merge keeps that one.
@@ -438,6 +450,8 @@ const RESERVE_DIVISOR: usize = 4;
 const GONE_DIVISOR: usize = 2;
 /// An object can have this many times the gaps of one actor. Beyond that, each session can have one.
 const OBJECT_GAPS_FACTOR: usize = 32;
+/// A delta may have this many more gaps than its object, even if the limit of gaps is low.
+const CLOSED_GAPS_MIN: usize = 4_096;
 /// Most expired values that are passed over in search of live content of another type. If there are more, none is
 /// found, and the write makes a type conflict, as concurrent writes do.
 const EXPIRED_MAX: usize = 1_000;
@@ -784,6 +798,20 @@ mod tests {
     fn with_gaps(mut delta: Object, session: u64, count: u64) -> Object {
         (1..=count).for_each(|n| delta.context.insert(Dot { actor: Actor::session(20_000, session), n: 10 * n }));
         delta
+    }
+
+    #[test]
+    fn a_delta_cannot_split_known_dots_into_more_ranges_than_an_object_can_have() {
+        let mut seen = Context::default();
+        seen.insert_range(Actor::session(20_000, 1), 0, 1 << 30);
+        let object = Object::of_context(seen);
+        let refused = Err(AdmitError::TooManyGaps { count: 4_097, count_max: 4_096 });
+
+        let split = |count| with_gaps(Object::default(), 1, count);
+        assert_eq!(admit(&object, &split(4_096), &Limits::default(), WallTime(0)), Ok(()));
+        assert_eq!(admit(&object, &split(4_097), &Limits::default(), WallTime(0)), refused);
+        let clear = delta(2, 1, &Operation::SetClear, &split(4_097));
+        assert_eq!(admit(&object, &clear, &Limits::default(), WallTime(0)), refused);
     }
 
     #[test]
