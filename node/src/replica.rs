@@ -10,13 +10,15 @@
 //! - Every request is answered or reported as dropped, because its connection counts it as open until then.
 //! - An ack, or an answer that shows an object, leaves only when the store has synced everything in it.
 //! - A delta that another replica has accepted is merged, unless memory or disk are full or the store has failed.
-//!   Only `Admit`, `Mint` and `Bind` refuse a delta for its type or size (docs/design/data-model.md#limits).
+//!   Only `Admit`, `Mint` and `Bind` refuse a delta for its type or size, and a client's write to an oversized object.
+//!   Repair is never refused for that (docs/design/data-model.md#limits).
 
 mod authors;
 mod doubling;
 mod growth;
 mod losses;
 mod minting;
+mod oversize;
 mod refills;
 mod repaired;
 mod serving;
@@ -50,6 +52,7 @@ pub use self::voting::vote;
 
 use self::authors::Authors;
 use self::growth::Growth;
+use self::oversize::Oversize;
 use self::refills::Refills;
 pub(crate) use self::refills::{DurableRefills, REFILLS_BLOB};
 use self::slowed::Slowed;
@@ -145,6 +148,7 @@ pub struct Replica<T> {
     writes_near_limits: u64,
     growth: Growth,
     last_space: LastSpace,
+    oversize: Oversize,
     turns: Turns<T>,
     parked: Parked<T>,
     unsynced: Unsynced<T>,
@@ -178,6 +182,7 @@ impl<T: Clone> Replica<T> {
             writes_near_limits: 0,
             growth: Growth::default(),
             last_space: LastSpace::default(),
+            oversize: Oversize::new(process),
             turns: Turns::new(),
             parked: Parked::default(),
             unsynced: Unsynced::default(),

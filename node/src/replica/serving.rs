@@ -295,7 +295,8 @@ impl<T: Clone> Replica<T> {
         Ok(())
     }
 
-    /// Merges a delta into the stored object, and takes its `bytes`. The row is read only for a removal on a nearly full disk.
+    /// Merges a delta into the stored object, and takes its `bytes`. The row is read only for a removal on a nearly full disk,
+    /// or if the object may be oversized.
     fn join(
         &mut self,
         cx: RequestContext<'_, T>,
@@ -309,6 +310,12 @@ impl<T: Clone> Replica<T> {
         // A hint without a principal was accepted earlier, and is handed on by a node that departs.
         if is_write || is_hint_partition(partition) && principal.is_some() {
             check_actor(&delta, self.calendar)?;
+            if self.oversize.suspects(key, &delta, &self.limits) {
+                let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
+                if self.oversize.confirms(key, visible.object(), &self.limits) {
+                    check(visible.object(), &delta, &self.limits, now.wall, self.calendar)?;
+                }
+            }
         }
         if is_write || !self.takes_repair(cause, bytes.len()) {
             let room = self.store.room();

@@ -151,6 +151,28 @@ fn a_full_disk_takes_a_little_read_repair_and_no_other_repair() {
 }
 
 #[test]
+fn writes_that_another_replica_has_admitted_cannot_grow_an_object_without_end() {
+    let mut bench = Bench::new();
+    bench.replica.limits.object_bytes_max = 16 << 10;
+    let mut is_taken = |delta: &Object, cause| {
+        bench.out.clear();
+        bench.now.instant = bench.now.instant + Duration::from_millis(1);
+        bench.ask(HOG, ReplicaRequest::Apply { place: place(1), delta: delta.encode(), cause });
+        bench.complete(&Object::default());
+        bench.answers(HOG).is_empty()
+    };
+
+    let taken: Vec<_> =
+        (1..1_000).map(|n| field(n, 1_000)).filter(|write| is_taken(write, ApplyCause::Write)).collect();
+    assert!((20..200).contains(&taken.len()), "{}", taken.len());
+    assert!(is_taken(&field(1_000, 1_000), ApplyCause::Handoff));
+
+    let object = taken.iter().fold(Object::default(), |object, write| merge(&object, write));
+    assert!(is_taken(&delta(1_001, &Operation::Delete, &object), ApplyCause::Write));
+    assert!(is_taken(&field(1_002, 1_000), ApplyCause::Write));
+}
+
+#[test]
 fn on_a_tight_disk_a_principal_changes_few_long_rows_between_two_flushes() {
     let mut bench = Bench::new();
     let keyspaces = [(KeyspaceId(1), RowTally { bytes: 1 << 30, ..RowTally::default() })].into();
