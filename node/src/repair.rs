@@ -133,7 +133,7 @@ impl Repair {
             RepairInput::PeerDown(node) => self.lose(node, out),
             RepairInput::GivenTo(nodes) => self.schedule.wait_for(nodes),
             RepairInput::Wanted { pulls } => self.want(&pulls),
-            RepairInput::Lost { peer, partitions } => self.schedule.hurry(now, peer, partitions),
+            RepairInput::Lost { peer, partitions } => self.schedule.suspect(now, peer, partitions),
             RepairInput::Compare(wanted) => {
                 wanted.into_iter().for_each(|(peer, partitions)| self.schedule.hurry(now, peer, partitions));
             }

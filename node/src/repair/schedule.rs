@@ -41,6 +41,9 @@ struct PeerSchedule {
     soon: BTreeSet<Partition>,
     soon_at: Instant,
     began_at: Option<Instant>,
+    /// Partitions in which the peer may lack writes. They are compared at `rests_until`, or with an earlier exchange.
+    suspected: BTreeSet<Partition>,
+    rests_until: Instant,
     failures_count: u32,
 }
 
@@ -115,6 +118,15 @@ impl Schedule {
         peer.failures_count = 0;
     }
 
+    /// Plans an exchange of partitions in which the peer may lack writes. Clients can cause that at will, by short deadlines. So
+    /// the exchange waits for a multiple of the time that the last one has taken.
+    pub(super) fn suspect(&mut self, now: Instant, node: NodeId, partitions: impl IntoIterator<Item = Partition>) {
+        let peer = self.peers.entry(node).or_default();
+        peer.suspected.extend(partitions);
+        peer.rests_until = peer.rests_until.max(now);
+        peer.failures_count = 0;
+    }
+
     /// Sets the wanted pulls. `last` is the number of the last exchange that began.
     pub(super) fn want(&mut self, now: Instant, last: u64, pulls: &BTreeSet<(Partition, NodeId)>) {
         self.wanted.retain(|pull, _| pulls.contains(pull));
@@ -149,6 +161,7 @@ impl Schedule {
         let (_, node) = due.min()?;
         let again_at = now + self.jittered(self.period);
         let peer = self.peers.get_mut(&node)?;
+        peer.soon.append(&mut peer.suspected);
         let mut partitions: Vec<Partition> = std::mem::take(&mut peer.soon).into_iter().collect();
         if peer.due_at <= now {
             partitions.extend(
@@ -176,6 +189,9 @@ impl Schedule {
         let ExchangeId { peer: node, number } = exchange;
         let is_wanted = self.is_wanted(partition, node);
         let peer = self.peers.entry(node).or_default();
+        if let Some(began) = peer.began_at.filter(|_| verdict.is_pulled()) {
+            peer.rests_until = now + (now.since(began) * REST_FACTOR).min(REST_MAX);
+        }
         let is_again = match verdict {
             PartitionVerdict::Clean => {
                 peer.failures_count = 0;
@@ -239,7 +255,8 @@ impl PeerSchedule {
     fn next_at(&self) -> Option<Instant> {
         let routine = (!self.shared.is_empty()).then_some(self.due_at);
         let soon = (!self.soon.is_empty()).then_some(self.soon_at);
-        routine.into_iter().chain(soon).min().filter(|_| self.is_alive)
+        let suspected = (!self.suspected.is_empty()).then_some(self.rests_until);
+        routine.into_iter().chain(soon).chain(suspected).min().filter(|_| self.is_alive)
     }
 }
 
@@ -249,6 +266,10 @@ const RETRY: Duration = Duration::from_secs(1);
 const FAILURES_MAX: u32 = 5;
 /// Least time between two exchanges with a peer whose connection is lost again and again.
 const GAP_MIN: Duration = Duration::from_secs(2);
+/// The pause before a comparison for lost writes, as a multiple of the time of the last exchange.
+const REST_FACTOR: u32 = 4;
+/// The longest such pause.
+const REST_MAX: Duration = Duration::from_secs(30);
 const SOON_US_MAX: u64 = 1_000_000;
 
 #[cfg(test)]
@@ -290,6 +311,20 @@ mod tests {
         schedule.peer_reachable(soon, A);
         assert!(schedule.next_at(NOBODY) >= Some(soon + GAP_MIN));
         assert_eq!(schedule.next_at(|node| node == A), None);
+    }
+
+    #[test]
+    fn comparisons_for_lost_writes_take_only_a_part_of_the_time() {
+        let mut schedule = schedule();
+        let (began, took) = (Instant(SOON_US_MAX), Duration::from_secs(2));
+        schedule.peer_reachable(Instant(0), A);
+        schedule.take(began, NOBODY).unwrap();
+        schedule.suspect(began, A, [partition(1)]);
+        schedule.record_verdict(began + took, ExchangeId { peer: A, number: 1 }, partition(1), PartitionVerdict::Clean);
+        assert_eq!(schedule.next_at(NOBODY), Some(began + took + took * REST_FACTOR));
+
+        schedule.hurry(began + took, A, [partition(2)]);
+        assert_eq!(schedule.take(began + took, NOBODY), Some((A, vec![partition(1), partition(2)])));
     }
 
     #[test]
