@@ -102,9 +102,21 @@ impl Clocks {
 
     /// Takes the times that another node has sent.
     pub(super) fn heard(&mut self, node: NodeId, report: ClockReport, now: Instant) {
+        let shows = at_zero(report.wall, now);
+        if self.others.get(&node).is_some_and(|known| self.may_be_late(known, shows, now)) {
+            self.differed_at = Some(now);
+            return;
+        }
         let agreed = report.agreed.map(|agreed| at_zero(agreed, now));
-        self.others.insert(node, NodeClock { shows: at_zero(report.wall, now), agreed, heard_at: now });
+        self.others.insert(node, NodeClock { shows, agreed, heard_at: now });
         self.compare();
+    }
+
+    /// Returns whether a report may have waited on a busy link: its clock was right a moment ago, and now seems a little behind.
+    fn may_be_late(&self, known: &NodeClock, shows: i64, now: Instant) -> bool {
+        let used = self.own.shows - self.ahead_ms;
+        let is_behind = shows < used && (OFF_MS + 1..=DELAY_MS_MAX).contains(&shows.abs_diff(used));
+        is_behind && known.shows.abs_diff(used) <= OFF_MS && now.since(known.heard_at) < LATE_FOR
     }
 
     pub(super) fn forget(&mut self, node: NodeId) {
@@ -214,6 +226,10 @@ fn at_zero(wall: WallTime, instant: Instant) -> i64 {
 /// Largest difference that is ignored. Guess: more than a message takes on busy machines, less than people
 /// notice.
 const OFF_MS: u64 = 5_000;
+/// Longest delay of a report that is not taken for a difference of clocks at once. Guess: longer than a busy link delays one.
+const DELAY_MS_MAX: u64 = 60_000;
+/// How long such reports are ignored. After that, the other node's clock is taken to be behind.
+const LATE_FOR: Duration = Duration::from_secs(60);
 /// Largest difference at which clocks count as equal. Guess: more than a message takes between two regions.
 const CLOSE_MS: u64 = 250;
 /// How long a date from a wrong clock can stay ahead. A later date is implausible, and is replaced.
@@ -253,6 +269,18 @@ mod tests {
         assert_eq!(clocks.read(now(1_000_100)).wall, WallTime(1_000_100));
         assert_eq!(clocks.is_off_by_ms(), None);
         assert_eq!(clocks.read(now(10)).wall, WallTime(1_000_000), "a clock may be behind, too");
+    }
+
+    #[test]
+    fn reports_that_were_delayed_do_not_set_the_time_back_unless_all_are_late_for_long() {
+        let mut clocks = clocks(&[1_000_000, 1_000_000]);
+        let mut hear_late = |after: Duration| {
+            let report = ClockReport { wall: WallTime(992_000 + after.as_millis() as u64), agreed: None };
+            [2, 3].into_iter().for_each(|node| clocks.heard(NodeId(node), report, now(0).instant + after));
+            clocks.is_off_by_ms()
+        };
+        assert_eq!(hear_late(LATE_FOR / 2), None);
+        assert_eq!(hear_late(LATE_FOR), Some(8_000));
     }
 
     #[test]
