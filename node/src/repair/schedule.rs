@@ -201,6 +201,14 @@ impl Schedule {
                 false
             }
             PartitionVerdict::CleanButTooLong => false,
+            PartitionVerdict::Absent if !is_wanted => {
+                // The peer will have caught up long before the next routine exchange.
+                if peer.shared.get(&partition).is_some_and(|clean| clean.at.is_none()) {
+                    peer.suspected.insert(partition);
+                    peer.rests_until = peer.rests_until.max(now + ABSENT_RETRY);
+                }
+                false
+            }
             PartitionVerdict::Absent | PartitionVerdict::NoSource { .. } => is_wanted,
             PartitionVerdict::Failed | PartitionVerdict::Fills => true,
         };
@@ -266,6 +274,8 @@ const RETRY: Duration = Duration::from_secs(1);
 const FAILURES_MAX: u32 = 5;
 /// Least time between two exchanges with a peer whose connection is lost again and again.
 const GAP_MIN: Duration = Duration::from_secs(2);
+/// Pause before the first comparison of a partition is tried again, if the peer was still catching up.
+const ABSENT_RETRY: Duration = Duration::from_secs(10);
 /// The pause before a comparison for lost writes, as a multiple of the time of the last exchange.
 const REST_FACTOR: u32 = 4;
 /// The longest such pause.
@@ -325,6 +335,18 @@ mod tests {
 
         schedule.hurry(began + took, A, [partition(2)]);
         assert_eq!(schedule.take(began + took, NOBODY), Some((A, vec![partition(1), partition(2)])));
+    }
+
+    #[test]
+    fn a_first_comparison_with_a_peer_that_was_catching_up_does_not_wait_for_the_next_period() {
+        let mut schedule = schedule();
+        let (now, exchange) = (Instant(SOON_US_MAX), ExchangeId { peer: A, number: 1 });
+        schedule.peer_reachable(Instant(0), A);
+        schedule.take(now, NOBODY).unwrap();
+        schedule.record_verdict(now, exchange, partition(1), PartitionVerdict::Clean);
+        schedule.record_verdict(now, exchange, partition(2), PartitionVerdict::Absent);
+        assert_eq!(schedule.take(now, NOBODY), None);
+        assert_eq!(schedule.take(now + ABSENT_RETRY, NOBODY), Some((A, vec![partition(2)])));
     }
 
     #[test]
