@@ -3,6 +3,7 @@
 //! A file is closed after the first page that exceeds `part_bytes`; then the manifest names the file and the
 //! cursor of the next one. An interruption therefore costs only the current file, and memory holds one page.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use indicatif::ProgressBar;
@@ -11,7 +12,7 @@ use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::KeyspaceSpec;
 
 use super::directory::{BackupDirectory, PartWriter};
-use super::manifest::{Manifest, Part, Saved};
+use super::manifest::{Manifest, Next, Part, Saved};
 use super::print;
 use crate::cli::connect::Connect;
 use crate::cli::export::note_left_out;
@@ -49,19 +50,20 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     };
     directory.keep(&manifest)?;
 
+    // A keyspace that is missing from the start may be a sign of the wrong cluster, so it is never left out.
+    let at_start = if args.keyspaces.is_empty() { keyspace_ids(&client).await? } else { BTreeSet::new() };
     let bar = progress::bytes(None);
     while let Some((saved, next)) = manifest.next() {
-        let keyspace = same(&client, saved).await?;
-        let mut scan = keyspace.scan();
-        if let Some(r) = args.r {
-            scan = scan.r(r);
-        }
-        if let Some(cursor) = &next.cursor {
-            scan = scan.from_cursor(cursor.parse()?);
-        }
         bar.set_message(format!("of {}", saved.name));
-        let (part, cursor) = args.part(scan, directory.begin(saved)?, &bar).await?;
-        manifest.add(part, cursor.map(|cursor| cursor.to_string()), wall_time());
+        let part = async { args.part(args.scan(&client, saved, next).await?, directory.begin(saved)?, &bar).await };
+        match part.await {
+            Ok((part, cursor)) => manifest.add(part, cursor.map(|cursor| cursor.to_string()), wall_time()),
+            Err(_) if at_start.contains(&saved.id) && is_dropped(&client, saved).await => {
+                note(format_args!("note: `{}` was dropped during the backup, and is left out", saved.name));
+                manifest.leave_out();
+            }
+            Err(failure) => return Err(failure),
+        }
         directory.keep(&manifest)?;
     }
     bar.finish_and_clear();
@@ -118,6 +120,18 @@ impl Args {
         Ok(manifest)
     }
 
+    /// Returns the scan with which the backup continues.
+    async fn scan(&self, client: &Client, saved: &Saved, next: &Next) -> Result<Scan, Failure> {
+        let mut scan = same(client, saved).await?.scan();
+        if let Some(r) = self.r {
+            scan = scan.r(r);
+        }
+        if let Some(cursor) = &next.cursor {
+            scan = scan.from_cursor(cursor.parse()?);
+        }
+        Ok(scan)
+    }
+
     /// Reads pages until the file is full or the keyspace ends. Returns no cursor at the end of the keyspace.
     async fn part(
         &self,
@@ -145,6 +159,15 @@ impl Args {
             }
         }
     }
+}
+
+async fn keyspace_ids(client: &Client) -> Result<BTreeSet<String>, Failure> {
+    Ok(client.list_keyspaces().await?.iter().map(|info| info.id.to_string()).collect())
+}
+
+/// Returns whether the cluster confirms that it no longer has a keyspace.
+async fn is_dropped(client: &Client, saved: &Saved) -> bool {
+    keyspace_ids(client).await.is_ok_and(|ids| !ids.contains(&saved.id))
 }
 
 /// Opens the keyspace, and fails if it is not the one that the backup began with.

@@ -133,6 +133,13 @@ impl Manifest {
         self.next = (keyspace < self.keyspaces.len()).then_some(Next { keyspace, cursor });
     }
 
+    /// Removes the keyspace that is being saved, and continues with the next one.
+    pub(super) fn leave_out(&mut self) {
+        let Some(Next { keyspace, .. }) = self.next.take() else { return };
+        self.keyspaces.remove(keyspace);
+        self.next = (keyspace < self.keyspaces.len()).then_some(Next { keyspace, cursor: None });
+    }
+
     /// Encodes the manifest as it is stored.
     pub(super) fn encode(&self) -> io::Result<Vec<u8>> {
         let mut bytes = serde_json::to_vec(self)?;

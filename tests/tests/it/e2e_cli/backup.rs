@@ -74,6 +74,33 @@ fn a_backup_made_during_writes_can_be_restored_into_a_cluster_of_one() {
 }
 
 #[test]
+fn a_keyspace_that_is_dropped_during_a_backup_is_left_out_and_the_others_are_saved() {
+    let dev = Dev::start_one();
+    dev.run(&["keyspace", "create", "ahead", "--conflict", "siblings"]).ok();
+    dev.run(&["import", "ahead", &dev.place.write("counters.ndjson", &counters("n", 10_000))]).ok();
+    dev.run(&["put", "app/users/ada", "1"]).ok();
+
+    let create = ["backup", "create", "backup", "--part-bytes", "1"];
+    let mut backup = dev.place.command(&create).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    // The backup runs only in short steps, so it cannot get past the first keyspace unnoticed.
+    while !dev.place.path("backup/ahead.0001.ndjson.gz").exists() {
+        signal("-CONT", backup.id());
+        signal("-STOP", backup.id());
+        assert!(backup.try_wait().unwrap().is_none(), "the backup ended before the drop");
+    }
+    dev.run(&["keyspace", "drop", "ahead"]).ok();
+    signal("-CONT", backup.id());
+    let ended = backup.wait_with_output().unwrap();
+    let notes = String::from_utf8_lossy(&ended.stderr);
+    assert!(ended.status.success() && notes.contains("`ahead` was dropped"), "{notes}");
+
+    let other = Dev::start_one();
+    other.run(&["restore", dev.place.path("backup").to_str().unwrap()]).ok();
+    assert_eq!(other.run(&["get", "app/users/ada"]).ok(), "1\n");
+    assert!(!other.run(&["keyspace", "list"]).ok().contains("ahead"));
+}
+
+#[test]
 fn a_killed_backup_and_a_killed_restore_continue_and_count_nothing_twice() {
     let dev = Dev::start();
     dev.run(&["import", "app", &dev.place.write("counters.ndjson", &counters("n", 10_000))]).ok();
