@@ -121,8 +121,7 @@ pub(super) fn run(
         Err(error) => return started.send(Err(error)).ok().and(None),
     };
 
-    // The end of this function drops the tasks and the runtimes, which closes the sockets.
-    thread::scope(|scope| {
+    let end = thread::scope(|scope| {
         let common = &common;
         let mut loops = loops.into_iter().zip(&runtimes);
         let (first, runtime) = loops.next()?;
@@ -143,7 +142,12 @@ pub(super) fn run(
         let _ = started.send(Ok((facts, renewal)));
         let end = tasks.block_on(runtime, first.run(common));
         others.into_iter().map(|other| other.join().unwrap_or_else(|panic| resume_unwind(panic))).chain([end]).max()
-    })
+    });
+
+    // This closes the sockets. A name lookup that hangs must not delay the end.
+    drop((common, tasks));
+    runtimes.into_iter().for_each(Runtime::shutdown_background);
+    end
 }
 
 impl LoopParts {
