@@ -26,7 +26,7 @@ use super::handoff_effect::{
     DeliveryId, DeliveryOutcome, HandoffEffect, HandoffFigures, HandoffLimits, HandoffRow, HintsPage, JobId,
 };
 use super::hints::{HeldHints, Hints};
-use super::missed_writes::MissedWrites;
+use super::missed_writes::{FeedProgress, FeedStretch, MissedWrites};
 use super::pace::Pace;
 use super::rate_limit::{Moved, RateLimit};
 use crate::storage::{FeedPage, FeedRow, data_partition};
@@ -68,7 +68,7 @@ struct HandoffJob {
 /// The source of a job's objects, and the progress of reading it.
 #[derive(Debug)]
 enum JobSource {
-    Feed { from: Lsn, through: Lsn, finished: bool },
+    Feed(FeedStretch),
     Hints { held: HeldHints, through: Option<Lsn>, next: Option<(Bytes, Bytes)> },
 }
 
@@ -76,7 +76,7 @@ impl JobSource {
     const fn is_hints(&self) -> bool {
         match self {
             Self::Hints { .. } => true,
-            Self::Feed { .. } => false,
+            Self::Feed(_) => false,
         }
     }
 }
@@ -207,7 +207,7 @@ impl Handoff {
     pub fn pending_hints(&self) -> (u64, Option<Instant>) {
         let held = self.jobs.values().filter_map(|job| match &job.source {
             JobSource::Hints { held, .. } => Some((held.count(), held.oldest())),
-            JobSource::Feed { .. } => None,
+            JobSource::Feed(_) => None,
         });
         held.fold(self.hints.pending(), |(count, oldest), (more, at)| {
             (count + more, Some(oldest.map_or(at, |oldest| oldest.min(at))))
@@ -260,11 +260,11 @@ impl Handoff {
     /// Handles a page of a change feed.
     pub fn feed_read(&mut self, now: Instant, id: JobId, page: FeedPage, out: &mut Vec<HandoffEffect>) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
-        let JobSource::Feed { from, through, finished } = &mut job.source else { return };
+        let JobSource::Feed(stretch) = &mut job.source else { return };
         // An object that cannot be sent would hold up all later writes. It is left to a comparison.
         let fits = |change: &FeedRow| change.object.len() <= PAGE_OBJECT_BYTES_MAX as usize;
-        let is_lost = page.floor > *from || !page.damaged.is_empty() || !page.changes.iter().all(fits);
-        (*through, *finished) = (page.next, page.finished);
+        let is_lost = page.floor > stretch.from || !page.damaged.is_empty() || !page.changes.iter().all(fits);
+        *stretch = FeedStretch { from: stretch.from, through: page.next, limit: page.limit, finished: page.finished };
         let to = job.target;
         let outgoing = page.changes.into_iter().filter(fits).map(|change| OutgoingRow {
             to,
@@ -355,7 +355,7 @@ impl Handoff {
         let reads_feed = self.reachable.contains(&target) && !prefers_hints;
         if let Some((partition, from)) = if reads_feed { self.missed_writes.begin(target) } else { None } {
             self.hints_next.insert(target);
-            let source = JobSource::Feed { from, through: from, finished: false };
+            let source = JobSource::Feed(FeedStretch::after(from));
             self.jobs.insert(id, HandoffJob { target, partition, source, stage: JobStage::Reading, since: now });
             out.push(HandoffEffect::ReadFeed { job: id, partition, after: from });
         } else if let Some(partition) = self.hints.first(target)
@@ -400,18 +400,18 @@ impl Handoff {
         let target = job.target;
         let partition = job.partition;
         match &mut job.source {
-            JobSource::Feed { from, through, finished } => {
-                let is_caught_up = self.missed_writes.advance((target, partition), *from, *through, *finished);
-                match if is_caught_up { None } else { self.missed_writes.read_on(target, partition) } {
-                    Some(after) => {
-                        *from = after;
-                        job.stage = JobStage::Reading;
-                        out.push(HandoffEffect::ReadFeed { job: id, partition, after });
-                    }
-                    None => {
-                        self.jobs.remove(&id);
-                        self.plan(now);
-                    }
+            JobSource::Feed(stretch) => {
+                let progress = self.missed_writes.advance((target, partition), *stretch);
+                if progress == FeedProgress::GivenUp {
+                    out.push(HandoffEffect::Lost { peer: target, partition });
+                }
+                let next = if progress == FeedProgress::Unfinished { self.missed_writes.begin(target) } else { None };
+                if let Some((partition, after)) = next {
+                    (job.partition, *stretch, job.stage) = (partition, FeedStretch::after(after), JobStage::Reading);
+                    out.push(HandoffEffect::ReadFeed { job: id, partition, after });
+                } else {
+                    self.jobs.remove(&id);
+                    self.plan(now);
                 }
             }
             JobSource::Hints { through, next: None, .. } => {
@@ -548,7 +548,14 @@ mod tests {
         (1..9).for_each(|index| handoff.note_missed_write(now, target, partition(index), Lsn(0)));
 
         let [HandoffEffect::ReadFeed { job, .. }] = later(&mut handoff, &mut now)[..] else { panic!("no job") };
-        let page = FeedPage { changes: Vec::new(), damaged: Vec::new(), next: Lsn(1), finished: true, floor: Lsn(0) };
+        let page = FeedPage {
+            changes: Vec::new(),
+            damaged: Vec::new(),
+            next: Lsn(1),
+            limit: Lsn(1),
+            finished: true,
+            floor: Lsn(0),
+        };
         handoff.feed_read(now, job, page, &mut Vec::new());
         assert!(matches!(later(&mut handoff, &mut now)[..], [HandoffEffect::ReadHints { .. }]));
     }
@@ -565,7 +572,8 @@ mod tests {
         let key = RowKey::new(partition, &Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() });
         let row = |bytes: u32| FeedRow { key: key.clone(), lsn: Lsn(1), object: vec![0; bytes as usize].into() };
         let changes = vec![row(PAGE_OBJECT_BYTES_MAX + 1), row(1)];
-        let page = FeedPage { changes, damaged: Vec::new(), next: Lsn(1), finished: true, floor: Lsn(0) };
+        let page =
+            FeedPage { changes, damaged: Vec::new(), next: Lsn(1), limit: Lsn(1), finished: true, floor: Lsn(0) };
         let mut effects = Vec::new();
         handoff.feed_read(now, job, page, &mut effects);
         assert!(
@@ -585,7 +593,8 @@ mod tests {
         let [HandoffEffect::ReadFeed { job, .. }] = effects[..] else { panic!("{effects:?}") };
         let key = RowKey::new(partition, &Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() });
         let changes = vec![FeedRow { key, lsn: Lsn(1), object: Bytes::new() }];
-        let page = FeedPage { changes, damaged: Vec::new(), next: Lsn(1), finished: true, floor: Lsn(0) };
+        let page =
+            FeedPage { changes, damaged: Vec::new(), next: Lsn(1), limit: Lsn(1), finished: true, floor: Lsn(0) };
         let mut effects = Vec::new();
         handoff.feed_read(now, job, page, &mut effects);
         let [HandoffEffect::Give { id, .. }] = effects[..] else { panic!("{effects:?}") };
