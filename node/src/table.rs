@@ -30,7 +30,7 @@ impl<K: Hash + Ord, V> Table<K, V> {
         self.0.len()
     }
 
-    #[cfg(any(test, feature = "host"))]
+    #[cfg(test)]
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -29,8 +29,14 @@ pub(super) struct Load {
 #[derive(Debug, Default)]
 struct CountedBytes {
     total: usize,
-    /// The bytes of each principal that has any. `None` stands for the nodes' own work.
-    shares: Table<Option<PrincipalId>, usize>,
+    /// The open requests of each principal that has any. `None` stands for the nodes' own work.
+    shares: Table<Option<PrincipalId>, OpenRequests>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct OpenRequests {
+    count: usize,
+    bytes: usize,
 }
 
 /// The other end of a connection.
@@ -50,13 +56,19 @@ impl Load {
     /// Counts a request, if there is room for it.
     pub(super) fn admit(&self, principal: Option<PrincipalId>, bytes: usize) -> bool {
         let CountedBytes { total, shares } = &mut *self.counted.lock().unwrap_or_else(PoisonError::into_inner);
-        let own = shares.get(&principal).copied().unwrap_or(0);
-        let has_room = admits(self.limits.replica_request_bytes_max, *total, own, bytes);
+        let own = shares.get(&principal).copied().unwrap_or_default();
+        let has_room = admits(self.limits.replica_request_bytes_max, *total, own.bytes, bytes);
         if has_room {
             *total += bytes;
-            shares.insert(principal, own + bytes);
+            shares.insert(principal, OpenRequests { count: own.count + 1, bytes: own.bytes + bytes });
         }
         has_room
+    }
+
+    /// Returns the number of a principal's open requests from all nodes.
+    pub(super) fn count(&self, principal: Option<PrincipalId>) -> usize {
+        let counted = self.counted.lock().unwrap_or_else(PoisonError::into_inner);
+        counted.shares.get(&principal).map_or(0, |own| own.count)
     }
 
     /// Releases the bytes of a request that was answered, or whose connection has ended.
@@ -64,7 +76,7 @@ impl Load {
         let CountedBytes { total, shares } = &mut *self.counted.lock().unwrap_or_else(PoisonError::into_inner);
         *total -= bytes;
         match shares.get_mut(&principal) {
-            Some(own) if *own > bytes => *own -= bytes,
+            Some(own) if own.count > 1 => *own = OpenRequests { count: own.count - 1, bytes: own.bytes - bytes },
             Some(_) | None => _ = shares.remove(&principal),
         }
     }

@@ -28,7 +28,7 @@ use tokio::time::timeout;
 
 use super::limits::LinkLimits;
 use super::load::{Load, RemoteKind};
-use crate::budget::{Account, Hold};
+use crate::budget::{Account, Hold, admits};
 use crate::table::Table;
 
 /// The writing side of one connection.
@@ -178,12 +178,16 @@ impl Outbox {
 
         // Check the limits of this connection.
         let bytes_after = inner.in_flight_bytes + bytes;
-        let (count_max, bytes_max) = match self.side {
-            RemoteKind::Client => (self.limits.in_flight_count_max, self.limits.in_flight_bytes_max),
-            // A node sends the requests of many principals, and only `load` tells them apart.
-            RemoteKind::Peer => (self.limits.in_flight_count_max.saturating_mul(PEER_PLACES), usize::MAX),
+        let (count, count_max) = (inner.in_flight.len(), self.limits.in_flight_count_max);
+        let has_place = match self.side {
+            RemoteKind::Client => count < count_max && (bytes_after <= self.limits.in_flight_bytes_max || count == 0),
+            // A node sends the requests of many principals. A request stays open here even if its client has left.
+            RemoteKind::Peer => {
+                let places = count_max.saturating_mul(PEER_PLACES);
+                count < places || admits(places, count, self.load.count(principal), 1)
+            }
         };
-        if inner.in_flight.len() >= count_max || (bytes_after > bytes_max && !inner.in_flight.is_empty()) {
+        if !has_place {
             return Admission::Overloaded;
         }
 
@@ -238,7 +242,7 @@ impl Outbox {
     pub(super) fn settle(&self, request: RequestId) {
         let mut inner = self.inner.borrow_mut();
         inner.beyond_share.take_if(|open| *open == request);
-        let (bytes, principal) = inner.in_flight.remove(&request).unwrap_or_default();
+        let Some((bytes, principal)) = inner.in_flight.remove(&request) else { return };
         inner.in_flight_bytes -= bytes;
         let left = inner.in_flight_bytes;
         match &mut inner.share {
@@ -408,8 +412,8 @@ impl Drop for Outbox {
 /// How many times as much data can wait for a node as for a client. This limit is reached only if the other node
 /// has stopped reading.
 const PEER_OUTBOXES: usize = 4;
-/// How many times as many requests a node can have open as a client. With the default limits, these are more than
-/// all clients of that node can have, so one of them cannot take the places of the others.
+/// How many times as many requests a node can have open as a client. Principals with few requests have a reserve
+/// beyond that.
 const PEER_PLACES: usize = 4;
 /// A buffer with more bytes than this is released after use. Otherwise many connections would each keep a buffer
 /// for their largest answer.
@@ -454,6 +458,16 @@ mod tests {
         assert_eq!(budget.held(), 610);
         outbox.settle(RequestId(1));
         assert_eq!(budget.held(), 0);
+    }
+
+    #[test]
+    fn one_principal_cannot_take_all_places_of_a_link_between_nodes() {
+        let limits = LinkLimits { in_flight_count_max: 64, ..LIMITS };
+        let node = Outbox::new(limits, Arc::new(Load::new(LoadLimits::default())), RemoteKind::Peer);
+        let [hog, other] = [1, 2].map(|id| Some(PrincipalId(id)));
+        let admitted = (0..1_000).filter(|request| node.admit(hog, RequestId(*request), 1) == Admission::Admitted);
+        assert_eq!(admitted.count(), 64 * PEER_PLACES);
+        assert_eq!(node.admit(other, RequestId(1_000), 1), Admission::Admitted);
     }
 
     #[test]
