@@ -15,7 +15,7 @@
 //! - Unsynced data is not shown: a caller shows an object, or acknowledges a delta, only once `synced() >=
 //!   lsn`.
 //! - A row read before a flush is never joined with memtables from after it: each read says which flush it
-//!   saw.
+//!   saw (`freshness`).
 //! - When an `lww` keyspace drops a losing value, the removal is logged, as a delta of its own or as part of
 //!   the winning one. So the visible object is the join of row and memtables after a crash, too.
 //! - A damaged row is never shown, neither as data nor as absent.
@@ -33,6 +33,7 @@ mod exchange;
 mod feed;
 mod flushing;
 mod forgetting;
+mod freshness;
 mod hint;
 mod joining;
 mod key;
@@ -364,6 +365,7 @@ impl Store {
                 self.written.add(&written);
                 self.sweeper.rows_changed();
                 self.progress.ingested();
+                self.committed(keys.iter());
                 self.cache.forget(keys.iter());
                 let partitions = keys.iter().map(RowKey::partition).collect();
                 events.push(StoreEvent::Repair(RepairEvent::Ingested { id, partitions }));
@@ -387,8 +389,8 @@ impl Store {
     }
 
     fn scanned(&mut self, read: &ScannedRows, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
-        let Some(request) = self.scans.running(read.id) else { return };
-        if read.at.is_behind(&self.progress.rows) {
+        let Some((request, freshness)) = self.scans.running(read.id) else { return };
+        if freshness.must_repeat(read.at.is_behind(&self.progress.rows)) {
             out.push(StoreEffect::Reads(ReadEffect::Scan(request.clone())));
             return;
         }

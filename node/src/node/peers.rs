@@ -309,7 +309,10 @@ mod tests {
         rig.asked(bind.clone());
         rig.stored(
             0,
-            StoreDone::Loaded { rows: vec![LoadedRow { key, row: Some(RowRead::Absent) }], at: RowsAt::default() },
+            StoreDone::Loaded {
+                rows: vec![LoadedRow { key, row: Some(RowRead::Absent), wasted_bytes: 0 }],
+                at: RowsAt::default(),
+            },
         );
 
         (0..4_096).for_each(|_| rig.asked(bind.clone()));

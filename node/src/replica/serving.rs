@@ -20,7 +20,9 @@ use super::space::{ROW_BYTES, RowWrite, check_space};
 use super::turns::{Gate, Released, Turns};
 use super::watching::WatchEnd;
 use super::{Question, Replica, ReplicaEffect, check, check_actor, is_near_limit, refuse};
-use crate::storage::{DiskSpace, HintKey, ObjectRef, RowKey, Store, StoreEffect, Visible, is_hint_partition};
+use crate::storage::{
+    DiskSpace, HintKey, ObjectRef, RowKey, Store, StoreDone, StoreEffect, Visible, is_hint_partition,
+};
 
 /// The context of one attempt to serve a request.
 pub(super) struct RequestContext<'a, T> {
@@ -109,6 +111,19 @@ impl<T: Clone> Replica<T> {
         self.heaviest = self.heaviest.max(Some((bytes, principal)));
         if bytes >= COUNTED_BYTES {
             self.turns.worked(now, principal, bytes);
+        }
+    }
+
+    /// Charges the long pages that were fetched in vain to the principal of the read.
+    pub(super) fn charge_waste(&mut self, now: Instant, done: &StoreDone, scanner: Option<PrincipalId>) {
+        if let StoreDone::Scanned(read) = done {
+            self.charge(now, scanner, read.wasted_bytes / WASTE_DISCOUNT);
+        } else if let StoreDone::Loaded { rows, .. } = done {
+            for loaded in rows.iter().filter(|loaded| loaded.wasted_bytes > 0) {
+                let Some(principal) = self.parked.first_principal(&loaded.key) else { continue };
+                self.charge(now, Some(principal), loaded.wasted_bytes / WASTE_DISCOUNT);
+                self.parked.note_row(now, principal, loaded.wasted_bytes / WASTE_DISCOUNT);
+            }
         }
     }
 
@@ -392,3 +407,6 @@ const COUNTED_BYTES: usize = 8 << 10;
 /// The read repair that a full disk takes. Guess: more than the writes that are under way when disks fill up, and an eighth
 /// of the default ballast.
 const FULL_DISK_REPAIR_BYTES: usize = 4 << 20;
+
+/// How many bytes can be fetched in the time that one byte of an object is worked on. Guess.
+const WASTE_DISCOUNT: usize = 8;

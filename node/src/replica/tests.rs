@@ -1,5 +1,7 @@
 //! A replica over a store whose engine the test plays.
 
+mod reading;
+
 use shoal_protocol::causality::Dot;
 use shoal_protocol::id::{Actor, Class, KeyspaceId};
 use shoal_protocol::object::{Digest, DigestKey, Mint, Operation, Totals, Value, bind, merge};
@@ -85,6 +87,7 @@ impl Bench {
                     id: request.id,
                     rows: Vec::new(),
                     nameless_count: 0,
+                    wasted_bytes: 0,
                     finished: true,
                     at,
                 })
@@ -92,7 +95,7 @@ impl Bench {
                 let ReadEffect::Load { keys } = read else { continue };
                 loaded.extend(keys.iter().cloned());
                 StoreDone::Loaded {
-                    rows: keys.into_iter().map(|key| LoadedRow { key, row: row.clone() }).collect(),
+                    rows: keys.into_iter().map(|key| LoadedRow { key, row: row.clone(), wasted_bytes: 0 }).collect(),
                     at,
                 }
             };
@@ -204,7 +207,7 @@ fn a_full_disk_reads_the_row_of_a_removal_that_another_replica_has_admitted() {
     let delta = delta(1, &Operation::Delete, &Object::default()).encode();
     bench.ask(HOG, ReplicaRequest::Apply { place: place(1), delta, cause: ApplyCause::Write });
 
-    let rows = vec![LoadedRow { key: RowKey::new(PARTITION, &place(1)), row: Some(RowRead::Absent) }];
+    let rows = vec![LoadedRow { key: RowKey::new(PARTITION, &place(1)), row: Some(RowRead::Absent), wasted_bytes: 0 }];
     bench.replica.stored(bench.now, StoreDone::Loaded { rows, at: RowsAt::default() }, &mut bench.out);
     assert_eq!(bench.answers(HOG), [&PeerResponse::Refused(Refusal::Full)]);
 }
@@ -246,85 +249,6 @@ fn copies_of_a_changing_object_do_not_pile_up_before_a_sync() {
     let is_refused = |answer: &&PeerResponse| **answer == PeerResponse::Refused(Refusal::UnknownView);
     let admitted_count = bench.answers(HOG).iter().filter(|answer| ***answer == PeerResponse::Admitted).count();
     assert_eq!(bench.answers(HOG).into_iter().filter(is_refused).count() + admitted_count, 100);
-}
-
-#[test]
-fn a_row_is_read_after_few_rows_of_a_principal_that_wants_many() {
-    let mut bench = Bench::new();
-    (1..=1_000).for_each(|key| bench.get(HOG, key));
-    bench.get(OTHER, 0);
-    let mut loaded = Vec::new();
-    while bench.replica.waiting_count() > 0 {
-        loaded.extend(bench.complete(&Object::default()));
-        bench.now.instant = bench.now.instant + PAST;
-    }
-    assert_eq!(loaded.iter().position(|key| key.place() == place(0)), Some(128));
-    assert_eq!(bench.answers(HOG).len(), 1_000);
-}
-
-#[test]
-fn a_principal_with_long_rows_reads_one_at_a_time_while_another_one_reads() {
-    let (mut bench, large) = (Bench::new(), large());
-    (1..=100).for_each(|key| bench.get(HOG, key));
-    bench.get(OTHER, 0);
-    let mut loaded_count = bench.complete(&large).len();
-    while bench.answers(OTHER).is_empty() {
-        bench.now.instant = bench.now.instant + PAST;
-        loaded_count += bench.complete(&large).len();
-    }
-    assert!(loaded_count <= 110, "each row is fetched once before the other principal's: {loaded_count}");
-
-    bench.now.instant = bench.now.instant + PAST;
-    bench.get(OTHER, 1_000);
-    assert!(bench.complete(&large).len() <= 2);
-}
-
-#[test]
-fn a_principal_has_few_pages_under_way_and_each_joins_few_large_objects() {
-    let mut bench = Bench::new();
-    for key in 0..10 {
-        bench.replica.store.apply(&RowKey::new(PARTITION, &place(key)), &large(), large().encode(), &mut Vec::new());
-    }
-    (0..36).for_each(|_| bench.scan(HOG));
-    bench.complete(&Object::default());
-    let (bytes, principal) = bench.replica.take_heaviest().unwrap();
-    assert_eq!((bytes / 3_000_000, principal), (2, PrincipalId(HOG)));
-
-    bench.scan(OTHER);
-    assert_eq!((bench.replica.turns.len(), bench.reads().len()), (32, 1));
-}
-
-#[test]
-fn long_deltas_count_for_a_load_although_the_rows_have_removed_their_content() {
-    let mut bench = Bench::new();
-    let keys: Vec<RowKey> = (0..10).map(|key| RowKey::new(PARTITION, &place(key))).collect();
-    for key in &keys {
-        bench.replica.store.apply(key, &large(), large().encode(), &mut Vec::new());
-        bench.replica.store.visible(key, &mut Vec::new());
-    }
-
-    let object = Object::of_context(large().context().clone()).encode();
-    let row = Some(RowRead::Found(StoredRow { object, lsn: Lsn(0), digest: Digest(1) }));
-    let rows = keys.iter().map(|key| LoadedRow { key: key.clone(), row: row.clone() }).collect();
-    bench.replica.stored(bench.now, StoreDone::Loaded { rows, at: RowsAt::default() }, &mut bench.out);
-    let is_ready = |key: &&RowKey| matches!(bench.replica.store.visible(key, &mut Vec::new()), Visible::Ready(_));
-    assert_eq!(keys.iter().filter(is_ready).count(), 2);
-}
-
-#[test]
-fn long_deltas_count_for_a_page_although_later_ones_have_removed_their_content() {
-    let mut bench = Bench::new();
-    let keys: Vec<RowKey> = (0..10).map(|key| RowKey::new(PARTITION, &place(key))).collect();
-    keys.iter().for_each(|key| _ = bench.replica.store.apply(key, &large(), large().encode(), &mut Vec::new()));
-    bench.scan(HOG);
-    let Some(ReadEffect::Scan(request)) = bench.reads().pop() else { panic!("no page is read") };
-
-    let object = Some((Object::of_context(large().context().clone()).encode(), Lsn(0)));
-    let rows = keys.into_iter().map(|key| ScannedRow { key, object: object.clone(), damaged: false }).collect();
-    let read = ScannedRows { id: request.id, rows, nameless_count: 0, finished: true, at: RowsAt::default() };
-    bench.replica.stored(bench.now, StoreDone::Scanned(read), &mut bench.out);
-    let (bytes, _) = bench.replica.take_heaviest().unwrap();
-    assert_eq!(bytes / 3_000_000, 2);
 }
 
 #[test]

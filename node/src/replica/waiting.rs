@@ -48,6 +48,11 @@ impl<T> Parked<T> {
         self.by_key.entry(key).or_default().push(question);
     }
 
+    /// Returns the principal for which the row of `key` is read.
+    pub(crate) fn first_principal(&self, key: &RowKey) -> Option<PrincipalId> {
+        self.by_key.get(key)?.first()?.principal
+    }
+
     /// Removes and returns the requests that wait for `key`, in order.
     pub(crate) fn take(&mut self, key: &RowKey) -> Vec<Question<T>> {
         let questions = self.by_key.remove(key).unwrap_or_default();

@@ -338,6 +338,8 @@ pub struct FeedPage {
     pub damaged: Vec<RowKey>,
     /// Lsn from which to request the next page.
     pub next: Lsn,
+    /// The end of the feed at the moment.
+    pub limit: Lsn,
     /// Older changes were removed from the feed. A reader that continues from below this lsn has missed
     /// changes, and must compare digests.
     pub floor: Lsn,

@@ -15,6 +15,7 @@ pub mod inspect;
 mod lanes;
 pub mod log;
 mod meta;
+mod metered;
 mod open;
 mod room;
 mod rows;

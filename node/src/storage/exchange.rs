@@ -19,6 +19,7 @@ use super::effect::{
     StoreEvent,
 };
 use super::feed::{FeedContent, join_feed};
+use super::freshness::Committed;
 use super::hint::all_hints;
 use super::key::{Extent, RowKey};
 use super::rowset::{FeedRows, IngestRow, WriteVolume};
@@ -152,6 +153,7 @@ impl Store {
         self.written.add(written);
         self.sweeper.rows_changed();
         self.progress.dropped();
+        self.touch_reads(&Committed::Any);
         // Rows read in between may have been read before the removal.
         self.cache.forget_extent(&work.extent);
         events.push(StoreEvent::Repair(RepairEvent::Dropped { id: work.id, partition: work.extent.partition }));
@@ -164,15 +166,16 @@ impl Store {
         out: &mut Vec<StoreEffect>,
         events: &mut Vec<StoreEvent>,
     ) {
-        let Some(request) = self.feeds.running(id) else { return };
-        if read.at.is_behind(&self.progress.rows) {
+        let limit = self.feed_limit();
+        let Some((request, freshness)) = self.feeds.running(id) else { return };
+        if freshness.must_repeat(read.at.is_behind(&self.progress.rows)) {
             out.push(StoreEffect::Reads(ReadEffect::Feed(request.clone())));
             return;
         }
         self.memtables.put_in_order(request.partition);
         let content = if self.watches.is_reading(id) { FeedContent::Keys } else { FeedContent::Objects };
         let ended = read.at.ended;
-        let mut page = join_feed(request, read, self.memtables.tables(), self.feed_limit(), content);
+        let mut page = join_feed(request, read, self.memtables.tables(), limit, content);
         // A sweep removes the rows of a dropped keyspace before their entries in the feed.
         page.damaged.retain(|key| !self.sweeper.is_dropped(key));
         self.feeds.finish(id);

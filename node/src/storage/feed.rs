@@ -15,7 +15,8 @@ use shoal_protocol::id::Lsn;
 use shoal_protocol::object::Object;
 
 use super::effect::{FeedId, FeedPage, FeedRequest};
-use super::key::RowKey;
+use super::freshness::{Committed, Freshness};
+use super::key::{RowKey, partition_bounds};
 use super::memtable::{Memtable, MemtableEntry};
 use super::memtables::Parts;
 use super::rowset::{FeedRow, FeedRows};
@@ -24,7 +25,7 @@ use super::rowset::{FeedRow, FeedRows};
 #[derive(Debug, Default)]
 pub(super) struct Feeds {
     next: u64,
-    running: BTreeMap<FeedId, FeedRequest>,
+    running: BTreeMap<FeedId, (FeedRequest, Freshness)>,
 }
 
 impl Feeds {
@@ -32,12 +33,26 @@ impl Feeds {
         let id = FeedId(self.next);
         self.next += 1;
         let request = request(id);
-        self.running.insert(id, request.clone());
+        self.running.insert(id, (request.clone(), Freshness::default()));
         request
     }
 
-    pub(super) fn running(&self, id: FeedId) -> Option<&FeedRequest> {
-        self.running.get(&id)
+    pub(super) fn running(&mut self, id: FeedId) -> Option<(&FeedRequest, &mut Freshness)> {
+        self.running.get_mut(&id).map(|(request, freshness)| (&*request, freshness))
+    }
+
+    pub(super) fn is_reading(&self) -> bool {
+        !self.running.is_empty()
+    }
+
+    pub(super) fn is_repeating(&self) -> bool {
+        self.running.values().any(|(_, freshness)| freshness.is_repeated())
+    }
+
+    pub(super) fn touch(&mut self, committed: &Committed<'_>) {
+        for (request, freshness) in self.running.values_mut() {
+            freshness.touch(committed.has_between(partition_bounds(request.partition)));
+        }
     }
 
     pub(super) fn finish(&mut self, id: FeedId) {
@@ -78,7 +93,8 @@ pub(super) fn join_feed(
     changes.extend(read.rows.into_iter().map(|change| (change.lsn, FeedChange::Row(change))));
 
     let next = horizon.max(request.after);
-    let mut page = FeedPage { changes: Vec::new(), damaged: read.damaged, next, floor: read.floor, finished: true };
+    let mut page =
+        FeedPage { changes: Vec::new(), damaged: read.damaged, next, limit, floor: read.floor, finished: true };
     let mut bytes = 0;
     for (_, change) in changes.range((Bound::Excluded(request.after), Bound::Included(page.next))) {
         if page.changes.len() >= request.rows_max || bytes >= request.bytes_max {

@@ -53,9 +53,8 @@ impl Store {
     }
 
     pub(super) fn flushed(&mut self, replay_from: Option<Lsn>, out: &mut Vec<StoreEffect>) {
-        if !self.memtables.flushed() {
-            return;
-        }
+        let Some(piece) = self.memtables.flushed() else { return };
+        self.committed(piece.iter().map(|(key, _)| key));
         self.progress.flushed(replay_from);
         out.extend(replay_from.map(|replay_from| StoreEffect::Log(LogEffect::Trim { replay_from })));
         self.flush_frozen(out);

@@ -1,6 +1,6 @@
 //! Joining rows that were read with the memtables, and caching the visible objects.
 //!
-//! Invariant: a row that was read before a flush is read again.
+//! Invariant: a row that was read before a flush of its key is read again.
 
 use shoal_protocol::causality::Context;
 use shoal_protocol::id::Lsn;
@@ -25,11 +25,9 @@ impl Store {
     ) {
         let (mut keys, mut damaged) = (Vec::new(), Vec::new());
         let (cached_before, mut joined_bytes) = (self.cache.bytes(), 0);
-        for LoadedRow { key, row } in rows {
-            if !self.loads.is_wanted(&key) {
-                continue;
-            }
-            if at.is_behind(&self.progress.rows) {
+        for LoadedRow { key, row, .. } in rows {
+            let Some(freshness) = self.loads.reading(&key) else { continue };
+            if freshness.must_repeat(at.is_behind(&self.progress.rows)) {
                 push_load(key, out);
                 continue;
             }

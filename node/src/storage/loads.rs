@@ -3,17 +3,18 @@
 //! Invariant: the number of simultaneous reads is limited so that objects of the largest size still fit into
 //! the store's memory. Other reads wait in order.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::budget::StoreBudget;
 use super::effect::{StoreEffect, push_load};
+use super::freshness::{Committed, Freshness};
 use super::key::RowKey;
 
 #[derive(Debug)]
 pub(super) struct Loads {
     wanted: BTreeSet<RowKey>,
     waiting: VecDeque<RowKey>,
-    reading_count: usize,
+    reading: BTreeMap<RowKey, Freshness>,
     reading_count_max: usize,
     /// Reads since the store was created.
     pub(super) count: u64,
@@ -22,7 +23,13 @@ pub(super) struct Loads {
 impl Loads {
     pub(super) const fn new(budget: StoreBudget) -> Self {
         let reading_count_max = budget.bytes / OBJECT_BYTES + 1;
-        Self { wanted: BTreeSet::new(), waiting: VecDeque::new(), reading_count: 0, reading_count_max, count: 0 }
+        Self {
+            wanted: BTreeSet::new(),
+            waiting: VecDeque::new(),
+            reading: BTreeMap::new(),
+            reading_count_max,
+            count: 0,
+        }
     }
 
     /// Requests the row of `key`, unless it is already being read.
@@ -34,20 +41,30 @@ impl Loads {
         }
     }
 
-    pub(super) fn is_wanted(&self, key: &RowKey) -> bool {
-        self.wanted.contains(key)
+    /// Returns the state of the read of `key`, if one has begun.
+    pub(super) fn reading(&mut self, key: &RowKey) -> Option<&mut Freshness> {
+        self.reading.get_mut(key)
+    }
+
+    pub(super) fn is_reading(&self) -> bool {
+        !self.reading.is_empty()
+    }
+
+    pub(super) fn touch(&mut self, committed: &Committed<'_>) {
+        self.reading.iter_mut().for_each(|(key, freshness)| freshness.touch(committed.has(key)));
     }
 
     /// Notes that `key` was read.
     pub(super) fn done(&mut self, key: &RowKey) {
-        self.reading_count -= usize::from(self.wanted.remove(key));
+        self.wanted.remove(key);
+        self.reading.remove(key);
     }
 
     /// Starts as many waiting reads as the limit allows.
     pub(super) fn advance(&mut self, out: &mut Vec<StoreEffect>) {
-        while self.reading_count < self.reading_count_max {
+        while self.reading.len() < self.reading_count_max {
             let Some(key) = self.waiting.pop_front() else { return };
-            self.reading_count += 1;
+            self.reading.insert(key.clone(), Freshness::default());
             push_load(key, out);
         }
     }
@@ -56,7 +73,7 @@ impl Loads {
     pub(super) fn clear(&mut self) {
         self.wanted.clear();
         self.waiting.clear();
-        self.reading_count = 0;
+        self.reading.clear();
     }
 }
 
@@ -93,7 +110,7 @@ mod tests {
         loads.done(&key(1));
         loads.advance(&mut out);
         assert_eq!(read(&mut out), [key(3)]);
-        assert!(loads.is_wanted(&key(4)) && !loads.is_wanted(&key(1)));
+        assert!(loads.reading(&key(3)).is_some() && loads.reading(&key(1)).is_none());
 
         loads.clear();
         loads.want(&key(4), &mut out);

@@ -177,11 +177,11 @@ impl Memtables {
         Some(Piece { rows, replay_from, is_first: frozen.pieces_count == 1 })
     }
 
-    /// Drops the piece that is in the rows now. Returns false if there was none.
-    pub(super) fn flushed(&mut self) -> bool {
-        let was_on_its_way = self.frozen.as_mut().is_some_and(|frozen| frozen.piece.take().is_some());
-        self.frozen.take_if(|frozen| was_on_its_way && frozen.is_ending);
-        was_on_its_way
+    /// Removes the piece that is in the rows now, if there was one.
+    pub(super) fn flushed(&mut self) -> Option<Arc<Memtable>> {
+        let piece = self.frozen.as_mut()?.piece.take()?;
+        self.frozen.take_if(|frozen| frozen.is_ending);
+        Some(piece)
     }
 
     /// Returns 0 while the memtables together hold less than the size at which one is frozen and at most half
@@ -227,7 +227,7 @@ mod tests {
         fill(&mut memtables, &mut (1..), 1);
         memtables.freeze(Lsn(0));
         memtables.log_ends(2 * BUDGET.log_bytes as u64);
-        assert!(memtables.pressure() > 1.0 && memtables.next_piece(Lsn(1)).is_some() && memtables.flushed());
+        assert!(memtables.pressure() > 1.0 && memtables.next_piece(Lsn(1)).is_some() && memtables.flushed().is_some());
         assert!(memtables.pressure() <= 0.0);
     }
 

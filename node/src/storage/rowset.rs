@@ -18,6 +18,8 @@ pub struct LoadedRow {
     pub key: RowKey,
     /// `None` if the reader has stopped before this row, because the earlier ones were large.
     pub row: Option<RowRead>,
+    /// Bytes of other rows that were fetched in the search for this one.
+    pub wasted_bytes: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -49,6 +51,8 @@ pub struct ScannedRows {
     pub rows: Vec<ScannedRow>,
     /// Number of rows with an unreadable key.
     pub nameless_count: usize,
+    /// Bytes of other rows that were fetched in the search for these.
+    pub wasted_bytes: usize,
     /// Whether the range ends with these rows. An unfinished page has at least one row.
     pub finished: bool,
     /// State of the rows when they were read.

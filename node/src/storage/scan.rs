@@ -15,6 +15,7 @@ use shoal_protocol::object::Object;
 use super::Visible;
 use super::cache::Cache;
 use super::effect::{ScanId, ScanPage, ScanRequest, ScanRow};
+use super::freshness::{Committed, Freshness};
 use super::key::RowKey;
 use super::memtable::{Memtable, MemtableEntry};
 use super::memtables::Parts;
@@ -24,7 +25,7 @@ use super::rowset::{ScannedRow, ScannedRows};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Scans {
     next: u64,
-    running: BTreeMap<ScanId, ScanRequest>,
+    running: BTreeMap<ScanId, (ScanRequest, Freshness)>,
     /// Finished pages that may still have unsynced content.
     held: Vec<(Lsn, ScanId, ScanPage)>,
 }
@@ -34,13 +35,27 @@ impl Scans {
         let id = ScanId(self.next);
         self.next += 1;
         let request = request(id);
-        self.running.insert(id, request.clone());
+        self.running.insert(id, (request.clone(), Freshness::default()));
         request
     }
 
     /// Returns the request of a page, if it is still pending.
-    pub(super) fn running(&self, id: ScanId) -> Option<&ScanRequest> {
-        self.running.get(&id)
+    pub(super) fn running(&mut self, id: ScanId) -> Option<(&ScanRequest, &mut Freshness)> {
+        self.running.get_mut(&id).map(|(request, freshness)| (&*request, freshness))
+    }
+
+    pub(super) fn is_reading(&self) -> bool {
+        !self.running.is_empty()
+    }
+
+    pub(super) fn is_repeating(&self) -> bool {
+        self.running.values().any(|(_, freshness)| freshness.is_repeated())
+    }
+
+    pub(super) fn touch(&mut self, committed: &Committed<'_>) {
+        for (request, freshness) in self.running.values_mut() {
+            freshness.touch(!request.range.is_empty() && committed.has_between(request.range.bounds()));
+        }
     }
 
     pub(super) fn finish(&mut self, id: ScanId, page: ScanPage) {

@@ -150,6 +150,11 @@ impl Store {
             self.flush_all(out);
         }
 
+        // The commits of one sweep after the other could keep such a page from ever being finished.
+        if self.repeats_a_page() {
+            return;
+        }
+
         let sweeper = &mut self.sweeper;
         let expired_by = expired_by.filter(|_| has_room);
         let is_expiry_due = sweeper.stock.next_expiry.zip(expired_by).is_some_and(|(next, by)| next <= by);
@@ -171,6 +176,7 @@ impl Store {
         passed.into_iter().for_each(|passed| self.sweeper.forgetter.passed(passed));
         if !ended.is_empty() {
             self.progress.dropped();
+            self.committed(ended.iter());
             self.cache.forget(ended.iter());
         }
         self.written.add(&written);

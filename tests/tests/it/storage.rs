@@ -12,6 +12,7 @@ mod exchange;
 mod failure;
 mod log;
 mod order;
+mod reading;
 mod rig;
 mod space;
 mod thread;

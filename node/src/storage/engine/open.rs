@@ -22,6 +22,7 @@ use super::disk::Disk;
 use super::lanes::{LogLane, LogWork, ReadLane, RowsLane};
 use super::log::{Damage, Damaged, Log, LogOptions};
 use super::meta::{Meta, StoreIdentity};
+use super::metered::MeteredFile;
 use super::room::RoomWatch;
 use super::rows::{self, Marks, RowsWriter};
 use super::rows_files::DiskRowsFiles;
@@ -337,7 +338,7 @@ pub(super) fn open_database<D: Disk>(disk: &D, name: &'static str, cache_bytes: 
 
 fn open_with<D: Disk>(disk: &D, name: &'static str, builder: &redb::Builder) -> Result<Database, OpenError> {
     let backend = disk.open(name).map_err(|error| OpenError::Disk(error.into()))?;
-    let opened = in_file(name, || Ok(builder.create_with_backend(backend)))?;
+    let opened = in_file(name, || Ok(builder.create_with_backend(MeteredFile(backend))))?;
     opened.map_err(|error| {
         if matches!(error, DatabaseError::DatabaseAlreadyOpen | DatabaseError::LockProtocolMismatch) {
             return OpenError::Locked;

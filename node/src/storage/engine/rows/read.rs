@@ -9,6 +9,7 @@ use shoal_protocol::object::Object;
 
 use crate::storage::effect::{ScanRequest, StoreDone, StoreFailure};
 use crate::storage::engine::failed;
+use crate::storage::engine::metered::FetchMeter;
 use crate::storage::key::RowKey;
 use crate::storage::row::Row;
 use crate::storage::rowset::{LoadedRow, RowRead, ScannedRow, ScannedRows, StoredRow};
@@ -22,26 +23,36 @@ impl Snapshot {
         let mut bytes = 0;
         for key in keys {
             if bytes >= FETCHED_BYTES_MAX {
-                rows.push(LoadedRow { key, row: None });
+                rows.push(LoadedRow { key, row: None, wasted_bytes: 0 });
                 continue;
             }
+            let meter = FetchMeter::start();
             let value = self.rows.get(key.as_bytes()).map_err(failed)?;
             let len = value.as_ref().map_or(0, |value| value.value().len());
             let is_read = bytes < LOADED_BYTES_MAX || len <= SHORT_ROW_BYTES;
             let row = is_read.then(|| value.map_or(RowRead::Absent, |value| read_row(&key, value.value())));
-            bytes += len;
-            rows.push(LoadedRow { key, row });
+            let wasted_bytes = meter.wasted_bytes(len);
+            bytes += len + wasted_bytes;
+            rows.push(LoadedRow { key, row, wasted_bytes });
         }
         Ok(StoreDone::Loaded { rows, at: self.at })
     }
 
     pub(in crate::storage) fn scan(&self, request: &ScanRequest) -> Result<ScannedRows, StoreFailure> {
-        let mut page = ScannedRows { id: request.id, rows: Vec::new(), nameless_count: 0, finished: true, at: self.at };
+        let mut page = ScannedRows {
+            id: request.id,
+            rows: Vec::new(),
+            nameless_count: 0,
+            wasted_bytes: 0,
+            finished: true,
+            at: self.at,
+        };
         if request.range.is_empty() {
             return Ok(page);
         }
         let bounds: (Bound<&[u8]>, Bound<&[u8]>) =
             (request.range.from.as_ref().map(|b| &b[..]), request.range.to.as_ref().map(|b| &b[..]));
+        let meter = FetchMeter::start();
         let mut rows = self.rows.range::<&[u8]>(bounds).map_err(failed)?;
         let mut bytes = 0;
         while let Some(row) = if request.reverse { rows.next_back() } else { rows.next() } {
@@ -61,15 +72,16 @@ impl Snapshot {
             bytes += row.object.as_ref().map_or(0, |(object, _)| object.len());
             page.rows.push(row);
         }
+        page.wasted_bytes = meter.wasted_bytes(bytes);
         Ok(page)
     }
 }
 
-impl Snapshot {}
-
 /// Bytes after which a load reads only short rows. Checking nested maps of this length takes 30 ms.
 const LOADED_BYTES_MAX: usize = 128 << 10;
 const SHORT_ROW_BYTES: usize = 2 << 10;
+/// Bytes after which a load leaves out all further rows. The length of a row is known only when it was fetched.
+const FETCHED_BYTES_MAX: usize = 4 << 20;
 
 fn read_row(key: &RowKey, value: &[u8]) -> RowRead {
     let stored = |row: &Row<'_>| {
@@ -93,5 +105,3 @@ fn scan_row(key: RowKey, value: &[u8]) -> ScannedRow {
         None => ScannedRow { key, object: None, damaged: true },
     }
 }
-/// Bytes after which a load leaves out all further rows. The length of a row is known only when it was fetched.
-const FETCHED_BYTES_MAX: usize = 4 << 20;
