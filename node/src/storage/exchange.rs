@@ -168,6 +168,9 @@ impl Store {
     ) {
         let limit = self.feed_limit();
         let Some((request, freshness)) = self.feeds.running(id) else { return };
+        if self.watches.drop_orphan(id) {
+            return self.feeds.finish(id);
+        }
         if freshness.must_repeat(read.at.is_behind(&self.progress.rows)) {
             out.push(StoreEffect::Reads(ReadEffect::Feed(request.clone())));
             return;

@@ -105,6 +105,12 @@ impl FeedWatches {
         self.reading.contains_key(&feed)
     }
 
+    /// Forgets a page whose watch has ended. Returns whether `feed` is such a page.
+    pub(super) fn drop_orphan(&mut self, feed: FeedId) -> bool {
+        let is_orphan = self.reading.get(&feed).is_some_and(|id| !self.by_id.contains_key(id));
+        is_orphan && self.reading.remove(&feed).is_some()
+    }
+
     /// Drops all watches after the engine has failed.
     pub(super) fn clear(&mut self) {
         *self = Self { next: self.next, ..Self::default() };

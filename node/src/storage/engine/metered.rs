@@ -1,7 +1,7 @@
 //! Counts the bytes that redb fetches from a file.
 //!
-//! redb fetches a whole page to look for a key, and the page of a long row is as long as the row. So the search for an absent
-//! key can cost megabytes, which its result does not show.
+//! redb fetches a whole page to look for a key, and the page of a long row is as long as the row. Short rows can share that
+//! page. So the search for a short row or an absent key can cost megabytes, which its result does not show.
 //! Source: docs/design/storage.md#the-visible-object.
 
 use std::cell::Cell;
@@ -26,6 +26,11 @@ impl FetchMeter {
     /// Returns how many more bytes were fetched than rows of `found_bytes` usually need. The size of a page is a power of two.
     pub(super) fn wasted_bytes(&self, found_bytes: usize) -> usize {
         FETCHED_BYTES.get().wrapping_sub(self.0).saturating_sub(2 * found_bytes + BRANCHES_BYTES)
+    }
+
+    /// Returns whether searches for single rows have wasted so much that their page or chunk must end.
+    pub(super) fn is_spent(&self, found_bytes: usize) -> bool {
+        self.wasted_bytes(found_bytes) >= WASTED_BYTES_MAX
     }
 }
 
@@ -86,3 +91,5 @@ impl<F: StorageBackend> StorageBackend for MeteredFile<F> {
 
 /// Bytes that any search may fetch on its way from the root to a leaf.
 const BRANCHES_BYTES: usize = 64 << 10;
+/// The pages of 1,000 short rows, or of one row of the largest size.
+const WASTED_BYTES_MAX: usize = 4 << 20;

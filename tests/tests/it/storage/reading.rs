@@ -1,7 +1,8 @@
 //! What a read of rows costs, and when it is repeated.
 
-use shoal_node::storage::{ReadEffect, RowKey, StoreDone, StoreEffect, Visible};
+use shoal_node::storage::{FeedId, FeedRequest, ReadEffect, RowKey, StoreDone, StoreEffect, Visible, WatchRequest};
 use shoal_protocol::address::Place;
+use shoal_protocol::id::Lsn;
 use shoal_protocol::object::{Operation, Value};
 use shoal_tests::sim::disk::SimDisk;
 
@@ -24,8 +25,6 @@ fn a_read_is_repeated_only_after_a_commit_of_its_own_key() {
 
 #[test]
 fn searches_for_absent_keys_next_to_long_rows_count_what_they_fetch() {
-    let named =
-        |name: String| RowKey::new(partition(), &Place { keyspace: SIBLINGS, collection: "".into(), key: name.into() });
     let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
     (0..8).for_each(|number| commit(&mut rig, &mut history, &named(format!("{number}-long")), 1_100_000));
 
@@ -36,7 +35,39 @@ fn searches_for_absent_keys_next_to_long_rows_count_what_they_fetch() {
     assert!(rows[4..].iter().all(|loaded| loaded.row.is_none()), "the load ends after a few long pages");
 }
 
-/// Writes a value that is longer than a memtable, and so brings it into the rows.
+#[test]
+fn a_page_of_the_feed_ends_after_few_short_rows_that_share_the_pages_of_long_ones() {
+    let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
+    for (name, bytes) in [("a", 1), ("b", 1), ("c", 1), ("d", 20_000), ("b", 1_100_000)] {
+        (0..8).for_each(|number| commit(&mut rig, &mut history, &named(format!("{number}-{name}")), bytes));
+    }
+
+    let request = FeedRequest { id: FeedId(0), partition: partition(), after: Lsn(0), rows_max: 8, bytes_max: 1 << 20 };
+    let done = rig.engine.perform(vec![StoreEffect::Reads(ReadEffect::Feed(request))]);
+    let [StoreDone::FeedRead { read, .. }] = &done[..] else { panic!("{done:?}") };
+    assert!((1..5).contains(&read.rows.len()) && !read.finished, "{} rows", read.rows.len());
+}
+
+#[test]
+fn the_page_of_a_watch_that_has_ended_is_not_read_again() {
+    let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
+    rig.settle();
+    let request = WatchRequest { partition: partition(), place: &key(0).place(), after: Lsn(0), principal: None };
+    let watch = rig.store.watch(request, &mut rig.out);
+    let before_the_commit = rig.engine.perform(std::mem::take(&mut rig.out));
+    assert!(matches!(before_the_commit[..], [StoreDone::FeedRead { .. }]));
+
+    rig.store.unwatch(watch);
+    commit(&mut rig, &mut history, &key(1), 20_000);
+    before_the_commit.into_iter().for_each(|done| rig.take_in(done));
+    assert!(!rig.out.iter().any(|effect| matches!(effect, StoreEffect::Reads(_))));
+}
+
+fn named(name: String) -> RowKey {
+    RowKey::new(partition(), &Place { keyspace: SIBLINGS, collection: "".into(), key: name.into() })
+}
+
+/// Writes a value. One that is longer than a memtable brings all values into the rows.
 fn commit(rig: &mut Rig, history: &mut History, key: &RowKey, bytes: usize) {
     let delta = history.delta(key, Operation::Put { value: Value::json(format!("\"{}\"", "x".repeat(bytes))) });
     history.apply(rig, key.clone(), delta);

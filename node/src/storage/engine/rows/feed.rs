@@ -18,6 +18,7 @@ use shoal_protocol::id::{Lsn, Partition};
 
 use crate::storage::effect::StoreFailure;
 use crate::storage::engine::failed;
+use crate::storage::engine::metered::FetchMeter;
 use crate::storage::key::{PARTITION_BYTES, RowKey, encode_partition};
 use crate::storage::row::{Row, SealedKind, seal, unseal};
 use crate::storage::rowset::{FeedRow, FeedRows};
@@ -171,10 +172,10 @@ impl Snapshot {
         let mut page = self.empty_page(partition, after)?;
         let (from, to) = (feed_key(partition, after), feed_key(partition, Lsn(u64::MAX)));
         let range = (Bound::Excluded(from.as_slice()), Bound::Included(to.as_slice()));
-        let mut bytes = 0;
+        let (mut bytes, meter) = (0, FetchMeter::start());
         let mut damaged = BTreeSet::new();
         for (examined, entry) in self.feed.range::<&[u8]>(range).map_err(failed)?.enumerate() {
-            if page.rows.len() >= rows_max || bytes >= bytes_max || examined >= EXAMINED_MAX {
+            if page.rows.len() >= rows_max || bytes >= bytes_max || examined >= EXAMINED_MAX || meter.is_spent(bytes) {
                 page.finished = false;
                 break;
             }

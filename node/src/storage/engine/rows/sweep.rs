@@ -15,6 +15,7 @@ use shoal_protocol::time::WallTime;
 
 use crate::storage::effect::StoreFailure;
 use crate::storage::engine::failed;
+use crate::storage::engine::metered::FetchMeter;
 use crate::storage::hint::{is_hint_partition, keyspace_of};
 use crate::storage::key::{Extent, RowKey, decode_partition};
 use crate::storage::row::Row;
@@ -129,7 +130,7 @@ impl RowsWriter {
     /// Adds the rows that are due to `swept`: as ended, or without their expired values. Removes stale expiries.
     fn collect_expired(&self, work: &Sweep, by: WallTime, swept: &mut Swept) -> Result<(), StoreFailure> {
         let snapshot = self.reader().snapshot();
-        let (mut stale, mut bytes) = (Vec::new(), 0);
+        let (mut stale, mut bytes, meter) = (Vec::new(), 0, FetchMeter::start());
         for entry in snapshot.expiries.iter().map_err(failed)? {
             let entry = entry.map_err(failed)?.0.value().to_vec();
             let (at, key) = expiries::decode(&entry);
@@ -138,6 +139,7 @@ impl RowsWriter {
             }
             if swept.expired.len() + swept.ended.len() + stale.len() >= self.bounds.rows_max
                 || bytes >= self.bounds.bytes_max
+                || meter.is_spent(bytes)
             {
                 swept.is_unfinished = true;
                 break;
