@@ -76,8 +76,10 @@ fn read_frame(frames: &mut &[u8]) -> Option<Option<StreamPiece>> {
             let offset = if kind & 0x04 == 0 { 0 } else { number(frames)? };
             return Some(Some(StreamPiece { stream, offset, len: skip_data(frames, kind & 0x02 != 0)? }));
         }
-        // PADDING, PING, HANDSHAKE_DONE, IMMEDIATE_ACK
-        0x00 | 0x01 | 0x1e | 0x1f => {}
+        // PADDING is one byte, and comes in long runs.
+        0x00 => skip(frames, padding_bytes(frames))?,
+        // PING, HANDSHAKE_DONE, IMMEDIATE_ACK
+        0x01 | 0x1e | 0x1f => {}
         // ACK, without and with the counts of ECN
         0x02 | 0x03 => {
             skip_numbers(frames, 2)?;
@@ -107,6 +109,11 @@ fn read_frame(frames: &mut &[u8]) -> Option<Option<StreamPiece>> {
         _ => return None,
     }
     Some(None)
+}
+
+fn padding_bytes(frames: &[u8]) -> u64 {
+    let whole_bytes = 16 * frames.as_chunks::<16>().0.iter().take_while(|chunk| **chunk == [0; 16]).count();
+    (whole_bytes + frames[whole_bytes..].iter().take_while(|byte| **byte == 0).count()) as u64
 }
 
 fn number(frames: &mut &[u8]) -> Option<u64> {
@@ -179,7 +186,12 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_that_cannot_be_read_hides_nothing() {
+    fn padding_and_a_frame_that_cannot_be_read_hide_nothing() {
+        for padding in (0..40).map(|len| vec![0; len]) {
+            let packet = [&padding[..], &frame(0, 0, 9), &padding].concat();
+            let mut waste = Waste::default();
+            assert!(waste.admits(&packet) && waste.0[&Some(0)].end == 9);
+        }
         assert!(!Waste::default().admits(&[0x40, 0x77]) && !Waste::default().admits(&frame(0, 0, 9)[..8]));
     }
 }
