@@ -109,7 +109,7 @@ impl<T: Copy> Coordinator<T> {
         match origin {
             Origin::Outside(to) => out.push(Effect::Answer { to, result, held }),
             Origin::Write(op) => self.step(around, op, out, |op, cx| match op {
-                Op::Write(write) => write.start_after(cx, result.ok()),
+                Op::Write(write) => write.start_after(cx, result),
                 Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Batch(_) | Op::Proposing(_) | Op::Confirming(_) => {
                     Step::Pending
                 }

@@ -181,7 +181,8 @@ impl Op {
             Self::Watch(watch) => watch.held_bytes(),
             Self::Batch(batch) => batch.held_bytes(),
             Self::Confirming(confirming) => confirming.held_bytes(),
-            Self::Write(_) | Self::Scan(_) | Self::Proposing(_) => 0,
+            Self::Write(write) => write.held_bytes(),
+            Self::Scan(_) | Self::Proposing(_) => 0,
         }
     }
 

@@ -21,6 +21,8 @@ pub(super) fn hold(held: &mut Hold, op: &Op, step: Step) -> (Step, bool) {
     match op {
         // Never refused: there was room for each item, and the client must learn the results of its writes.
         Op::Batch(_) => held.set(needed),
+        // Never refused, because a replica may have the write. The client's next reads are refused instead.
+        Op::Write(_) if needed > held.bytes() => held.set(needed),
         Op::Write(_) => {}
         Op::Proposing(proposing) if proposing.is_write() => {}
         Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Proposing(_) | Op::Confirming(_) if !held.grow_to(needed) => {

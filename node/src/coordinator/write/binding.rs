@@ -16,7 +16,7 @@ use shoal_protocol::object::Object;
 use shoal_protocol::peer::{ApplyCause, PeerResponse, ReplicaRequest};
 use shoal_protocol::time::Hlc;
 
-use super::{Write, validate};
+use super::{Write, WriteStage, validate};
 use crate::coordinator::payload::Payload;
 use crate::coordinator::{ClusterView, Step, StepContext};
 
@@ -73,17 +73,33 @@ impl Write {
     }
 
     /// Starts the write after its `read_before`. If that read has failed, the binding replica goes by its own object and clock.
-    pub(crate) fn start_after(&mut self, cx: &mut StepContext<'_>, read: Option<ClientResponse>) -> Step {
-        if let Payload::Unbound { operation, observed, dated_after, .. } = &mut self.payload
-            && let Some(ClientResponse::Got(got)) = read
-        {
-            if !operation.brings_content() {
-                *observed = Object::context_in(&got.object).ok();
-            } else if let Ok(object) = Object::decode_shared(&got.object) {
-                *dated_after = object.hlc_before(operation);
+    /// But a removal whose client has no room for the object has none for its context either.
+    pub(crate) fn start_after(&mut self, cx: &mut StepContext<'_>, read: Result<ClientResponse, RequestError>) -> Step {
+        let Payload::Unbound { operation, observed, dated_after, .. } = &mut self.payload else {
+            return self.start(cx);
+        };
+        match (read, operation.brings_content()) {
+            (Ok(ClientResponse::Got(got)), false) => *observed = Object::context_in(&got.object).ok(),
+            (Ok(ClientResponse::Got(got)), true) => {
+                *dated_after =
+                    Object::decode_shared(&got.object).map_or(*dated_after, |object| object.hlc_before(operation));
             }
+            (Err(error @ RequestError::Overloaded { .. }), false) => {
+                self.stage = WriteStage::Settled;
+                return Step::Answer(Err(error));
+            }
+            (Ok(_) | Err(_), _) => {}
         }
         self.start(cx)
+    }
+
+    /// Returns the memory of the write's context and of its copy in a question. A short removal can have a very long context.
+    pub(crate) fn held_bytes(&self) -> usize {
+        let context = match &self.payload {
+            Payload::Unbound { observed, .. } => observed.as_ref(),
+            Payload::Bound { .. } | Payload::Sent => self.bound.as_ref().map(|(context, _)| context),
+        };
+        context.map_or(0, |context| 2 * context.weight())
     }
 
     pub(super) fn is_unbound(&self) -> bool {
