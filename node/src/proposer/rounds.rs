@@ -238,8 +238,9 @@ impl<T> Proposer<T> {
     }
 
     fn ask(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, is_hedge: bool) {
-        // A replica lets the questions of a costly client wait. A client that may only read the key must not delay others so.
-        let principal = queue.batch.iter().find(|waiter| waiter.write.is_some()).map(|writer| writer.principal);
+        // A replica lets the questions of a costly client wait. A client that may only read the key must not delay writes so.
+        let writer = queue.batch.iter().find(|waiter| waiter.write.is_some());
+        let principal = writer.map_or_else(|| principal_of(queue), |writer| writer.principal);
         let KeyQueue { poll: Some(poll), place, partition, .. } = queue else { return };
 
         let mut question = None;

@@ -4,11 +4,12 @@
 //! this gate when they arrive and whenever they continue. A request waits in the line of its principal while the
 //! principal pauses, has used its work of this turn, or has too many reads or unsynced answers under way.
 //! Source: docs/decisions/0043. Units: bytes of objects in memory. A turn is one reading of the clock.
-//! Invariants: requests of one principal for one key stay in order. No request waits for another principal.
+//! Invariants: requests of one principal for one key stay in order, unless they are `Need::Shown`. No request waits for another principal.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use shoal_protocol::conditional::VoteAsk;
 use shoal_protocol::id::{Lsn, PrincipalId};
 use shoal_protocol::peer::ReplicaRequest;
 use shoal_protocol::time::Instant;
@@ -54,7 +55,7 @@ struct Queued<T> {
 #[derive(Debug)]
 pub(super) enum Need {
     Object(RowKey),
-    /// An object for a watch. Watches of other principals can share the answer, so it does not wait for a pause.
+    /// An object for a watch or for a round of reads. Other principals can share the answer, so it does not wait for a pause.
     Shown(RowKey),
     Scan,
 }
@@ -80,14 +81,15 @@ impl Need {
     /// A delta that was admitted elsewhere must not wait across a change of the view.
     pub(super) fn of<T>(question: &Question<T>) -> Option<Self> {
         match &question.request {
+            ReplicaRequest::Watch(WatchAsk::Show { place, .. })
+            | ReplicaRequest::Vote { place, ask: VoteAsk::Read { .. } } => {
+                Some(Self::Shown(RowKey::new(question.partition, place)))
+            }
             ReplicaRequest::Get { place, .. }
             | ReplicaRequest::Admit { place, .. }
             | ReplicaRequest::Mint { place, .. }
             | ReplicaRequest::Vote { place, .. }
             | ReplicaRequest::Bind { place, .. } => Some(Self::Object(RowKey::new(question.partition, place))),
-            ReplicaRequest::Watch(WatchAsk::Show { place, .. }) => {
-                Some(Self::Shown(RowKey::new(question.partition, place)))
-            }
             ReplicaRequest::Scan(_) => Some(Self::Scan),
             ReplicaRequest::Apply { .. }
             | ReplicaRequest::Hold { .. }
@@ -129,6 +131,8 @@ impl<T> Turns<T> {
         let line = self.line(gate.now, principal);
         let is_behind_others = match &need {
             Need::Object(key) => line.keys.contains_key(key),
+            // The key's next round waits for this one, and may be that of another principal.
+            Need::Shown(_) if matches!(question.request, ReplicaRequest::Vote { .. }) => false,
             Need::Shown(_) | Need::Scan => !line.queues[need.queue()].is_empty(),
         };
         let at = line.ready_at(gate, principal, &need);

@@ -2,10 +2,13 @@
 
 use bytes::Bytes;
 use shoal_protocol::client::{Scan, ScanScope};
+use shoal_protocol::conditional::Proposal;
+use shoal_protocol::id::{Partition, PrincipalId};
 use shoal_protocol::watch;
 
 use super::*;
 use crate::coordinator::watch::WATCHES_MAX;
+use crate::proposer::{ProposalRequest, Proposer, ProposerEffect, ProposerInput, ReceiptLimits};
 
 impl Scene {
     /// Creates a coordinator with this much memory for clients.
@@ -71,6 +74,50 @@ fn a_client_that_left_holds_nothing_but_its_writes_go_on() {
     assert!(scene.trace.contains("ask 2 apply") && !scene.trace.contains("answer"), "{}", scene.trace);
     scene.wait(1_000);
     assert_eq!((scene.coordinator.in_flight(), scene.held()), (0, 0));
+}
+
+#[test]
+fn short_removals_count_with_the_context_that_they_have_read() {
+    let context: Context = (1..2_000).map(|actor| Dot { actor: Actor(actor), n: 1 }).collect();
+    let (context_bytes, object) = (context.weight(), Object::of_context(context));
+    let mut scene = Scene::with_budget(20 * context_bytes);
+    let mut refusals = Vec::new();
+    for _ in 0..40 {
+        scene.now.instant = scene.now.instant + Duration::from_micros(1);
+        let operation = Operation::Delete;
+        scene.start(DataRequest::Operate(client::Operate {
+            place: place(),
+            operation,
+            context: None,
+            w: None,
+            quorum: None,
+        }));
+        while let Some((ask, _)) = scene.asks.pop().filter(|_| !scene.trace.ends_with("actors\n")) {
+            let state = scene.state(&object);
+            scene.run(|coordinator, around, out| coordinator.answered(around, ask, state, out));
+        }
+        refusals.push(scene.refusal());
+    }
+    assert_eq!((refusals[0], refusals[39]), ("", "overloaded"), "{}", scene.trace);
+    assert!((1..20).contains(&scene.trace.matches("mint").count()), "{}", scene.trace);
+}
+
+#[test]
+fn the_votes_of_a_consistent_read_count_for_its_client() {
+    let (mut proposer, mut effects) = (Proposer::new(0, ReceiptLimits::default(), [0; 32]), Vec::new());
+    let request = ProposalRequest {
+        from: (),
+        deadline: Instant(1_000_000),
+        partition: Partition { class: CLASS, index: 0 },
+        principal: PrincipalId(5),
+        may_only_remove: false,
+        proposal: Proposal { place: place(), write: None, is_failover: false },
+    };
+    Scene::new().run(|_, around, _| proposer.handle(around, ProposerInput::Proposed(request), &mut effects));
+    assert!(
+        matches!(&effects[0], ProposerEffect::Ask(question) if question.principal == PrincipalId(5)),
+        "{effects:?}"
+    );
 }
 
 #[test]

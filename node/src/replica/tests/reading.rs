@@ -1,5 +1,7 @@
 //! Reads of rows and pages: what they cost their principal, and how long others wait behind them.
 
+use shoal_protocol::conditional::{Ballot, VoteAsk};
+
 use super::*;
 
 #[test]
@@ -96,4 +98,18 @@ fn long_deltas_count_for_a_page_although_later_ones_have_removed_their_content()
     bench.replica.stored(bench.now, StoreDone::Scanned(read), &mut bench.out);
     let (bytes, _) = bench.replica.take_heaviest().unwrap();
     assert_eq!(bytes / 3_000_000, 2);
+}
+
+#[test]
+fn the_vote_of_a_read_waits_for_its_own_row_and_for_no_pause() {
+    let mut bench = Bench::new();
+    let read = |key| ReplicaRequest::Vote { place: place(key), ask: VoteAsk::Read { have: Ballot(0) } };
+    bench.get(OTHER, 0);
+    bench.complete(&Object::default());
+    bench.replica.pause(bench.now.instant, PrincipalId(HOG), bench.now.instant + Duration::from_secs(9));
+
+    (1..=1_000).for_each(|key| bench.ask(HOG, read(key)));
+    assert_eq!(bench.replica.parked.len(), 128);
+    bench.ask(HOG, read(0));
+    assert!(matches!(bench.out.last(), Some(ReplicaEffect::Voted { to: HOG, .. })));
 }
