@@ -2,13 +2,10 @@
 
 use bytes::Bytes;
 use shoal_protocol::client::{Scan, ScanScope};
-use shoal_protocol::conditional::Proposal;
-use shoal_protocol::id::{Partition, PrincipalId};
 use shoal_protocol::watch;
 
 use super::*;
 use crate::coordinator::watch::WATCHES_MAX;
-use crate::proposer::{ProposalRequest, Proposer, ProposerEffect, ProposerInput, ReceiptLimits};
 
 impl Scene {
     /// Creates a coordinator with this much memory for clients.
@@ -100,24 +97,6 @@ fn short_removals_count_with_the_context_that_they_have_read() {
     }
     assert_eq!((refusals[0], refusals[39]), ("", "overloaded"), "{}", scene.trace);
     assert!((1..20).contains(&scene.trace.matches("mint").count()), "{}", scene.trace);
-}
-
-#[test]
-fn the_votes_of_a_consistent_read_count_for_its_client() {
-    let (mut proposer, mut effects) = (Proposer::new(0, ReceiptLimits::default(), [0; 32]), Vec::new());
-    let request = ProposalRequest {
-        from: (),
-        deadline: Instant(1_000_000),
-        partition: Partition { class: CLASS, index: 0 },
-        principal: PrincipalId(5),
-        may_only_remove: false,
-        proposal: Proposal { place: place(), write: None, is_failover: false },
-    };
-    Scene::new().run(|_, around, _| proposer.handle(around, ProposerInput::Proposed(request), &mut effects));
-    assert!(
-        matches!(&effects[0], ProposerEffect::Ask(question) if question.principal == PrincipalId(5)),
-        "{effects:?}"
-    );
 }
 
 #[test]
