@@ -96,7 +96,7 @@ pub struct VoteQuestion {
     pub deadline: Instant,
     pub partition: Partition,
     /// The client for which the replica may let the question wait.
-    pub principal: PrincipalId,
+    pub principal: Option<PrincipalId>,
     pub request: ReplicaRequest,
 }
 

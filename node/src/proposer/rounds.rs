@@ -238,10 +238,14 @@ impl<T> Proposer<T> {
     }
 
     fn ask(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, is_hedge: bool) {
-        // A replica lets the questions of a costly client wait. A client that may only read the key must not delay writes so.
-        let writer = queue.batch.iter().find(|waiter| waiter.write.is_some());
-        let principal = writer.map_or_else(|| principal_of(queue), |writer| writer.principal);
+        let writer = queue.batch.iter().find(|waiter| waiter.write.is_some()).map(|writer| writer.principal);
+        let reader = principal_of(queue);
         let KeyQueue { poll: Some(poll), place, partition, .. } = queue else { return };
+        let principal = match poll.phase {
+            RoundPhase::Peek | RoundPhase::Read => writer.or(Some(reader)),
+            // These votes wait while their client pauses. A client that only reads the key must not delay its writers so.
+            RoundPhase::Prepare(_) | RoundPhase::Accept => writer,
+        };
 
         let mut question = None;
         while let Some(to) = poll.next_to_ask(at.around, is_hedge) {

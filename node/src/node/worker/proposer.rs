@@ -34,7 +34,6 @@ impl WorkerRun<'_> {
 
     fn ask_for_vote(&mut self, turn: &mut Turn<'_>, question: VoteQuestion) {
         let VoteQuestion { to, ask, deadline, partition, principal, request } = question;
-        let principal = Some(principal);
         if to == self.node.config.node {
             self.count_own_write(principal, &request);
             let from = Asker::Proposer { ask, principal };
@@ -69,12 +68,14 @@ mod tests {
     use shoal_protocol::causality::{ContextKey, ContextKeys};
     use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest};
     use shoal_protocol::conditional::{
-        Change, Condition, ConditionalWrite, Outcome, Stamp, Ticket, VERSIONED_BYTES_MAX,
+        Ballot, Change, Condition, ConditionalWrite, Epoch, Outcome, Stamp, Standing, Ticket, VERSIONED_BYTES_MAX,
+        Vote, VoteAsk, Voted,
     };
     use shoal_protocol::error::RequestError;
-    use shoal_protocol::id::{Actor, Class, KeyspaceId, NodeId, Partition, PrincipalId, ViewId};
+    use shoal_protocol::id::{Actor, Class, KeyspaceId, Lsn, NodeId, Partition, PrincipalId, RefillCount, ViewId};
     use shoal_protocol::layout::{Intent, Layout, NodeRole, StoreMark};
-    use shoal_protocol::object::{DigestKey, Value};
+    use shoal_protocol::object::{DigestKey, Value, Versioned};
+    use shoal_protocol::peer::{Applied, PeerResponse, ReplicaRequest, StoreGeneration};
     use shoal_protocol::time::{Calendar, Instant, Now, WallTime};
 
     use super::*;
@@ -118,8 +119,19 @@ mod tests {
         decide(&mut rig, core, "long", delete(Condition::Always)).unwrap().unwrap();
     }
 
+    /// Returns the answer of a replica that has promised a later epoch than that of its state. A read cannot rely on it.
+    fn outdated_vote() -> PeerResponse {
+        let state = Versioned { ballot: Ballot(Epoch(1).start().0 + 1), ..Versioned::default() };
+        let standing = Standing { accepted: state.ballot, promised: Epoch(2) };
+        let vote = Vote { is_granted: true, standing, object: Some(state.object().encode()) };
+        let store =
+            StoreGeneration { generation: 0, incarnation: Actor::incarnation(1), refill: RefillCount::default() };
+        let applied = Applied { store, cell: 0, lsn: Lsn(1), known: Vec::new() };
+        PeerResponse::Voted(Box::new(Voted { vote, applied }))
+    }
+
     #[test]
-    fn the_votes_of_a_read_count_for_its_client() {
+    fn a_read_counts_for_its_client_except_for_the_votes_that_would_wait_for_a_pause() {
         let nodes = (1..=3).map(|n| (NodeId(n), NodeRole::active("z"))).collect();
         let stores = (1..=3).map(|n| (NodeId(n), StoreMark::first(Actor::incarnation(n)))).collect();
         let around = ClusterView {
@@ -151,6 +163,16 @@ mod tests {
 
         let (mut proposer, mut effects) = (Proposer::new(0, ReceiptLimits::default(), [0; 32]), Vec::new());
         proposer.handle(around, ProposerInput::Proposed(request), &mut effects);
-        assert!(matches!(&effects[0], ProposerEffect::Ask(vote) if vote.principal == PrincipalId(5)), "{effects:?}");
+
+        let mut principals = Vec::new();
+        while let Some(ProposerEffect::Ask(question)) = effects.pop() {
+            principals.push(question.principal);
+            if matches!(question.request, ReplicaRequest::Vote { ask: VoteAsk::Read { .. }, .. }) {
+                let response = outdated_vote();
+                proposer.handle(around, ProposerInput::Answered { ask: question.ask, response }, &mut effects);
+            }
+        }
+        principals.dedup();
+        assert_eq!(principals, [Some(PrincipalId(5)), None]);
     }
 }
