@@ -1,6 +1,7 @@
 //! An operation in flight: passes every event on to the code for its kind. A new kind of request for data
 //! gets a variant here and a file of its own.
 
+use shoal_protocol::address::Place;
 use shoal_protocol::client::DataRequest;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, NodeId, Partition};
@@ -104,6 +105,14 @@ impl Op {
             Self::Proposing(proposing) => proposing.lost(cx, node),
             Self::Batch(_) | Self::Confirming(_) => Step::Pending,
         }
+    }
+
+    /// Lets a watch ask `node` once more for a changed object.
+    pub(super) fn show_again(&self, cx: &mut StepContext<'_>, node: NodeId, place: &Place) -> Step {
+        if let Self::Watch(watch) = self {
+            watch.show_again(cx, node, place);
+        }
+        Step::Pending
     }
 
     /// Answers a write at its client's deadline, and lets it go on.

@@ -3,7 +3,8 @@
 //!
 //! Shape: the first question for an object is sent. While it is not answered, further questions for the same
 //! object *follow* it: they are not sent, and get its answer. If that answer is older than the change that a
-//! watch has heard of, the watch asks again. `shared_rows` merges the answers once for all watches.
+//! watch has heard of, the watch asks again. So it does if the replica has refused another principal for its load.
+//! `shared_rows` merges the answers once for all watches.
 //! An answer can have thousands of followers. So they get it in portions, over several turns of the event loop.
 //! Invariant: a question never waits for one that may stay without an answer. When the first question is
 //! close to its deadline, the next one with a later deadline is sent, and takes over the followers.
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 use shoal_protocol::address::Place;
 use shoal_protocol::id::{NodeId, PrincipalId, RequestId};
-use shoal_protocol::peer::PeerResponse;
+use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::Instant;
 
 use super::shared_rows::SharedRows;
@@ -26,7 +27,7 @@ pub(super) struct Shows {
     leading: BTreeMap<(NodeId, Place), RequestId>,
     open: BTreeMap<RequestId, OpenShow>,
     /// The answers that some followers have not got yet. They take turns.
-    due: VecDeque<(PeerResponse, VecDeque<RequestId>)>,
+    due: VecDeque<(SharedAnswer, VecDeque<RequestId>)>,
     /// The current turn, and the followers that it has served.
     served: (Instant, usize),
 }
@@ -38,6 +39,15 @@ struct OpenShow {
     principal: Option<PrincipalId>,
     deadline: Instant,
     followers: Vec<RequestId>,
+}
+
+/// The answer to a question that has followers.
+#[derive(Clone, Debug)]
+struct SharedAnswer {
+    place: Place,
+    /// The principal that the replica has answered.
+    principal: Option<PrincipalId>,
+    response: PeerResponse,
 }
 
 impl Shows {
@@ -87,20 +97,21 @@ impl Shows {
             self.leading.remove(&object);
         }
         if !open.followers.is_empty() {
-            self.due.push_back((response.clone(), open.followers.into()));
+            let answer = SharedAnswer { place: object.1, principal: open.principal, response: response.clone() };
+            self.due.push_back((answer, open.followers.into()));
         }
     }
 
     /// Returns an answer with some of its followers; `None` if this turn has served enough of them.
-    fn next_portion(&mut self, now: Instant) -> Option<(PeerResponse, Vec<RequestId>)> {
+    fn next_portion(&mut self, now: Instant) -> Option<(SharedAnswer, Vec<RequestId>)> {
         let served_count = if self.served.0 == now { self.served.1 } else { 0 };
-        let (response, mut followers) = self.due.pop_front_if(|_| served_count < TURN_COUNT)?;
+        let (answer, mut followers) = self.due.pop_front_if(|_| served_count < TURN_COUNT)?;
         let portion: Vec<_> = followers.drain(..followers.len().min(PORTION_COUNT)).collect();
         self.served = (now, served_count + portion.len());
         if !followers.is_empty() {
-            self.due.push_back((response.clone(), followers));
+            self.due.push_back((answer.clone(), followers));
         }
-        Some((response, portion))
+        Some((answer, portion))
     }
 
     /// Returns when further followers get their answers.
@@ -118,14 +129,30 @@ impl Shows {
 impl<T: Copy> Coordinator<T> {
     /// Gives followers their answers, as far as this turn has time for them.
     pub(super) fn serve_followers(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
-        while let Some((response, followers)) = self.shows.next_portion(around.now.instant) {
+        while let Some((answer, followers)) = self.shows.next_portion(around.now.instant) {
             for follower in followers {
-                if let Some(response) = self.defer(around.now.instant, follower, response.clone()) {
-                    self.answered_one(around, follower, response, out);
-                }
+                self.serve_follower(around, follower, &answer, out);
             }
         }
         self.shared_rows = SharedRows::default();
+    }
+
+    fn serve_follower(
+        &mut self,
+        around: ClusterView<'_>,
+        follower: RequestId,
+        answer: &SharedAnswer,
+        out: &mut Vec<Effect<T>>,
+    ) {
+        if answer.response == PeerResponse::Refused(Refusal::Overloaded)
+            && let Some(asked) = self.asks.get(&follower).copied()
+            && self.ops.get(&asked.op).is_some_and(|entry| Some(entry.held.account().id()) != answer.principal)
+        {
+            self.asks.remove(&follower);
+            self.step(around, asked.op, out, |op, cx| op.show_again(cx, asked.to, &answer.place));
+        } else if let Some(response) = self.defer(around.now.instant, follower, answer.response.clone()) {
+            self.answered_one(around, follower, response, out);
+        }
     }
 }
 

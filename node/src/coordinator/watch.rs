@@ -197,6 +197,13 @@ impl Watch {
         self.lost(cx, from)
     }
 
+    /// Asks `node` once more for the object at `place`, if that object is still being read.
+    pub(super) fn show_again(&self, cx: &mut StepContext<'_>, node: NodeId, place: &Place) {
+        if let Some(reading) = self.reading.get(place) {
+            reading.ask(cx, node, place.clone());
+        }
+    }
+
     /// Continues without `node`. Its mark stays where it is.
     pub(crate) fn lost(&mut self, cx: &mut StepContext<'_>, node: NodeId) -> Step {
         self.waiting.remove(&node);

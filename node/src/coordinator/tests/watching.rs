@@ -187,6 +187,26 @@ fn a_long_object_is_asked_for_again_once_for_all_its_watches() {
 }
 
 #[test]
+fn a_watch_asks_for_itself_if_the_principal_that_it_follows_is_refused_for_its_load() {
+    let mut scene = Scene::new();
+    scene.deadline = Duration::from_secs(20);
+    let cursor = scene.cursor();
+    scene.asks.clear();
+    for principal in ["costly", "costly", "modest"] {
+        scene.principal = principal;
+        scene.watch(cursor.clone());
+    }
+    scene.answer_all(1, &changed(&[("k", 11)], 11, false));
+    scene.asks.clear();
+    scene.wait(5);
+
+    for node in [1, 2] {
+        scene.answer_all(node, &PeerResponse::Refused(Refusal::Overloaded));
+    }
+    assert_eq!([1, 2].map(|node| scene.answer_all(node, &shown(&put(1), 11)).len()), [0, 1], "{}", scene.trace);
+}
+
+#[test]
 fn a_watch_of_a_partition_keeps_equal_keys_of_two_collections_apart() {
     let mut scene = Scene::new();
     let watch = |cursor| {
