@@ -276,7 +276,7 @@ impl Repair {
         match call.purpose {
             CallPurpose::Compare { with, side, tag } => {
                 // Roots wait for a flush, and objects are asked for many at a time.
-                if !matches!(tag, Tag::Roots | Tag::Descent(_, DescentQuestion::Object(_))) {
+                if !matches!(tag, Tag::Roots | Tag::Descent(_, DescentQuestion::Object(_) | DescentQuestion::Size)) {
                     self.yielding.stepped(self.now, call.to, self.now.since(call.began));
                 }
                 self.yielding.ended(self.now, &call);

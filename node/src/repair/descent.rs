@@ -39,6 +39,8 @@ pub(super) enum DescentQuestion {
     Keys,
     Object(u32),
     Page,
+    /// The size of the partition that is being streamed.
+    Size,
 }
 
 /// The next step of a comparison.
@@ -230,17 +232,12 @@ impl Descent {
                 moved
             }
             (DescentStage::Stream(stream), DescentQuestion::Page, response) => {
-                match stream.answered(response, self.merging.horizon) {
-                    Paged::Good(moved) => {
-                        self.advance_stream();
-                        moved
-                    }
-                    Paged::Refused => {
-                        self.stage = DescentStage::root();
-                        Moved::default()
-                    }
-                    Paged::Malformed => self.give_up(),
-                }
+                let paged = stream.answered(response, self.merging.horizon);
+                self.paged(paged)
+            }
+            (DescentStage::Stream(stream), DescentQuestion::Size, response) => {
+                let paged = stream.measured(response);
+                self.paged(paged)
             }
             (
                 DescentStage::Nodes { .. }
@@ -248,7 +245,11 @@ impl Descent {
                 | DescentStage::Objects { .. }
                 | DescentStage::Stream(_)
                 | DescentStage::Over { .. },
-                DescentQuestion::Nodes | DescentQuestion::Keys | DescentQuestion::Object(_) | DescentQuestion::Page,
+                DescentQuestion::Nodes
+                | DescentQuestion::Keys
+                | DescentQuestion::Object(_)
+                | DescentQuestion::Page
+                | DescentQuestion::Size,
                 _,
             ) => self.give_up(),
         }
@@ -272,6 +273,20 @@ impl Descent {
         self.may_stream = false;
         self.stage = DescentStage::Stream(RowStream::new(self.partition, &self.keyspaces, self.position.as_ref()));
         self.advance_stream();
+    }
+
+    fn paged(&mut self, paged: Paged) -> Moved {
+        match paged {
+            Paged::Good(moved) => {
+                self.advance_stream();
+                moved
+            }
+            Paged::Refused => {
+                self.stage = DescentStage::root();
+                Moved::default()
+            }
+            Paged::Malformed => self.give_up(),
+        }
     }
 
     fn advance_stream(&mut self) {
