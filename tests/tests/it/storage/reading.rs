@@ -1,9 +1,12 @@
 //! What a read of rows costs, and when it is repeated.
 
-use shoal_node::storage::{FeedId, FeedRequest, ReadEffect, RowKey, StoreDone, StoreEffect, Visible, WatchRequest};
+use shoal_node::storage::{
+    FeedId, FeedRequest, ReadEffect, RowKey, RowsEffect, StoreDone, StoreEffect, Sweep, Visible, WatchRequest,
+};
 use shoal_protocol::address::Place;
 use shoal_protocol::id::Lsn;
 use shoal_protocol::object::{Operation, Value};
+use shoal_protocol::time::WallTime;
 use shoal_tests::sim::disk::SimDisk;
 
 use super::rig::{History, Rig, SIBLINGS, key, partition};
@@ -37,15 +40,21 @@ fn searches_for_absent_keys_next_to_long_rows_count_what_they_fetch() {
 
 #[test]
 fn a_page_of_the_feed_ends_after_few_short_rows_that_share_the_pages_of_long_ones() {
-    let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
-    for (name, bytes) in [("a", 1), ("b", 1), ("c", 1), ("d", 20_000), ("b", 1_100_000)] {
-        (0..8).for_each(|number| commit(&mut rig, &mut history, &named(format!("{number}-{name}")), bytes));
-    }
-
+    let mut rig = with_short_rows_beside_long_ones();
     let request = FeedRequest { id: FeedId(0), partition: partition(), after: Lsn(0), rows_max: 8, bytes_max: 1 << 20 };
     let done = rig.engine.perform(vec![StoreEffect::Reads(ReadEffect::Feed(request))]);
     let [StoreDone::FeedRead { read, .. }] = &done[..] else { panic!("{done:?}") };
     assert!((1..5).contains(&read.rows.len()) && !read.finished, "{} rows", read.rows.len());
+}
+
+#[test]
+fn a_sweep_ends_after_few_short_rows_that_share_the_pages_of_long_ones() {
+    let mut rig = with_short_rows_beside_long_ones();
+    let (dropped, lww) = Default::default();
+    let sweep = Sweep { dropped, expired_by: Some(WallTime(2)), lww, may_compact: false, pass: None };
+    let done = rig.engine.perform(vec![StoreEffect::Rows(RowsEffect::Sweep(sweep))]);
+    let [StoreDone::Swept(swept)] = &done[..] else { panic!("{done:?}") };
+    assert!((1..8).contains(&swept.expired.len()) && swept.is_unfinished, "{} rows", swept.expired.len());
 }
 
 #[test]
@@ -63,13 +72,33 @@ fn the_page_of_a_watch_that_has_ended_is_not_read_again() {
     assert!(!rig.out.iter().any(|effect| matches!(effect, StoreEffect::Reads(_))));
 }
 
+/// Returns a store with eight long rows, each between two short ones whose values have expired.
+fn with_short_rows_beside_long_ones() -> Rig {
+    let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
+    for (name, bytes) in [("a", 1), ("b", 1), ("c", 1), ("d", 20_000), ("b", 1_100_000)] {
+        let expires_at = ["a", "c"].contains(&name).then_some(WallTime(1));
+        for number in 0..8 {
+            put(&mut rig, &mut history, &named(format!("{number}-{name}")), Value { expires_at, ..text(bytes) });
+        }
+    }
+    rig
+}
+
 fn named(name: String) -> RowKey {
     RowKey::new(partition(), &Place { keyspace: SIBLINGS, collection: "".into(), key: name.into() })
 }
 
 /// Writes a value. One that is longer than a memtable brings all values into the rows.
 fn commit(rig: &mut Rig, history: &mut History, key: &RowKey, bytes: usize) {
-    let delta = history.delta(key, Operation::Put { value: Value::json(format!("\"{}\"", "x".repeat(bytes))) });
+    put(rig, history, key, text(bytes));
+}
+
+fn text(bytes: usize) -> Value {
+    Value::json(format!("\"{}\"", "x".repeat(bytes)))
+}
+
+fn put(rig: &mut Rig, history: &mut History, key: &RowKey, value: Value) {
+    let delta = history.delta(key, Operation::Put { value });
     history.apply(rig, key.clone(), delta);
     rig.settle();
 }
