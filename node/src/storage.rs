@@ -365,6 +365,7 @@ impl Store {
                 self.written.add(&written);
                 self.sweeper.rows_changed();
                 self.progress.ingested();
+                self.watches.ingested();
                 self.committed(keys.iter());
                 self.cache.forget(keys.iter());
                 let partitions = keys.iter().map(RowKey::partition).collect();

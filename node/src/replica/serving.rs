@@ -270,12 +270,13 @@ impl<T: Clone> Replica<T> {
     /// Answers a watch with the object and its position in the change feed.
     fn show(&mut self, cx: RequestContext<'_, T>, key: &RowKey, bytes_max: Option<u32>) -> Result<(), Unserved> {
         // A row that was removed has no lsn any more. Its watch still needs an answer that is newer than its last change.
-        let limit = self.store.feed_limit();
+        let place = key.place();
+        let limit = self.store.watch_limit(key.partition(), &place);
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let lsn = visible.lsn();
         let object = visible.bytes();
         let response = too_long(key, &object, bytes_max).unwrap_or_else(|| {
-            let Place { collection, key, .. } = key.place();
+            let Place { collection, key, .. } = place;
             PeerResponse::Watch(WatchAnswer::Shown { key, object, at: self.mark(lsn.max(limit)), collection })
         });
         self.leave_at(lsn, ReplicaEffect::Answer { to: cx.from, response }, cx.out);

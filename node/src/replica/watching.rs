@@ -73,7 +73,7 @@ impl<T: Clone> Replica<T> {
         // A watch with a forged mark beyond the feed would wake for each change, and never end.
         let is_own = |mark: &Mark| mark.store == self.store.leases().incarnation && mark.lsn <= self.store.feed_end();
         let Some(after) = after.filter(is_own) else {
-            let through = self.store.feed_limit();
+            let through = self.store.watch_limit(partition, place);
             return out.push(self.changed(from, Vec::new(), through, true));
         };
         let own_count = self.watches.counts.get(&principal).copied().unwrap_or(0);

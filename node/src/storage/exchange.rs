@@ -95,7 +95,7 @@ impl Store {
         if let (Some(first), Some(last)) = (rows.first(), rows.last()) {
             self.progress.ingest(first.lsn, last.lsn);
         }
-        rows.iter().for_each(|row| self.watches.joined(&row.key, row.lsn));
+        self.watches.ingest(&rows);
         self.renew_leases(out);
         let lww = Arc::clone(&self.rules.lww);
         out.push(StoreEffect::Rows(RowsEffect::Ingest(Ingest { id, rows, lww, digest_key })));
@@ -166,7 +166,10 @@ impl Store {
         out: &mut Vec<StoreEffect>,
         events: &mut Vec<StoreEvent>,
     ) {
-        let limit = self.feed_limit();
+        let (limit, content) = match self.watches.page_limit(id, self.synced()) {
+            Some(limit) => (limit, FeedContent::Keys),
+            None => (self.feed_limit(), FeedContent::Objects),
+        };
         let Some((request, freshness)) = self.feeds.running(id) else { return };
         if self.watches.drop_orphan(id) {
             return self.feeds.finish(id);
@@ -176,7 +179,6 @@ impl Store {
             return;
         }
         self.memtables.put_in_order(request.partition);
-        let content = if self.watches.is_reading(id) { FeedContent::Keys } else { FeedContent::Objects };
         let ended = read.at.ended;
         let mut page = join_feed(request, read, self.memtables.tables(), limit, content);
         // A sweep removes the rows of a dropped keyspace before their entries in the feed.

@@ -4,7 +4,7 @@
 //! it has the whole object, from a memtable the join of its deltas. A reader that has the object as of some
 //! lsn, and joins all later changes of the key, has the current object.
 //! Source: docs/design/storage.md#change-feed.
-//! Invariants: a page has no change above `StoreProgress::feed_limit`, so a reader that continues from `next`
+//! Invariants: a page has no change above `Store::feed_limit`, or `Store::watch_limit` for a watch, so a reader that continues from `next`
 //! misses nothing. Below `floor`, entries were removed, and the reader must compare digests instead.
 
 use std::collections::BTreeMap;

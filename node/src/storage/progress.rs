@@ -95,9 +95,14 @@ impl StoreProgress {
         self.ingesting.front().is_none_or(|(first, _)| *first > lsn)
     }
 
+    /// Returns the last lsn of the changes that reads can show, synced or not.
+    pub(super) fn visible(&self) -> Lsn {
+        self.appended.max(self.ingested)
+    }
+
     /// Returns the last lsn of any record or object.
     pub(super) fn given(&self) -> Lsn {
-        self.ingesting.back().map_or(self.appended, |(_, last)| self.appended.max(*last))
+        self.ingesting.back().map_or(self.visible(), |(_, last)| self.appended.max(*last))
     }
 
     /// Returns the lsn up to which the feed is complete: every later change gets a higher lsn.

@@ -3,12 +3,13 @@
 //! Shape: a watch reads the change feed of its partition after an lsn. If there is no change of its key or
 //! collection, it sleeps until a matching delta is joined, and reads the feed again once that delta is
 //! synced. So an idle watch costs no reads, and nothing for the deltas of other places. It ends with the
-//! first changes that it finds.
+//! first changes that it finds. An ingestion can wait for a long flush, so it holds back only the watches of its own rows.
 //! Invariants: reported changes are synced; the report has all changes of the place between the requested lsn
 //! and `through`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
+use std::sync::Arc;
 
 use shoal_protocol::address::Place;
 use shoal_protocol::id::{Lsn, Partition, PrincipalId};
@@ -16,6 +17,7 @@ use shoal_protocol::id::{Lsn, Partition, PrincipalId};
 use super::Store;
 use super::effect::{FeedId, FeedPage, FeedRequest, StoreEffect, StoreEvent};
 use super::key::RowKey;
+use super::rowset::IngestRow;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WatchId {
@@ -53,6 +55,10 @@ pub(super) struct FeedWatches {
     by_scope: BTreeMap<Vec<u8>, BTreeSet<WatchId>>,
     /// Watches that will read their feed once it is complete up to an lsn.
     due: BTreeSet<(Lsn, WatchId)>,
+    /// Entries of `due` that wait for an ingestion.
+    held_back: Vec<(Lsn, WatchId)>,
+    /// The rows of each running ingestion, oldest first. Keys and lsns ascend within each.
+    ingesting: VecDeque<Arc<[IngestRow]>>,
     /// Watches that can read now. The principals take turns.
     ready: BTreeMap<Option<PrincipalId>, ReadyWatches>,
     last_principal: Option<PrincipalId>,
@@ -100,9 +106,34 @@ impl FeedWatches {
         }
     }
 
-    /// Returns whether a watch has asked for this page.
-    pub(super) fn is_reading(&self, feed: FeedId) -> bool {
-        self.reading.contains_key(&feed)
+    /// Notes rows that have got their lsns, and are not in the feed yet.
+    pub(super) fn ingest(&mut self, rows: &Arc<[IngestRow]>) {
+        rows.iter().for_each(|row| self.joined(&row.key, row.lsn));
+        self.ingesting.push_back(Arc::clone(rows));
+    }
+
+    /// Notes that the oldest ingestion is in the feed.
+    pub(super) fn ingested(&mut self) {
+        self.ingesting.pop_front();
+        self.due.extend(self.held_back.drain(..));
+    }
+
+    /// Returns the lowest lsn of the rows in `scope` that are being ingested.
+    fn first_ingesting(&self, scope: &[u8]) -> Option<Lsn> {
+        self.ingesting.iter().find_map(|rows| {
+            let first = rows.get(rows.partition_point(|row| row.key.as_bytes() < scope))?;
+            first.key.scopes().contains(&scope).then_some(first.lsn)
+        })
+    }
+
+    /// Returns the lsn up to which the feed has all changes in `scope`, if the log is complete up to `synced`.
+    fn limit(&self, scope: &[u8], synced: Lsn) -> Lsn {
+        self.first_ingesting(scope).map_or(synced, |first| synced.min(Lsn(first.0 - 1)))
+    }
+
+    /// Returns the lsn up to which a page may go, if a watch has asked for that page.
+    pub(super) fn page_limit(&self, feed: FeedId, synced: Lsn) -> Option<Lsn> {
+        Some(self.limit(&self.by_id.get(self.reading.get(&feed)?)?.scope, synced))
     }
 
     /// Forgets a page whose watch has ended. Returns whether `feed` is such a page.
@@ -121,9 +152,7 @@ impl FeedWatches {
         let WatchRequest { partition, place, after, principal } = asked;
         let id = WatchId { partition, number: self.next };
         self.next += 1;
-        let key = RowKey::new(partition, place);
-        let [keyspace, _, whole] = key.scopes();
-        let scope = if place.collection.is_empty() && place.key.is_empty() { keyspace } else { whole }.to_vec();
+        let scope = scope_of(partition, place);
         self.by_scope.entry(scope.clone()).or_default().insert(id);
         self.by_id.insert(id, FeedWatch { principal, scope, is_expiring, through: after, joined, is_asleep: false });
         self.due.insert((joined, id));
@@ -143,11 +172,15 @@ impl FeedWatches {
         Some(watch)
     }
 
-    /// Returns the watch that reads next, if the feed is complete up to `limit`.
-    fn take_next(&mut self, limit: Lsn) -> Option<WatchId> {
-        while let Some((_, id)) = self.due.first().copied().filter(|(lsn, _)| *lsn <= limit) {
+    /// Returns the watch that reads next, if the log is complete up to `synced`.
+    fn take_next(&mut self, synced: Lsn) -> Option<WatchId> {
+        while let Some((lsn, id)) = self.due.first().copied().filter(|(lsn, _)| *lsn <= synced) {
             self.due.pop_first();
-            self.make_ready(id);
+            if self.by_id.get(&id).is_some_and(|watch| self.limit(&watch.scope, synced) < lsn) {
+                self.held_back.push((lsn, id));
+            } else {
+                self.make_ready(id);
+            }
         }
         loop {
             let later = (Bound::Excluded(self.last_principal), Bound::Unbounded);
@@ -228,16 +261,23 @@ impl Store {
     pub fn watch(&mut self, asked: WatchRequest<'_>, out: &mut Vec<StoreEffect>) -> WatchId {
         let is_expiring = self.rules.lww.ttl_max_s(asked.place.keyspace).is_some();
         // Deltas that are joined but not synced yet would be missing in a page read now, so wait for them.
-        let id = self.watches.add(asked, self.progress.given(), is_expiring);
+        let is_ingesting = self.watches.first_ingesting(&scope_of(asked.partition, asked.place)).is_some();
+        let joined = if is_ingesting { self.progress.given() } else { self.progress.visible() };
+        let id = self.watches.add(asked, joined, is_expiring);
         self.read_for_watches(out);
         id
     }
 
     /// Ends a watch. Returns the lsn up to which it found no change.
     pub fn unwatch(&mut self, id: WatchId) -> Option<Lsn> {
-        let limit = self.feed_limit();
         let watch = self.watches.remove(id)?;
-        Some(if watch.is_asleep { watch.through.max(limit) } else { watch.through })
+        Some(if watch.is_asleep { watch.through.max(self.synced()) } else { watch.through })
+    }
+
+    /// Returns the lsn up to which all changes of a watched place are synced and in the feed.
+    #[must_use]
+    pub fn watch_limit(&self, partition: Partition, place: &Place) -> Lsn {
+        self.watches.limit(&scope_of(partition, place), self.synced())
     }
 
     /// Returns the lsn up to which everything is synced and in the feeds.
@@ -255,9 +295,9 @@ impl Store {
     /// Starts to read the feeds that are complete enough. Only a few are read at a time, so that other reads
     /// get their turn.
     pub(super) fn read_for_watches(&mut self, out: &mut Vec<StoreEffect>) {
-        let limit = self.feed_limit();
+        let synced = self.synced();
         while self.watches.reading.len() < READING_MAX {
-            let Some(id) = self.watches.take_next(limit) else { return };
+            let Some(id) = self.watches.take_next(synced) else { return };
             let Some(after) = self.watches.by_id.get(&id).map(|watch| watch.through) else { continue };
             let partition = id.partition;
             let rows_max = KEYS_MAX;
@@ -280,6 +320,13 @@ impl Store {
         events.extend(self.watches.read(id, page, ended).map(StoreEvent::Changed));
         true
     }
+}
+
+/// Returns the one of `RowKey::scopes` that a watch of `place` covers.
+fn scope_of(partition: Partition, place: &Place) -> Vec<u8> {
+    let key = RowKey::new(partition, place);
+    let [keyspace, _, whole] = key.scopes();
+    if place.collection.is_empty() && place.key.is_empty() { keyspace } else { whole }.to_vec()
 }
 
 /// Most pages read at once for watches.

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use shoal_node::storage::{Changed, RowKey, StoreEvent, WatchId, WatchRequest};
+use shoal_node::storage::{Changed, RowKey, StoreEffect, StoreEvent, WatchId, WatchRequest};
 use shoal_protocol::address::Place;
 use shoal_protocol::id::Lsn;
-use shoal_protocol::object::Object;
+use shoal_protocol::object::{Element, Object, Operation};
 use shoal_tests::sim::disk::SimDisk;
 
 use super::rig::{History, KEYS_COUNT, Rig, below, key, partition, random};
@@ -133,7 +133,7 @@ fn a_watch_is_not_woken_by_changes_to_other_keys() {
     let id = rig.store.watch(request(&one, Lsn(0)), &mut rig.out);
     rig.settle();
     for number in [0, 6, 9] {
-        let delta = history.delta(&key(number), shoal_protocol::object::Operation::SetClear);
+        let delta = history.delta(&key(number), Operation::SetClear);
         history.apply(&mut rig, key(number), delta);
         rig.turn();
         assert!(rig.out.is_empty(), "the watch causes unnecessary reads: {:?}", rig.out);
@@ -144,10 +144,32 @@ fn a_watch_is_not_woken_by_changes_to_other_keys() {
 }
 
 #[test]
+fn rows_that_wait_to_be_ingested_hold_back_only_their_own_watches() {
+    let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
+    rig.settle();
+    let [mut own, mut other] = [Place { key: Bytes::new(), ..key(1).place() }, key(3).place()].map(Watcher::new);
+    let add = || Operation::SetAdd { element: Element::Int(1) };
+    rig.store.ingest(vec![(key(1), history.delta(&key(1), add()).encode())], &mut rig.out);
+    let waiting: Vec<_> = rig.out.extract_if(.., |effect| matches!(effect, StoreEffect::Rows(_))).collect();
+    for number in [4, 3] {
+        let delta = history.delta(&key(number), add());
+        history.apply(&mut rig, key(number), delta);
+    }
+
+    let mut told = |rig: &mut Rig| {
+        rig.settle();
+        [&mut own, &mut other].map(|watcher| watcher.go_on(rig))
+    };
+    assert_eq!([told(&mut rig), told(&mut rig)], [[0, 0], [0, 1]]);
+    rig.out.extend(waiting);
+    assert_eq!(told(&mut rig), [2, 0]);
+}
+
+#[test]
 fn many_old_watches_read_only_a_few_pages_at_a_time() {
     let mut rig = Rig::open(&SimDisk::default()).unwrap();
     let mut history = History::default();
-    let delta = history.delta(&key(3), shoal_protocol::object::Operation::SetClear);
+    let delta = history.delta(&key(3), Operation::SetClear);
     history.apply(&mut rig, key(3), delta);
     rig.settle();
     for _ in 0..100 {
