@@ -275,8 +275,8 @@ impl Repair {
         let Some(call) = self.calls.answer(ask) else { return };
         match call.purpose {
             CallPurpose::Compare { with, side, tag } => {
-                // Roots wait for a flush, and objects are asked for many at a time.
-                if !matches!(tag, Tag::Roots | Tag::Descent(_, DescentQuestion::Object(_) | DescentQuestion::Size)) {
+                // Objects are asked for many at a time.
+                if !call.purpose.waits_for_flush() && !matches!(tag, Tag::Descent(_, DescentQuestion::Object(_))) {
                     self.yielding.stepped(self.now, call.to, self.now.since(call.began));
                 }
                 self.yielding.ended(self.now, &call);
@@ -460,7 +460,7 @@ impl Repair {
     }
 
     fn ask(&mut self, to: NodeId, purpose: CallPurpose, request: PeerRequest, out: &mut Vec<RepairEffect>) {
-        let deadline = self.now + CALL_MAX;
+        let deadline = self.now + self.yielding.patience(to, &purpose);
         let ask = self.calls.begin(RepairCall { to, began: self.now, deadline, purpose });
         out.push(RepairEffect::Ask { to, ask, deadline, request });
     }

@@ -355,10 +355,10 @@ impl Store {
             StoreDone::Scanned(read) => self.scanned(&read, out, events),
             StoreDone::FeedRead { id, read } => self.feed_read(id, read, out, events),
             StoreDone::Repair(event) => self.pass_on(event, events),
-            StoreDone::Flushed { replay_from, written } => {
+            StoreDone::Flushed { replay_from, paused_at, written } => {
                 self.written.add(&written);
                 self.sweeper.rows_changed();
-                self.flushed(replay_from, out);
+                self.flushed(replay_from, paused_at, out);
                 events.push(StoreEvent::Repair(RepairEvent::Flushed));
             }
             StoreDone::Ingested { id, keys, written } => {

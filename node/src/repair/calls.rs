@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_protocol::id::{NodeId, Partition, RequestId};
 use shoal_protocol::time::Instant;
 
-use super::descent::ExchangeSide;
+use super::descent::{DescentQuestion, ExchangeSide};
 use super::exchange::Tag;
 use crate::storage::RowKey;
 
@@ -35,6 +35,13 @@ pub(super) enum CallPurpose {
     Fetch(RowKey),
     /// The restored object, which is being written in place of a damaged row.
     Heal(RowKey),
+}
+
+impl CallPurpose {
+    /// Returns whether the other side flushes its memtables before it answers.
+    pub(super) const fn waits_for_flush(&self) -> bool {
+        matches!(self, Self::Compare { tag: Tag::Roots | Tag::Descent(_, DescentQuestion::Size), .. })
+    }
 }
 
 /// Names an exchange. Because of the number, answers to an earlier exchange with the same peer are ignored.

@@ -4,6 +4,7 @@
 //! pauses for as long as the step has worked. That time is measured: the duration of the request, less the round trip to its node. So it
 //! includes the processor and the disk of both sides, and the pauses grow when either side is busy.
 //! Each peer also has a *window*, the bytes of all pages that are requested at once. It shrinks when pages are slow, as on a narrow link.
+//! A question that waits for a flush gets more time if the last one was slow.
 //! Source: docs/design/repair.md#giving-way-to-clients.
 //! Invariant: without clients, and on a quick link, only the configured rates limit an exchange.
 
@@ -13,6 +14,7 @@ use std::time::Duration;
 use shoal_protocol::id::NodeId;
 use shoal_protocol::time::Instant;
 
+use super::CALL_MAX;
 use super::calls::{CallPurpose, RepairCall};
 use super::descent::DescentQuestion;
 use super::exchange::Tag;
@@ -39,21 +41,31 @@ pub(super) struct Yielding {
     window_bytes_max: u32,
     /// The window of each peer that has sent pages lately, and when it was set.
     windows: BTreeMap<NodeId, (u32, Instant)>,
+    /// How long the last question to each node has waited for a flush.
+    flush_waits: BTreeMap<NodeId, Duration>,
 }
 
 impl Yielding {
     /// Takes the configured rate. A window holds at most the bytes of one second, so that no burst exceeds them by much.
     pub(super) fn new(bytes_per_s: usize) -> Self {
         let window_bytes_max = u32::try_from(bytes_per_s).unwrap_or(u32::MAX).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
-        let (span, trips, paused_until, windows) = Default::default();
-        Self { span, has_clients: false, trips, paused_until, window_bytes_max, windows }
+        let (span, trips, paused_until, windows, flush_waits) = Default::default();
+        Self { span, has_clients: false, trips, paused_until, window_bytes_max, windows, flush_waits }
     }
 
     /// Notes that a call was answered or given up.
     pub(super) fn ended(&mut self, now: Instant, call: &RepairCall) {
         if let CallPurpose::Compare { tag: Tag::Descent(_, DescentQuestion::Page), .. } = call.purpose {
             self.paged(now, call.to, now.since(call.began));
+        } else if call.purpose.waits_for_flush() {
+            self.flush_waits.insert(call.to, now.since(call.began));
         }
+    }
+
+    /// Returns how long to wait for an answer of `node`. A client can make flushes slow, and each new question waits for a new one.
+    pub(super) fn patience(&self, node: NodeId, purpose: &CallPurpose) -> Duration {
+        let waited = self.flush_waits.get(&node).filter(|_| purpose.waits_for_flush());
+        waited.map_or(CALL_MAX, |waited| (*waited * PATIENCE_FACTOR).clamp(CALL_MAX, PATIENCE_MAX))
     }
 
     /// Adapts the window of `node` to the time that a page has taken.
@@ -94,9 +106,10 @@ impl Yielding {
         }
     }
 
-    /// Forgets the round trip to a node, which may come back at another place.
+    /// Forgets the durations of requests to a node, which may come back at another place.
     pub(super) fn lose(&mut self, node: NodeId) {
         self.trips.remove(&node);
+        self.flush_waits.remove(&node);
     }
 
     /// Returns when the next step may begin.
@@ -151,12 +164,21 @@ const WINDOW_BYTES_MIN: u32 = 16 << 10;
 const PAGE_WITHIN: Duration = Duration::from_secs(1);
 /// How long a window lasts without a page. Guess: longer than the pause before a failed exchange is repeated.
 const WINDOW_MEMORY: Duration = Duration::from_secs(300);
+/// Guess: a question waits for up to two memtables, and a flush can take twice as long as the one before it.
+const PATIENCE_FACTOR: u32 = 4;
+/// Longest wait for a flush. A peer with a hung disk takes one of the exchanges for this long.
+const PATIENCE_MAX: Duration = Duration::from_hours(1);
 
 #[cfg(test)]
 mod tests {
+    use shoal_protocol::id::{Class, Partition};
+
     use super::*;
+    use crate::repair::calls::ExchangeId;
+    use crate::repair::descent::ExchangeSide;
 
     const PEER: NodeId = NodeId(2);
+    const PARTITION: Partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 1 };
 
     fn ms(count: u64) -> Duration {
         Duration::from_millis(count)
@@ -169,6 +191,21 @@ mod tests {
         yielding.count_requests(now, requests_count);
         steps_ms.into_iter().for_each(|took| yielding.stepped(now, PEER, ms(took)));
         (yielding.ready_at().since(now), yielding.stride(now, PEER))
+    }
+
+    #[test]
+    fn a_question_for_roots_gets_the_time_that_flushes_take() {
+        let (with, side) = (ExchangeId { peer: PEER, number: 0 }, ExchangeSide::There);
+        let purpose = |tag| CallPurpose::Compare { with, side, tag };
+        let (mut yielding, began) = (Yielding::new(usize::MAX), Instant::default());
+        let ask = |flush_s| {
+            let patience = yielding.patience(PEER, &purpose(Tag::Roots));
+            let call = RepairCall { to: PEER, began, deadline: began + patience, purpose: purpose(Tag::Roots) };
+            yielding.ended(began + patience.min(Duration::from_secs(flush_s)), &call);
+            assert_eq!(yielding.patience(PEER, &purpose(Tag::Descent(PARTITION, DescentQuestion::Page))), CALL_MAX);
+            patience.as_secs()
+        };
+        assert_eq!([100, 100, 100, 1, 1].map(ask), [15, 60, 240, 400, 15]);
     }
 
     #[test]

@@ -220,10 +220,12 @@ pub enum StoreDone {
     Space(DiskSpace),
     /// The store's part of the free space above the reserve has changed. It is rounded down to a power of two.
     Spare { bytes: u64 },
-    /// A piece of a memtable is in the rows.
+    /// A piece of a memtable is in the rows, or its first part.
     Flushed {
-        /// The value in the `Flush`.
+        /// The value in the `Flush`, unless the flush has paused.
         replay_from: Option<Lsn>,
+        /// If the flush has paused: the first key that is not in the rows.
+        paused_at: Option<RowKey>,
         /// Amount of data written.
         written: WriteVolume,
     },

@@ -52,9 +52,14 @@ impl Store {
         self.memtables.entries(key).iter().any(Option::is_some)
     }
 
-    pub(super) fn flushed(&mut self, replay_from: Option<Lsn>, out: &mut Vec<StoreEffect>) {
-        let Some(piece) = self.memtables.flushed() else { return };
-        self.committed(piece.iter().map(|(key, _)| key));
+    pub(super) fn flushed(&mut self, replay_from: Option<Lsn>, paused_at: Option<RowKey>, out: &mut Vec<StoreEffect>) {
+        if let Some(left) = paused_at {
+            let keys = self.memtables.paused(&left);
+            self.committed(keys.iter());
+        } else {
+            let Some(piece) = self.memtables.flushed() else { return };
+            self.committed(piece.iter().map(|(key, _)| key));
+        }
         self.progress.flushed(replay_from);
         out.extend(replay_from.map(|replay_from| StoreEffect::Log(LogEffect::Trim { replay_from })));
         self.flush_frozen(out);

@@ -4,11 +4,12 @@
 //! Shape: `active` is frozen when it reaches its limit in memory or in the log. The flush begins once
 //! everything in it is synced, so rows never have data that the log lacks. Pieces are taken from the end, and
 //! each is dropped once it is in the rows, so memory becomes free while the flush is running. `replay_from`
-//! is set with the last piece.
+//! is set with the last piece. If the flush of a piece pauses, the remainder of that piece is the next one.
 //! Units: bytes as `Memtable::bytes` counts them, and bytes of the log as `Synced` reports them.
 //! Invariant: at most one memtable is frozen, and at most one of its pieces is being flushed; no key is in
 //! both the piece and the rest.
 
+use std::ops::Bound;
 use std::sync::Arc;
 
 use shoal_protocol::causality::Context;
@@ -36,6 +37,10 @@ struct FrozenMemtable {
     rest: Memtable,
     /// The piece being flushed.
     piece: Option<Arc<Memtable>>,
+    /// Whether the flush of `piece` has paused, and must be requested again.
+    is_paused: bool,
+    /// The drops since `piece` was passed to the flush. They apply to its remainder after a pause.
+    drops: Vec<(Extent, Lsn)>,
     pieces_count: u64,
     /// Whether the piece is the last one. An empty `rest` does not tell, because a drop can empty it.
     is_ending: bool,
@@ -77,6 +82,7 @@ impl Memtables {
         self.active.drop_range(&extent.bounds(), through);
         if let Some(frozen) = &mut self.frozen {
             frozen.rest.drop_range(&extent.bounds(), through);
+            frozen.drops.push((*extent, through));
         }
     }
 
@@ -156,6 +162,8 @@ impl Memtables {
             self.frozen = Some(FrozenMemtable {
                 rest,
                 piece: None,
+                is_paused: false,
+                drops: Vec::new(),
                 pieces_count: 0,
                 is_ending: false,
                 log_from: self.active_from,
@@ -168,9 +176,12 @@ impl Memtables {
     /// being flushed.
     pub(super) fn next_piece(&mut self, synced: Lsn) -> Option<Piece> {
         let budget = self.budget;
-        let frozen = self.frozen.as_mut().filter(|frozen| frozen.piece.is_none() && frozen.rest.last() <= synced)?;
-        let piece = frozen.rest.split_end(PIECE_ROWS_MAX, budget.piece_bytes_max());
-        let rows = Arc::clone(frozen.piece.insert(Arc::new(piece)));
+        let is_idle = |frozen: &FrozenMemtable| frozen.piece.is_none() || frozen.is_paused;
+        let frozen = self.frozen.as_mut().filter(|frozen| is_idle(frozen) && frozen.rest.last() <= synced)?;
+        let split = || Arc::new(frozen.rest.split_end(PIECE_ROWS_MAX, budget.piece_bytes_max()));
+        let rows = Arc::clone(frozen.piece.get_or_insert_with(split));
+        frozen.is_paused = false;
+        frozen.drops.clear();
         frozen.pieces_count += 1;
         frozen.is_ending = frozen.rest.is_empty();
         let replay_from = frozen.is_ending.then(|| frozen.rest.last());
@@ -182,6 +193,21 @@ impl Memtables {
         let piece = self.frozen.as_mut()?.piece.take()?;
         self.frozen.take_if(|frozen| frozen.is_ending);
         Some(piece)
+    }
+
+    /// Removes the part of the piece before `left`, which is in the rows now, and returns its keys.
+    pub(super) fn paused(&mut self, left: &RowKey) -> Vec<RowKey> {
+        let Some(FrozenMemtable { piece: Some(piece), is_paused, drops, .. }) = &mut self.frozen else {
+            return Vec::new();
+        };
+        let (piece, done) = (Arc::make_mut(piece), (Bound::Unbounded, Bound::Excluded(left.clone())));
+        let keys = piece.range(done.clone()).map(|(key, _)| key.clone()).collect();
+        piece.drop_range(&done, piece.last());
+        for (extent, through) in drops {
+            piece.drop_range(&extent.bounds(), *through);
+        }
+        *is_paused = true;
+        keys
     }
 
     /// Returns 0 while the memtables together hold less than the size at which one is frozen and at most half

@@ -179,6 +179,8 @@ pub struct WriteVolume {
     pub chunks: u64,
     pub rows: u64,
     pub rows_bytes: u64,
+    /// The weight of the objects that were merged.
+    pub weight: u64,
     pub digests_bytes: u64,
     /// Bytes of the change feed, counts, tallies and expiries.
     pub feed_bytes: u64,
@@ -217,6 +219,7 @@ impl WriteVolume {
         self.chunks += other.chunks;
         self.rows += other.rows;
         self.rows_bytes += other.rows_bytes;
+        self.weight += other.weight;
         self.digests_bytes += other.digests_bytes;
         self.feed_bytes += other.feed_bytes;
     }

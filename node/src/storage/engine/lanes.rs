@@ -209,8 +209,9 @@ impl Lane for RowsLane {
             while let Some(effect) = effects.next() {
                 done.push(match effect {
                     RowsEffect::Flush(work) => {
-                        let written = rows.flush(&work, rest)?;
-                        StoreDone::Flushed { replay_from: work.replay_from, written }
+                        let (written, paused_at) = rows.flush(&work, rest)?;
+                        let replay_from = work.replay_from.filter(|_| paused_at.is_none());
+                        StoreDone::Flushed { replay_from, paused_at, written }
                     }
                     RowsEffect::Ingest(first) => {
                         let mut loads = vec![first];

@@ -1,16 +1,18 @@
 //! Dropped rows stay deleted after any crash, and later writes as well as other rows are kept.
 
-use shoal_node::storage::{DropId, Extent, RepairEvent, StoreEvent};
+use shoal_node::storage::{DropId, Extent, RepairEvent, StoreBudget, StoreEvent};
 use shoal_protocol::id::Lsn;
 use shoal_protocol::object::{Element, Object, Operation};
 use shoal_tests::sim::disk::{SimDisk, Survival};
 
-use super::rig::{History, KEYS_COUNT, LWW, Rig, SIBLINGS, key, partition, random, verify};
+use super::rig::{BUDGET, History, KEYS_COUNT, LWW, Rig, SIBLINGS, key, options, partition, random, verify};
 
 /// The extent that is dropped.
 const EXTENT: Extent = Extent { partition: partition(), keyspace: Some(SIBLINGS) };
 /// This key is written again after the drop.
 const KEPT: u64 = 0;
+/// With this budget, a short delta for each key fits into one piece of a memtable, and a long one is flushed at once.
+const ONE_PIECE: StoreBudget = StoreBudget { bytes: 128 << 10, ..BUDGET };
 
 /// The state at the moment when the disk stopped.
 #[derive(Default)]
@@ -149,4 +151,33 @@ fn a_drop_includes_memtables_and_raises_the_floor_of_the_feed() {
         _ => None,
     });
     assert_eq!(floor, Some(through));
+}
+
+/// Returns a store with a long set under each key, and a short delta for each that is synced and not flushed.
+fn with_short_deltas_for_long_rows(disk: &SimDisk) -> (Rig, History) {
+    let (mut rig, mut history) = (Rig::open_within(disk, &options(), ONE_PIECE).unwrap(), History::default());
+    for element in [Element::Text("x".repeat(200_000)), Element::Int(1)] {
+        for key in (0..KEYS_COUNT).map(key) {
+            let delta = history.delta(&key, Operation::SetAdd { element: element.clone() });
+            history.apply(&mut rig, key, delta);
+            rig.settle();
+        }
+    }
+    (rig, history)
+}
+
+#[test]
+fn a_flush_of_heavy_objects_lets_a_drop_pass_and_brings_no_dropped_row_back() {
+    let disk = SimDisk::default();
+    let (mut rig, history) = with_short_deltas_for_long_rows(&disk);
+    let last = rig.store.flush_all(&mut rig.out);
+    let drop = rig.store.drop_rows(EXTENT, last, &mut rig.out).unwrap();
+    rig.turn();
+    assert!(is_dropped(&rig, drop) && rig.store.flushed_through() < last);
+
+    let done = Done { history, is_complete: true, dropped: true, later: None };
+    check(&disk.crash(Survival::Nothing, 0), &done, "during the flush");
+    rig.settle();
+    assert_eq!(rig.store.flushed_through(), last);
+    check(&disk.crash(Survival::Nothing, 0), &done, "after the flush");
 }

@@ -74,9 +74,13 @@ impl Rig {
     }
 
     pub(super) fn open_with(disk: &SimDisk, options: &OpenOptions) -> Result<Self, OpenError> {
+        Self::open_within(disk, options, BUDGET)
+    }
+
+    pub(super) fn open_within(disk: &SimDisk, options: &OpenOptions, budget: StoreBudget) -> Result<Self, OpenError> {
         let (engine, recovered) = Engine::open(disk, options)?;
         let mut out = Vec::new();
-        let mut store = Store::new(BUDGET, recovered.clone(), &mut out);
+        let mut store = Store::new(budget, recovered.clone(), &mut out);
         store.set_lww(LwwKeyspaces([(LWW, None)].into()));
         store.set_digest_key(DIGEST_KEY, &mut out);
         Ok(Self { store, engine, recovered, out, events: Vec::new() })

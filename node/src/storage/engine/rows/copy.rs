@@ -166,5 +166,5 @@ impl RowsCopy {
 }
 
 fn insert(table: &mut Bytes<'_>, sorted: &[StoredPair]) -> Result<(), StoreFailure> {
-    write_sorted(table, sorted, usize::MAX, |pair, _| Ok(Some(Cow::Borrowed(&pair.value[..])))).map(drop)
+    write_sorted(table, sorted, |_| false, |pair, _| Ok(Some(Cow::Borrowed(&pair.value[..])))).map(drop)
 }

@@ -55,16 +55,21 @@ pub(super) fn append(
 ) -> Result<u64, StoreFailure> {
     entries.sort_by_key(|entry| entry.key);
     let mut bytes = 0;
-    write_sorted(feed, &entries, usize::MAX, |entry, old| {
-        match old {
-            Some(old) if old == entry.value => return Ok(None),
-            Some(old) if unseal(SealedKind::Feed, &entry.key, old).is_some() => return Err(claimed_twice()),
-            Some(_) => {}
-            None => counts.entries += 1,
-        }
-        bytes += (entry.key.len() + entry.value.len()) as u64;
-        Ok(Some(Cow::Borrowed(&*entry.value)))
-    })?;
+    write_sorted(
+        feed,
+        &entries,
+        |_| false,
+        |entry, old| {
+            match old {
+                Some(old) if old == entry.value => return Ok(None),
+                Some(old) if unseal(SealedKind::Feed, &entry.key, old).is_some() => return Err(claimed_twice()),
+                Some(_) => {}
+                None => counts.entries += 1,
+            }
+            bytes += (entry.key.len() + entry.value.len()) as u64;
+            Ok(Some(Cow::Borrowed(&*entry.value)))
+        },
+    )?;
     Ok(bytes)
 }
 

@@ -2,11 +2,13 @@
 //!
 //! Shape: a chunk has up to 8,000 rows or 8 MiB in row order, or fewer if redb's page cache is small. They
 //! are joined with the stored rows; then digests, feed and counts are updated, partition by partition. The
-//! last chunk also records the progress of the flush or load.
+//! last chunk also records the progress of the flush or load. A short delta can cost as much as its whole object, so a flush
+//! pauses when it has merged much. Other work then gets its turn.
 //! Invariant: interrupted work can be repeated from its beginning with the same result.
 //! Source: docs/design/storage.md#rows. One transaction for all rows would double the file and stall writers.
 
 use std::borrow::Cow;
+use std::cell::Cell;
 
 use redb::{ReadableTable, WriteTransaction};
 use shoal_protocol::id::{Lsn, Partition};
@@ -35,6 +37,8 @@ pub(super) struct Bounds {
     pub(super) rows_max: usize,
     /// Bytes of values after which a chunk ends.
     pub(super) bytes_max: usize,
+    /// Weight of merged objects after which a chunk ends, and a flush pauses.
+    pub(super) weight_max: usize,
     /// Feed entries kept beyond two per row.
     pub(super) feed_slack: u64,
 }
@@ -48,31 +52,38 @@ impl Bounds {
         // In the worst case each row is in a different page. An eighth is reserved for the other pages that a
         // chunk changes.
         let rows_max = (pages_max - pages_max / 8).clamp(CHUNK_ROWS_MIN, CHUNK_ROWS_MAX);
-        Self { rows_max, bytes_max: (cache_bytes / 4).clamp(PAGE_BYTES, CHUNK_BYTES_MAX), ..Self::default() }
+        let bytes_max = (cache_bytes / 4).clamp(PAGE_BYTES, CHUNK_BYTES_MAX);
+        Self { rows_max, bytes_max, weight_max: 2 * bytes_max, feed_slack: FEED_SLACK }
     }
 }
 
 impl Default for Bounds {
     fn default() -> Self {
-        Self { rows_max: CHUNK_ROWS_MAX, bytes_max: CHUNK_BYTES_MAX, feed_slack: FEED_SLACK }
+        Self {
+            rows_max: CHUNK_ROWS_MAX,
+            bytes_max: CHUNK_BYTES_MAX,
+            weight_max: 2 * CHUNK_BYTES_MAX,
+            feed_slack: FEED_SLACK,
+        }
     }
 }
 
 impl RowsWriter {
     /// Joins a piece of a memtable into the rows. `throttle` is called after each committed chunk, and may
-    /// sleep.
+    /// sleep. If the flush pauses, it also returns the first key that it has left.
     pub(in crate::storage) fn flush(
         &mut self,
         work: &Flush,
         throttle: &mut dyn FnMut(CommittedChunk),
-    ) -> Result<WriteVolume, StoreFailure> {
+    ) -> Result<(WriteVolume, Option<RowKey>), StoreFailure> {
         let rows: Vec<_> = work.rows.iter().map(|(key, entry)| FrozenEntry { key, entry }).collect();
         let rules = RowRules { lww: &work.lww, digest_key: &work.digest_key };
         let mut marks = vec![(PIECES, self.reader().at().pieces + 1)];
         marks.extend(work.replay_from.map(|replay_from| (REPLAY_FROM, replay_from.0)));
-        self.write(&rows, rules, &marks, &mut |chunk| {
+        let (written, left) = self.write(&rows, rules, &marks, &mut |chunk| {
             throttle(CommittedChunk { is_first: chunk.is_first && work.is_first, ..chunk });
-        })
+        })?;
+        Ok((written, left.first().map(|row| row.key.clone())))
     }
 
     /// Joins sorted rows with unique keys into the rows, without log and memtable. They are durable when this
@@ -91,35 +102,40 @@ impl RowsWriter {
         let partitions: Vec<(String, Lsn)> = partitions.filter_map(of).collect();
         let mut marks = vec![(INGESTED, through.0)];
         marks.extend(partitions.iter().map(|(name, through)| (name.as_str(), through.0)));
-        self.write(rows, rules, &marks, throttle)
+        Ok(self.write(rows, rules, &marks, throttle)?.0)
     }
 
-    fn write<T: JoinSource>(
+    /// Returns the volume, and the rows that are left after a pause.
+    fn write<'a, T: JoinSource>(
         &mut self,
-        mut rest: &[T],
+        mut rest: &'a [T],
         rules: RowRules<'_>,
         marks: &[(&str, u64)],
         throttle: &mut dyn FnMut(CommittedChunk),
-    ) -> Result<WriteVolume, StoreFailure> {
+    ) -> Result<(WriteVolume, &'a [T]), StoreFailure> {
         let mut written = WriteVolume::default();
         loop {
             let rows = &rest[..rest.len().min(self.bounds.rows_max)];
             let bounds = self.bounds;
-            let (done, chunk) = self.change_rows(|transaction, tables| {
+            let (done, chunk, pauses) = self.change_rows(|transaction, tables| {
                 let (done, chunk) = write_chunk(tables, rows, rules, bounds)?;
+                let pauses = T::MAY_PAUSE && written.weight + chunk.weight >= bounds.weight_max as u64;
                 if done == rest.len() {
                     marks.iter().try_for_each(|(name, number)| put_state(transaction, name, *number))?;
                     let replay_from = marks.iter().find(|(name, _)| *name == REPLAY_FROM);
                     replay_from.map_or(Ok(()), |(_, replay_from)| forget_marks(transaction, Lsn(*replay_from)))?;
+                } else if pauses {
+                    let mut begun = marks.iter().filter(|(name, _)| *name != REPLAY_FROM);
+                    begun.try_for_each(|(name, number)| put_state(transaction, name, *number))?;
                 }
-                Ok((done, chunk))
+                Ok((done, chunk, pauses))
             })?;
             rest = &rest[done..];
 
             written.add(&WriteVolume { chunks: 1, ..chunk });
             throttle(CommittedChunk::of(&chunk, written.chunks == 1));
-            if rest.is_empty() {
-                return Ok(written);
+            if rest.is_empty() || pauses {
+                return Ok((written, rest));
             }
         }
     }
@@ -160,8 +176,12 @@ fn write_chunk<T: JoinSource>(
 ) -> Result<(usize, WriteVolume), StoreFailure> {
     let mut written = WriteVolume::default();
     let mut changes = Vec::new();
-    let done = write_sorted(&mut tables.rows, rows, bounds.bytes_max, |row, beneath| {
+    let weight = Cell::new(0);
+    let is_full = |bytes| bytes >= bounds.bytes_max || weight.get() >= bounds.weight_max;
+    let done = write_sorted(&mut tables.rows, rows, is_full, |row, beneath| {
         Ok(row.join(&rules, beneath)?.map(|joined| {
+            weight.update(|sum| sum + joined.weight);
+            written.weight += joined.weight as u64;
             written.rows += 1;
             written.rows_bytes += (row.key().len() + joined.value.len()) as u64;
             changes.push(joined.change);

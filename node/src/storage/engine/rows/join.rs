@@ -21,6 +21,9 @@ use super::tallies::RowFacts;
 
 /// Something to be joined into a row.
 pub(super) trait JoinSource: KeyValue {
+    /// Whether a long write may end early, and leave the rest to its caller.
+    const MAY_PAUSE: bool;
+
     /// Returns the new row, given the stored one; `None` if nothing changes.
     fn join(&self, rules: &RowRules<'_>, beneath: Option<&[u8]>) -> Result<Option<JoinedRow<'_>>, StoreFailure>;
 }
@@ -29,6 +32,8 @@ pub(super) trait JoinSource: KeyValue {
 #[derive(Debug)]
 pub(super) struct JoinedRow<'a> {
     pub(super) value: Vec<u8>,
+    /// The weight of the merged object, which tells the work of the join.
+    pub(super) weight: usize,
     pub(super) change: RowChange<'a>,
 }
 
@@ -77,6 +82,8 @@ impl KeyValue for FrozenEntry<'_> {
 }
 
 impl JoinSource for FrozenEntry<'_> {
+    const MAY_PAUSE: bool = true;
+
     fn join(&self, rules: &RowRules<'_>, beneath: Option<&[u8]>) -> Result<Option<JoinedRow<'_>>, StoreFailure> {
         let mut row = Beneath::read(self.key, beneath);
         row.partial &= !self.entry.heals;
@@ -92,6 +99,8 @@ impl KeyValue for IngestRow {
 }
 
 impl JoinSource for IngestRow {
+    const MAY_PAUSE: bool = false;
+
     fn join(&self, rules: &RowRules<'_>, beneath: Option<&[u8]>) -> Result<Option<JoinedRow<'_>>, StoreFailure> {
         let incoming = Object::decode_shared(&self.object).map_err(|_| StoreFailure::Damaged {
             reason: format!("the data loaded for {:?} is not a valid object", self.key),
@@ -169,6 +178,7 @@ impl<'k, 'v> Beneath<'k, 'v> {
         let value = Row { lsn, digest, object: bytes, partial, ends_at }.encode(key.as_bytes());
         let bucket = super::digests::bucket_of(&place);
         let facts = RowFacts::of(key, value.len(), Some(&self.object), ends_at);
-        JoinedRow { value, change: RowChange { key, bucket, before, digest, lsn, unlisted, facts_before, facts } }
+        let change = RowChange { key, bucket, before, digest, lsn, unlisted, facts_before, facts };
+        JoinedRow { value, weight: self.object.weight(), change }
     }
 }

@@ -20,16 +20,16 @@ pub(super) trait KeyValue {
     fn key(&self) -> &[u8];
 }
 
-/// Writes `pairs` with ascending keys until their values exceed `bytes_max`, and returns how many were
+/// Writes `pairs` with ascending keys until `is_full` accepts the bytes of their values, and returns how many were
 /// handled. `value` computes the new value from the stored one; with `None` the stored one stays.
 pub(super) fn write_sorted<'p, T: KeyValue>(
     table: &mut Bytes<'_>,
     pairs: &'p [T],
-    bytes_max: usize,
+    is_full: impl Fn(usize) -> bool,
     mut value: impl FnMut(&'p T, Option<&[u8]>) -> Result<Option<Cow<'p, [u8]>>, StoreFailure>,
 ) -> Result<usize, StoreFailure> {
     let (mut done, mut bytes) = (0, 0);
-    while done < pairs.len() && bytes < bytes_max {
+    while done < pairs.len() && !is_full(bytes) {
         let first = &pairs[done];
         let beneath = table.get(first.key()).map_err(failed)?;
         let replaced = beneath.map(|beneath| value(first, Some(beneath.value()))).transpose()?;
@@ -46,7 +46,7 @@ pub(super) fn write_sorted<'p, T: KeyValue>(
         let mut gap = table.lower_bound_mut(Bound::Included(first.key())).map_err(failed)?;
         let end = gap.peek_next().map_err(failed)?.map(|(key, _)| key.value().to_vec());
         while let Some(pair) = pairs.get(done)
-            && bytes < bytes_max
+            && !is_full(bytes)
             && end.as_deref().is_none_or(|end| pair.key() < end)
         {
             if let Some(new) = value(pair, None)? {

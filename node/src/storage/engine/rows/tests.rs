@@ -97,7 +97,7 @@ proptest! {
 }
 
 /// Small limits, so that short histories have several chunks and trimmed feeds.
-const BOUNDS: Bounds = Bounds { rows_max: 3, bytes_max: 600, feed_slack: 4 };
+const BOUNDS: Bounds = Bounds { rows_max: 3, bytes_max: 600, weight_max: usize::MAX, feed_slack: 4 };
 
 struct World {
     writer: RowsWriter,
@@ -187,7 +187,7 @@ impl World {
     }
 
     fn flush(&mut self, work: Flush) {
-        let written = self.writer.flush(&work, &mut |_| ()).unwrap();
+        let (written, _) = self.writer.flush(&work, &mut |_| ()).unwrap();
         assert_eq!(written.rows, work.rows.iter().len() as u64);
         assert_eq!(Some(self.writer.reader().at().replay_from), work.replay_from);
         self.last_flush = Some(work);
