@@ -2,10 +2,12 @@
 //! have filled them.
 //!
 //! A coordinator checks a write when it arrives, by its length. But the write may be applied much later, and can take
-//! sixty times its length in memory. Source: docs/design/storage.md#memtables. Units: bytes of memory.
+//! sixty times its length in memory. A conditional write stores its key's whole state, even if it is refused.
+//! Source: docs/design/storage.md#memtables. Units: bytes of memory.
 
 use std::collections::BTreeMap;
 
+use shoal_protocol::conditional::VoteAsk;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Lsn, PrincipalId};
 use shoal_protocol::peer::{ApplyCause, Refusal, ReplicaRequest};
@@ -34,15 +36,20 @@ impl Growth {
         request: &ReplicaRequest,
     ) -> Result<(), Refusal> {
         let pressure_max = match request {
-            ReplicaRequest::Admit { .. } | ReplicaRequest::Mint { .. } | ReplicaRequest::Bind { .. } => FULL_FOR_LARGE,
+            ReplicaRequest::Admit { .. }
+            | ReplicaRequest::Mint { .. }
+            | ReplicaRequest::Bind { .. }
+            | ReplicaRequest::Vote { ask: VoteAsk::Prepare { .. }, .. } => FULL_FOR_LARGE,
             ReplicaRequest::Apply { cause: ApplyCause::Unused, .. }
             | ReplicaRequest::Get { .. }
             | ReplicaRequest::Scan(_)
             | ReplicaRequest::Held { .. }
             | ReplicaRequest::Watch(_)
             | ReplicaRequest::Propose(_)
-            | ReplicaRequest::Vote { .. } => return Ok(()),
-            ReplicaRequest::Apply { .. } | ReplicaRequest::Hold { .. } => FULL_FOR_ADMITTED,
+            | ReplicaRequest::Vote { ask: VoteAsk::Read { .. }, .. } => return Ok(()),
+            ReplicaRequest::Apply { .. }
+            | ReplicaRequest::Hold { .. }
+            | ReplicaRequest::Vote { ask: VoteAsk::Accept { .. }, .. } => FULL_FOR_ADMITTED,
         };
         if pressure >= pressure_max && self.bytes.get(&principal).is_some_and(|bytes| *bytes >= LARGE_BYTES) {
             return Err(Refusal::Request(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS }));

@@ -170,7 +170,10 @@ impl<T: Clone> Replica<T> {
         let grown = self.store.memtables_bytes().saturating_sub(memtables_bytes);
         let bytes = grown.max(written_bytes + self.store.take_used_bytes());
         self.charge(now.instant, question.principal, bytes);
-        if bytes >= COUNTED_BYTES {
+        if matches!(question.request, ReplicaRequest::Vote { .. }) {
+            // No coordinator has counted this state. A repeated one grows only the log.
+            self.growth.add(self.store.flushed_through(), question.principal, grown.max(written_bytes));
+        } else if bytes >= COUNTED_BYTES {
             self.growth.add(self.store.flushed_through(), question.principal, grown);
         }
         if let Some(principal) = question.principal.filter(|_| bytes >= COUNTED_BYTES) {

@@ -3,8 +3,9 @@
 mod reading;
 
 use shoal_protocol::causality::Dot;
+use shoal_protocol::conditional::{Ballot, Epoch, VoteAsk};
 use shoal_protocol::id::{Actor, Class, KeyspaceId};
-use shoal_protocol::object::{Digest, DigestKey, Mint, Operation, Totals, Value, bind, merge};
+use shoal_protocol::object::{Digest, DigestKey, Mint, Operation, Totals, Value, Versioned, bind, merge};
 use shoal_protocol::peer::PeerScan;
 use shoal_protocol::watch::{Mark, WatchAnswer, WatchAsk};
 
@@ -280,6 +281,24 @@ fn deltas_that_another_replica_has_admitted_cannot_fill_the_memtables_for_all() 
 
     apply(&mut bench, OTHER, 0, 100_000);
     assert!(bench.answers(OTHER).is_empty(), "the ack waits for the sync");
+}
+
+#[test]
+fn the_states_of_conditional_writes_cannot_fill_the_memtables_for_all() {
+    let mut bench = Bench::new();
+    let accept = |bench: &mut Bench, principal, key| {
+        let value = Some(Value::json("1".repeat(7_000)));
+        let object =
+            Versioned { ballot: Ballot(Epoch(1).start().0 + 1), value, ..Versioned::default() }.object().encode();
+        bench.ask(principal, ReplicaRequest::Vote { place: place(key), ask: VoteAsk::Accept { object } });
+        bench.complete(&Object::default());
+        bench.now.instant = bench.now.instant + PAST;
+    };
+    (1..45_000).for_each(|key| accept(&mut bench, HOG, key));
+    assert!((1.5..1.7).contains(&bench.replica.store.pressure()), "{}", bench.replica.store.pressure());
+
+    accept(&mut bench, OTHER, 0);
+    assert!(bench.answers(OTHER).is_empty(), "the vote waits for the sync");
 }
 
 #[test]
