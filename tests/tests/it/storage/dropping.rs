@@ -176,7 +176,7 @@ fn a_flush_of_heavy_objects_lets_a_drop_pass_and_brings_no_dropped_row_back() {
     assert!(is_dropped(&rig, drop) && rig.store.flushed_through() < last);
 
     let done = Done { history, is_complete: true, dropped: true, later: None };
-    check(&disk.crash(Survival::Nothing, 0), &done, "during the flush");
+    check(&disk.crash_copy(Survival::Nothing, 0), &done, "during the flush");
     rig.settle();
     assert_eq!(rig.store.flushed_through(), last);
     check(&disk.crash(Survival::Nothing, 0), &done, "after the flush");
