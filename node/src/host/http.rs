@@ -39,6 +39,7 @@ use axum::Router;
 use futures_util::future::{Either, select};
 use prometheus_client::registry::Registry;
 use shoal_protocol::object::Limits;
+use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
@@ -195,10 +196,17 @@ async fn converse(
     secure: &Secure,
     routes: Router,
 ) -> Result<(), Box<dyn Error>> {
-    // Each answer is written as a whole, so waiting for more data would only delay it.
-    let _ = stream.set_nodelay(true);
+    set_options(&SockRef::from(&stream));
     let (stream, link) = secure.open(stream, link).await?;
     connection::serve(stream, link, routes).await
+}
+
+fn set_options(socket: &SockRef<'_>) {
+    // Each answer is written as a whole, so waiting for more data would only delay it.
+    let _ = socket.set_tcp_nodelay(true);
+    // An answer counts in its client's share only until the kernel takes it, and the kernel would take megabytes.
+    #[cfg(target_os = "linux")]
+    let _ = socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
 }
 
 /// Passes requests from the routes to the event loop.
@@ -253,6 +261,9 @@ const LONG_WORK_COUNT_MAX: usize = 2;
 /// Most connections that are not WebSockets, if the process can open four times as many files. Guess: a page opens up to six,
 /// and a busy program hundreds.
 const CONNECTIONS_COUNT_MAX: usize = 4_096;
+/// Bytes that the kernel keeps for a connection, beyond those that are under way.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 32 << 10;
 /// Pause after a connection could not be accepted. The usual reason is a lack of file descriptors, and other
 /// connections must end first.
 const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(100);

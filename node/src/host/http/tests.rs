@@ -92,3 +92,18 @@ async fn a_client_does_not_wait_for_the_empty_fragments_of_a_crowd_of_websockets
     };
     LocalSet::new().run_until(test).await;
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn the_kernel_keeps_little_for_a_client_that_does_not_read() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let client = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+    client.set_recv_buffer_size(4 << 10).unwrap();
+    client.connect(&listener.local_addr().unwrap().into()).unwrap();
+    let (mut server, _) = listener.accept().unwrap();
+    server.set_nonblocking(true).unwrap();
+    set_options(&SockRef::from(&server));
+
+    let bytes: usize = std::iter::from_fn(|| server.write(&[0; 4 << 10]).ok()).sum();
+    assert!(bytes <= 4 * UNSENT_BYTES_MAX as usize, "{bytes} bytes");
+}
