@@ -48,6 +48,22 @@ fn a_page_of_the_feed_ends_after_few_short_rows_that_share_the_pages_of_long_one
 }
 
 #[test]
+fn a_page_of_the_feed_ends_within_a_long_run_of_outdated_entries() {
+    let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
+    for _ in 0..2 {
+        let object = history.delta(&key(0), Operation::AddSibling { value: text(1) }).encode();
+        let rows = (0..2_000).map(|number| (named(format!("{number:04}")), object.clone()));
+        rig.store.ingest(rows.collect(), &mut rig.out);
+        rig.settle();
+    }
+
+    let request = FeedRequest { id: FeedId(0), partition: partition(), after: Lsn(0), rows_max: 8, bytes_max: 1 << 20 };
+    let done = rig.engine.perform(vec![StoreEffect::Reads(ReadEffect::Feed(request))]);
+    let [StoreDone::FeedRead { read, .. }] = &done[..] else { panic!("{done:?}") };
+    assert!(read.rows.is_empty() && !read.finished && read.through > Lsn(0), "{} rows", read.rows.len());
+}
+
+#[test]
 fn a_sweep_ends_after_few_short_rows_that_share_the_pages_of_long_ones() {
     let mut rig = with_short_rows_beside_long_ones();
     let (dropped, lww) = Default::default();
