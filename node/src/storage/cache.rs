@@ -8,11 +8,11 @@
 //! of a decoded object. A write decodes the object, unless one value overwrites another. An object with many small writes stays decoded.
 //! Units: bytes, including a flat cost per slot, updated whenever an object changes its form.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use shoal_protocol::causality::Context;
-use shoal_protocol::id::Lsn;
+use shoal_protocol::id::{KeyspaceId, Lsn};
 use shoal_protocol::object::{Digest, DigestKey, Object};
 
 use super::Visible;
@@ -278,6 +278,12 @@ impl Cache {
         self.sweep();
     }
 
+    pub(super) fn forget_keyspaces(&mut self, keyspaces: &BTreeSet<KeyspaceId>) {
+        let keys = self.clock.iter().map(|(key, _)| key).filter(|key| keyspaces.contains(&key.keyspace()));
+        let keys: Vec<RowKey> = keys.cloned().collect();
+        self.forget(keys.iter());
+    }
+
     /// Removes outdated entries from the clock when most of it is outdated.
     fn sweep(&mut self) {
         if self.clock.len() > 2 * self.slots.len() + SWEPT_MIN {
@@ -329,7 +335,7 @@ const ENCODED_WEIGHT_MAX: usize = 4 << 10;
 mod tests {
     use shoal_protocol::address::Place;
     use shoal_protocol::causality::Dot;
-    use shoal_protocol::id::{Actor, Class, KeyspaceId, Partition};
+    use shoal_protocol::id::{Actor, Class, Partition};
     use shoal_protocol::object::{Mint, Operation, bind};
     use shoal_protocol::time::Hlc;
 
@@ -351,6 +357,18 @@ mod tests {
         assert_eq!(cache.bytes(), encoded + object.weight() + DECODED_BYTES);
         cache.shrink_to(encoded);
         assert_eq!(cache.bytes(), 0);
+    }
+
+    #[test]
+    fn the_drop_of_a_keyspace_leaves_the_objects_of_others_in_the_cache() {
+        let keys = [1, 2].map(|id| {
+            let place = Place { keyspace: KeyspaceId(id), collection: Bytes::new(), key: "k".into() };
+            RowKey::new(Partition { class: Class { n: 3, r: 0, w: 0 }, index: 1 }, &place)
+        });
+        let mut cache = Cache::default();
+        keys.iter().for_each(|key| cache.insert(key.clone(), Cached::Damaged));
+        cache.forget_keyspaces(&[KeyspaceId(1)].into());
+        assert_eq!(keys.map(|key| cache.slot_bytes(&key) > 0), [false, true]);
     }
 
     #[test]

@@ -110,7 +110,7 @@ impl Store {
             self.sweeper.dropped = Arc::clone(keyspaces);
             self.sweeper.is_outdated = true;
             self.sweeper.is_flush_wanted = true;
-            self.cache.clear();
+            self.cache.forget_keyspaces(keyspaces);
         }
     }
 
