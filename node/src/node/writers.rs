@@ -65,7 +65,7 @@ impl Writers {
     /// may hold no replica, or have more room than this one.
     ///
     /// # Errors
-    /// As for `admit`. A principal that writes alone is only slowed down, because a refused write must be repaired.
+    /// As for `admit`. A principal that writes alone is refused only later, by `replica::growth`, because a refused write must be repaired.
     pub(super) fn admit_replicated(
         &mut self,
         now: Instant,

@@ -1,5 +1,5 @@
-//! Counts by how much the large writes of each principal have grown the memtables, and refuses the principals that
-//! have filled them.
+//! Counts by how much each principal has grown the memtables, and refuses the principals that have filled them. Short
+//! writes count only while the memtables are full.
 //!
 //! A coordinator checks a write when it arrives, by its length. But the write may be applied much later, and can take
 //! sixty times its length in memory. A conditional write stores its key's whole state, even if it is refused.

@@ -164,17 +164,19 @@ impl<T: Clone> Replica<T> {
         let (memtables_bytes, unsynced_count) = (self.store.memtables_bytes(), self.unsynced.len());
         self.store.take_used_bytes();
         self.unsynced.look(now.instant);
-        let served = self.attempt(now, &mut question, out);
+        let pressure = self.store.pressure();
+        let served = match self.growth.check(pressure, question.principal, &question.request) {
+            Ok(()) => self.attempt(now, &mut question, out),
+            Err(why) => Err(why.into()),
+        };
 
         // A short delta can make the store decode a long entry of a memtable.
         let grown = self.store.memtables_bytes().saturating_sub(memtables_bytes);
         let bytes = grown.max(written_bytes + self.store.take_used_bytes());
         self.charge(now.instant, question.principal, bytes);
-        if matches!(question.request, ReplicaRequest::Vote { .. }) {
-            // No coordinator has counted this state. A repeated one grows only the log.
+        if served.is_ok() && (bytes >= COUNTED_BYTES || pressure >= 1.0) {
+            // A repeated write grows only the log.
             self.growth.add(self.store.flushed_through(), question.principal, grown.max(written_bytes));
-        } else if bytes >= COUNTED_BYTES {
-            self.growth.add(self.store.flushed_through(), question.principal, grown);
         }
         if let Some(principal) = question.principal.filter(|_| bytes >= COUNTED_BYTES) {
             let shows = matches!(question.request, ReplicaRequest::Get { .. } | ReplicaRequest::Watch(_));
@@ -202,7 +204,6 @@ impl<T: Clone> Replica<T> {
         let Question { deadline, partition, principal, .. } = *question;
         let cx = RequestContext { now, from: question.from.clone(), deadline, partition, principal, out };
         let key = |place: &Place| RowKey::new(partition, place);
-        self.growth.check(self.store.pressure(), principal, &question.request)?;
 
         match &mut question.request {
             ReplicaRequest::Get { place, have, bytes_max } => self.read(cx, &key(place), *have, *bytes_max),

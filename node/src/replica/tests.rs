@@ -271,16 +271,18 @@ fn only_the_principal_that_has_filled_the_memtables_is_refused() {
 
 #[test]
 fn deltas_that_another_replica_has_admitted_cannot_fill_the_memtables_for_all() {
-    let mut bench = Bench::new();
     let apply = |bench: &mut Bench, principal, key, bytes| {
         let delta = field(u64::from(key) + 1, bytes).encode();
         bench.ask(principal, ReplicaRequest::Apply { place: place(key), delta, cause: ApplyCause::Write });
     };
-    (1..500).for_each(|key| apply(&mut bench, HOG, key, 1_000_000));
-    assert!(!bench.answers(HOG).is_empty() && bench.replica.store.pressure() < 1.7);
+    for (count, bytes) in [(500, 1_000_000), (45_000, 7_000)] {
+        let mut bench = Bench::new();
+        (1..count).for_each(|key| apply(&mut bench, HOG, key, bytes));
+        assert!(!bench.answers(HOG).is_empty() && bench.replica.store.pressure() < 1.7);
 
-    apply(&mut bench, OTHER, 0, 100_000);
-    assert!(bench.answers(OTHER).is_empty(), "the ack waits for the sync");
+        apply(&mut bench, OTHER, 0, 100_000);
+        assert!(bench.answers(OTHER).is_empty(), "the ack waits for the sync");
+    }
 }
 
 #[test]
