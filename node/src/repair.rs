@@ -8,7 +8,7 @@
 //! separate: it delivers writes that other nodes missed, from the change feed or from hints.
 //! Source: docs/design/repair.md.
 //! Invariants: this node's own replica is asked with the same messages as a peer. There is at most one exchange
-//! with each peer, and `EXCHANGES_MAX` in all. Repair keeps to its budget. Every step can be repeated safely,
+//! with each peer, and none begins while `EXCHANGES_MAX` are at work. Repair keeps to its budget. Every step can be repeated safely,
 //! because objects are merged.
 
 mod calls;
@@ -386,8 +386,9 @@ impl Repair {
         }
     }
 
+    /// Returns whether another exchange may begin. Peers that answer late or never must not keep out the others.
     fn has_room(&self) -> bool {
-        self.exchanges.len() < EXCHANGES_MAX
+        self.exchanges.len() < EXCHANGES_MAX || self.exchanges.len() < EXCHANGES_MAX + self.calls.long_waits_count()
     }
 
     /// Begins the exchanges, restorations and verifications that are due, and continues those that have begun.

@@ -1,6 +1,7 @@
 //! The requests of repair that have no answer yet, each with its purpose and its deadline.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use shoal_protocol::id::{NodeId, Partition, RequestId};
 use shoal_protocol::time::Instant;
@@ -56,6 +57,15 @@ impl RepairCalls {
         self.by_deadline.first().map(|(at, _)| *at)
     }
 
+    /// Returns the number of peers whose exchange may wait a minute or more for a flush.
+    pub(super) fn long_waits_count(&self) -> usize {
+        let peer = |call: &RepairCall| {
+            let CallPurpose::Compare { with, .. } = call.purpose else { return None };
+            (call.deadline.since(call.began) >= LONG_WAIT).then_some(with.peer)
+        };
+        self.open.values().filter_map(peer).collect::<BTreeSet<_>>().len()
+    }
+
     pub(super) fn begin(&mut self, call: RepairCall) -> RequestId {
         self.next += 1;
         let id = RequestId(self.next);
@@ -80,3 +90,6 @@ impl RepairCalls {
         ids.into_iter().filter_map(|id| self.answer(id)).collect()
     }
 }
+
+/// The wait for a flush after the first one was given up.
+const LONG_WAIT: Duration = Duration::from_mins(1);

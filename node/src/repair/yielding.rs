@@ -166,7 +166,7 @@ const PAGE_WITHIN: Duration = Duration::from_secs(1);
 const WINDOW_MEMORY: Duration = Duration::from_secs(300);
 /// Guess: a question waits for up to two memtables, and a flush can take twice as long as the one before it.
 const PATIENCE_FACTOR: u32 = 4;
-/// Longest wait for a flush. A peer with a hung disk takes one of the exchanges for this long.
+/// Longest wait for a flush.
 const PATIENCE_MAX: Duration = Duration::from_hours(1);
 
 #[cfg(test)]
