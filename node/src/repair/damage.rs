@@ -19,7 +19,10 @@ impl Repair {
             self.compare_anew(partition, out);
         }
         self.scrub.verified(partition, report.census);
-        self.damaged(report.damaged_rows, out);
+        // The partition can have been given away during its verification.
+        if self.held.contains_key(&partition) {
+            self.damaged(report.damaged_rows, out);
+        }
     }
 
     /// Begins to restore rows that cannot be read. Their loss is counted first.
