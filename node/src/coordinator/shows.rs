@@ -3,7 +3,7 @@
 //!
 //! Shape: the first question for an object is sent. While it is not answered, further questions for the same
 //! object *follow* it: they are not sent, and get its answer. If that answer is older than the change that a
-//! watch has heard of, the watch asks again. So it does if the replica has refused another principal for its load.
+//! watch has heard of, the watch asks again. A watch also asks again if the replica has refused another principal as overloaded.
 //! `shared_rows` merges the answers once for all watches.
 //! An answer can have thousands of followers. So they get it in portions, over several turns of the event loop.
 //! Invariant: a question never waits for one that may stay without an answer. When the first question is

@@ -296,5 +296,5 @@ pub(super) fn feed_key(partition: Partition, lsn: Lsn) -> [u8; KEY_BYTES] {
 const KEY_BYTES: usize = PARTITION_BYTES + 8;
 const VERSION: u8 = 1;
 /// Most entries examined for one page, so that a long run of outdated entries does not block the reader:
-/// each costs the search for its row, and these take about 2 ms.
+/// each costs the search for its row. Guess: these take a few milliseconds.
 const EXAMINED_MAX: usize = 1_024;
