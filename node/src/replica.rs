@@ -36,6 +36,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rand_chacha::ChaCha8Rng;
+use rand_core::SeedableRng;
 use shoal_protocol::address::Place;
 use shoal_protocol::conditional::Vote;
 use shoal_protocol::error::RequestError;
@@ -147,6 +149,8 @@ pub struct Replica<T> {
     repaired_when_full: usize,
     writes_near_limits: u64,
     growth: Growth,
+    /// Chooses the deltas whose rows are weighed. Clients must not know which these are.
+    samples: ChaCha8Rng,
     last_space: LastSpace,
     oversize: Oversize,
     turns: Turns<T>,
@@ -181,6 +185,7 @@ impl<T: Clone> Replica<T> {
             repaired_when_full: 0,
             writes_near_limits: 0,
             growth: Growth::default(),
+            samples: ChaCha8Rng::seed_from_u64(!process),
             last_space: LastSpace::default(),
             oversize: Oversize::new(process),
             turns: Turns::new(),

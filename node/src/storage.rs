@@ -31,6 +31,7 @@ mod effect;
 pub mod engine;
 mod exchange;
 mod feed;
+mod flush_work;
 mod flushing;
 mod forgetting;
 mod freshness;
@@ -354,6 +355,10 @@ impl Store {
             StoreDone::Loaded { rows, at } => self.loaded(rows, at, out, events),
             StoreDone::Scanned(read) => self.scanned(&read, out, events),
             StoreDone::FeedRead { id, read } => self.feed_read(id, read, out, events),
+            StoreDone::Weighed { weight } => {
+                self.memtables.add_work(weight);
+                self.flush_when_big(out);
+            }
             StoreDone::Repair(event) => self.pass_on(event, events),
             StoreDone::Flushed { replay_from, paused_at, written } => {
                 self.written.add(&written);

@@ -1,4 +1,4 @@
-//! The threads of one store: one each for the log, the rows, reads, and the lists of keys that comparisons need.
+//! The threads of one store: one each for the log, the rows, the reads of clients, and the reads that no client waits for (*lists*).
 //!
 //! Shape: each thread has an inbox. It takes all work in it at once, performs it, and sends the results as
 //! one batch. Log records that arrive during a sync therefore form the next group, without any artificial
@@ -137,7 +137,9 @@ impl StorageThreads {
         match effect {
             StoreEffect::Log(effect) => self.added.log.push(effect),
             StoreEffect::Rows(effect) => self.added.rows.push(effect),
-            StoreEffect::Reads(effect @ ReadEffect::Keys(_)) => self.added.lists.push(effect),
+            StoreEffect::Reads(effect @ (ReadEffect::Keys(_) | ReadEffect::Weigh { .. })) => {
+                self.added.lists.push(effect)
+            }
             StoreEffect::Reads(effect) => self.added.reads.push(effect),
             StoreEffect::Reopen => {
                 self.added = Added::default();
@@ -296,7 +298,7 @@ fn lanes<D: Disk>(engine: Engine<D>, inboxes: &Arc<Inboxes>) -> (LogLane<D>, Row
 
 /// Creates the function that a flush calls between two chunks. While memory is plentiful, it pauses twice as long as
 /// writing the chunk took. Otherwise the pause is at most as long as that, and the shorter the fuller the memtables are. If no other
-/// work was submitted, there is none.
+/// work was submitted, or if the flush is urgent, there is none.
 fn rest(inboxes: Arc<Inboxes>) -> Rest {
     let mut since = Instant::now();
     let mut foreground_count = 0;
@@ -307,7 +309,7 @@ fn rest(inboxes: Arc<Inboxes>) -> Rest {
             return;
         }
         // The duration of a flush's first chunk is unknown, so there is no pause after it.
-        let took = if chunk.is_first { Duration::ZERO } else { since.elapsed() };
+        let took = if chunk.is_first || chunk.is_urgent { Duration::ZERO } else { since.elapsed() };
         let pressure = f32::from_bits(inboxes.pressure.load(Ordering::Relaxed));
         let factor = if pressure > 0.0 { (1.0 - pressure).max(0.0) } else { 2.0 };
         inboxes.rows.is_stopped_within(took.mul_f32(factor));

@@ -1,5 +1,5 @@
 //! Counts by how much each principal has grown the memtables, and refuses the principals that have filled them. Short
-//! writes count only while the memtables are full.
+//! writes count only while the memtables are full. The same holds for the flush work that a principal has caused.
 //!
 //! A coordinator checks a write when it arrives, by its length. But the write may be applied much later, and can take
 //! sixty times its length in memory. A conditional write stores its key's whole state, even if it is refused.
@@ -17,29 +17,39 @@ use shoal_protocol::peer::{ApplyCause, Refusal, ReplicaRequest};
 pub(super) struct Growth {
     flushed_through: Lsn,
     /// `None` stands for repair and handoff.
-    bytes: BTreeMap<Option<PrincipalId>, usize>,
+    sums: BTreeMap<Option<PrincipalId>, Grown>,
+}
+
+/// What requests have added to the memtables.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Grown {
+    pub(super) bytes: usize,
+    pub(super) flush_work: u64,
 }
 
 impl Growth {
-    pub(super) fn add(&mut self, flushed_through: Lsn, principal: Option<PrincipalId>, bytes: usize) {
+    pub(super) fn add(&mut self, flushed_through: Lsn, principal: Option<PrincipalId>, grown: Grown) {
         if std::mem::replace(&mut self.flushed_through, flushed_through) != flushed_through {
-            self.bytes.clear();
+            self.sums.clear();
         }
-        *self.bytes.entry(principal).or_default() += bytes;
+        let sum = self.sums.entry(principal).or_default();
+        sum.bytes += grown.bytes;
+        sum.flush_work += grown.flush_work;
     }
 
     /// Checks that a request may be served while the memtables have this pressure.
     pub(super) fn check(
         &self,
         pressure: f32,
+        is_flush_behind: bool,
         principal: Option<PrincipalId>,
         request: &ReplicaRequest,
     ) -> Result<(), Refusal> {
-        let pressure_max = match request {
+        let is_admitted = match request {
             ReplicaRequest::Admit { .. }
             | ReplicaRequest::Mint { .. }
             | ReplicaRequest::Bind { .. }
-            | ReplicaRequest::Vote { ask: VoteAsk::Prepare { .. }, .. } => FULL_FOR_LARGE,
+            | ReplicaRequest::Vote { ask: VoteAsk::Prepare { .. }, .. } => false,
             ReplicaRequest::Apply { cause: ApplyCause::Unused, .. }
             | ReplicaRequest::Get { .. }
             | ReplicaRequest::Scan(_)
@@ -49,9 +59,13 @@ impl Growth {
             | ReplicaRequest::Vote { ask: VoteAsk::Read { .. }, .. } => return Ok(()),
             ReplicaRequest::Apply { .. }
             | ReplicaRequest::Hold { .. }
-            | ReplicaRequest::Vote { ask: VoteAsk::Accept { .. }, .. } => FULL_FOR_ADMITTED,
+            | ReplicaRequest::Vote { ask: VoteAsk::Accept { .. }, .. } => true,
         };
-        if pressure >= pressure_max && self.bytes.get(&principal).is_some_and(|bytes| *bytes >= LARGE_BYTES) {
+        let sum = || self.sums.get(&principal).copied().unwrap_or_default();
+        let pressure_max = if is_admitted { FULL_FOR_ADMITTED } else { FULL_FOR_LARGE };
+        let fills_memory = pressure >= pressure_max && sum().bytes >= LARGE_BYTES;
+        let delays_flush = is_flush_behind && !is_admitted && sum().flush_work >= LARGE_FLUSH_WORK;
+        if fills_memory || delays_flush {
             return Err(Refusal::Request(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS }));
         }
         Ok(())
@@ -64,5 +78,7 @@ const FULL_FOR_LARGE: f32 = 1.25;
 const FULL_FOR_ADMITTED: f32 = 1.6;
 /// Growth from which a principal is a large writer: one object of the largest size.
 const LARGE_BYTES: usize = 4 << 20;
+/// Flush work from which a principal waits for a flush that is behind: four objects of the largest size.
+const LARGE_FLUSH_WORK: u64 = 16 << 20;
 /// Guess: a piece of a memtable is flushed in this time.
 const RETRY_AFTER_MS: u32 = 200;

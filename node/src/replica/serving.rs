@@ -7,6 +7,7 @@ use std::mem::take;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rand_core::Rng;
 use shoal_protocol::address::Place;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, Partition, PrincipalId};
@@ -15,6 +16,7 @@ use shoal_protocol::peer::{ApplyCause, PeerResponse, PeerScan, Refusal, ReplicaR
 use shoal_protocol::time::{Instant, Now};
 use shoal_protocol::watch::{WatchAnswer, WatchAsk};
 
+use super::growth::Grown;
 use super::minting::Basis;
 use super::space::{ROW_BYTES, RowWrite, check_space};
 use super::turns::{Gate, Released, Turns};
@@ -164,8 +166,9 @@ impl<T: Clone> Replica<T> {
         let (memtables_bytes, unsynced_count) = (self.store.memtables_bytes(), self.unsynced.len());
         self.store.take_used_bytes();
         self.unsynced.look(now.instant);
-        let pressure = self.store.pressure();
-        let served = match self.growth.check(pressure, question.principal, &question.request) {
+        let (pressure, flush_work) = (self.store.pressure(), self.store.flush_work());
+        let is_flush_behind = self.store.is_flush_behind();
+        let served = match self.growth.check(pressure, is_flush_behind, question.principal, &question.request) {
             Ok(()) => self.attempt(now, &mut question, out),
             Err(why) => Err(why.into()),
         };
@@ -174,9 +177,11 @@ impl<T: Clone> Replica<T> {
         let grown = self.store.memtables_bytes().saturating_sub(memtables_bytes);
         let bytes = grown.max(written_bytes + self.store.take_used_bytes());
         self.charge(now.instant, question.principal, bytes);
-        if served.is_ok() && (bytes >= COUNTED_BYTES || pressure >= 1.0) {
+        let flush_work = self.store.flush_work() - flush_work;
+        if served.is_ok() && (bytes >= COUNTED_BYTES || pressure >= 1.0 || flush_work > 0) {
             // A repeated write grows only the log.
-            self.growth.add(self.store.flushed_through(), question.principal, grown.max(written_bytes));
+            let grown = Grown { bytes: grown.max(written_bytes), flush_work };
+            self.growth.add(self.store.flushed_through(), question.principal, grown);
         }
         if let Some(principal) = question.principal.filter(|_| bytes >= COUNTED_BYTES) {
             let shows = matches!(question.request, ReplicaRequest::Get { .. } | ReplicaRequest::Watch(_));
@@ -350,6 +355,10 @@ impl<T: Clone> Replica<T> {
             self.repaired.count(cause, bytes.len());
         }
 
+        if (self.samples.next_u32() as usize).is_multiple_of(WEIGHED_ONE_OF) {
+            self.store.sample_flush_work(key, bytes.len(), WEIGHED_ONE_OF, &mut self.store_effects);
+        }
+
         let RequestContext { from, out, .. } = cx;
         let lsn = self.store.apply(key, &delta, take(bytes), &mut self.store_effects);
         let ack = ReplicaEffect::Ack { to: from, partition, lsn, minted: None };
@@ -409,6 +418,8 @@ fn too_long(key: &RowKey, object: &Bytes, bytes_max: Option<u32>) -> Option<Peer
 
 /// Size of a request with its object from which its work is counted. Smaller ones are limited by their number.
 const COUNTED_BYTES: usize = 8 << 10;
+/// Of this many deltas that are merged without their row, one tells the flush work of all.
+const WEIGHED_ONE_OF: usize = 16;
 /// The read repair that a full disk takes. Guess: more than the writes that are under way when disks fill up, and an eighth
 /// of the default ballast.
 const FULL_DISK_REPAIR_BYTES: usize = 4 << 20;

@@ -40,6 +40,11 @@ impl StoreBudget {
         if left > least { left } else { least }
     }
 
+    /// Flush work at which the active memtable is frozen. Objects that fit into the cache together never reach it.
+    pub(super) fn flush_work_max(self) -> usize {
+        self.bytes.max(FLUSH_WORK_MIN)
+    }
+
     /// Size of a flushed piece, which is also the memory that its flush frees.
     pub(super) const fn piece_bytes_max(self) -> usize {
         self.bytes / 16
@@ -60,6 +65,8 @@ pub fn slowdown(pressure: f32) -> Duration {
     SLOWDOWN_MAX.mul_f32(pressure.clamp(0.0, 1.0).powi(2))
 }
 
+/// Least flush work of a full memtable: sixteen objects of the largest size.
+const FLUSH_WORK_MIN: usize = 64 << 20;
 /// Delay at full pressure. Guess: 64 writers then make 1,280 writes per second, far below the speed of a
 /// flush.
 const SLOWDOWN_MAX: Duration = Duration::from_millis(50);

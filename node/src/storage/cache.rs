@@ -77,15 +77,17 @@ impl CachedForms {
     /// Joins a delta of an `lww` keyspace without decoding the object, if one value overwrites another.
     fn overwrite(&mut self, delta: &Object) -> Option<CacheJoin> {
         let is_light = |bytes: &&Bytes| bytes.len() <= WHOLE_WEIGHT_MAX * delta.weight() + OVERWRITTEN_CONTEXT_BYTES;
-        let (whole, lost) = delta.overwrite(self.encoded.as_ref().filter(is_light)?)?;
+        let encoded = self.encoded.as_ref().filter(is_light)?;
+        let ((whole, lost), weight_before) = (delta.overwrite(encoded)?, encoded.len());
         *self = Self::encoded(whole.clone());
-        Some(CacheJoin { whole: Some(whole), lost })
+        Some(CacheJoin { whole: Some(whole), lost, weight_before })
     }
 
     /// Joins a delta into the decoded object, and raises `used_bytes` to its weight.
     fn merge(&mut self, delta: &Object, is_lww: bool, used_bytes: &mut usize) -> CacheJoin {
         let was_encoded = self.encoded.is_some();
         let object = self.change();
+        let weight_before = object.weight();
         object.merge_into(delta);
         let lost = if is_lww { object.prune_lww_by(delta) } else { Context::default() };
         *used_bytes = object.weight().max(*used_bytes);
@@ -97,7 +99,7 @@ impl CachedForms {
         } else if !is_light {
             object.detach_from(delta);
         }
-        CacheJoin { whole: is_light.then(|| self.bytes_alone()), lost }
+        CacheJoin { whole: is_light.then(|| self.bytes_alone()), lost, weight_before }
     }
 
     fn size(&self) -> usize {
@@ -168,6 +170,8 @@ pub(super) struct CacheJoin {
     pub(super) whole: Option<Bytes>,
     /// Dots of values that lost in an `lww` keyspace, and were dropped.
     pub(super) lost: Context,
+    /// The approximate weight of the object without the delta.
+    pub(super) weight_before: usize,
 }
 
 #[derive(Clone, Debug)]

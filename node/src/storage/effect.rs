@@ -95,6 +95,8 @@ pub enum ReadEffect {
     Partitions,
     /// List the rows of some buckets. `RepairEvent::Keys` answers.
     Keys(KeysRequest),
+    /// Decode the row of a delta of `bytes`, as a sample of `rows_count` rows of the next flush. `Weighed` answers.
+    Weigh { key: RowKey, bytes: usize, rows_count: usize },
 }
 
 /// One delta in the log, as received.
@@ -116,6 +118,8 @@ pub struct Flush {
     /// Set with the last piece: afterwards every record up to here is in the rows.
     pub replay_from: Option<Lsn>,
     pub is_first: bool,
+    /// Whether so much flush work waits that the flush must not rest.
+    pub is_urgent: bool,
     /// Keyspaces that keep only the last writer's value.
     pub lww: Arc<LwwKeyspaces>,
     /// Key of the rows' digests.
@@ -199,6 +203,8 @@ pub enum StoreDone {
     Scanned(ScannedRows),
     /// A page of a change feed was read.
     FeedRead { id: FeedId, read: FeedRows },
+    /// The estimated flush work for the rows that a sample stands for.
+    Weighed { weight: usize },
     /// The objects are in the rows, durably.
     Ingested {
         id: IngestId,

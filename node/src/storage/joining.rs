@@ -45,8 +45,10 @@ impl Store {
 
         let Logged { bytes, heals } = logged;
         let is_lww = self.rules.lww.contains(key.keyspace());
-        let bytes = match self.cache.join(key, delta, lsn, is_lww) {
-            Some(CacheJoin { whole: Some(whole), lost }) => {
+        let cached = self.cache.join(key, delta, lsn, is_lww);
+        self.count_flush_work(key, cached.as_ref().map(|joined| joined.weight_before), delta.weight(), bytes.len());
+        let bytes = match cached {
+            Some(CacheJoin { whole: Some(whole), lost, .. }) => {
                 let was_whole = self.memtables.hold(key, &whole, lsn, heals);
                 if was_whole && lost.is_empty() { bytes } else { whole }
             }

@@ -1,7 +1,7 @@
 //! The two memtables of a store: the active one takes deltas; the frozen one is moved into the rows piece by
 //! piece.
 //!
-//! Shape: `active` is frozen when it reaches its limit in memory or in the log. The flush begins once
+//! Shape: `active` is frozen when it reaches its limit in memory, in the log or in flush work. The flush begins once
 //! everything in it is synced, so rows never have data that the log lacks. Pieces are taken from the end, and
 //! each is dropped once it is in the rows, so memory becomes free while the flush is running. `replay_from`
 //! is set with the last piece. If the flush of a piece pauses, the remainder of that piece is the next one.
@@ -28,6 +28,9 @@ pub(super) struct Memtables {
     log_end: u64,
     /// Length of the log when `active` began.
     active_from: u64,
+    /// The flush work of all memtables so far, and of those before `active`.
+    work: u64,
+    work_before: u64,
     budget: StoreBudget,
 }
 
@@ -45,6 +48,7 @@ struct FrozenMemtable {
     /// Whether the piece is the last one. An empty `rest` does not tell, because a drop can empty it.
     is_ending: bool,
     log_from: u64,
+    work_before: u64,
 }
 
 /// A piece of a frozen memtable.
@@ -61,7 +65,7 @@ pub(super) type Parts<T> = [Option<T>; 3];
 impl Memtables {
     /// Starts with the replayed log, all of which is synced.
     pub(super) fn new(budget: StoreBudget, replayed: Memtable) -> Self {
-        Self { active: replayed, frozen: None, log_end: 0, active_from: 0, budget }
+        Self { active: replayed, frozen: None, log_end: 0, active_from: 0, work: 0, work_before: 0, budget }
     }
 
     /// Joins `delta`. For an `lww` keyspace, `lost` is used as in `Memtable::join_lww`.
@@ -143,6 +147,31 @@ impl Memtables {
         }
     }
 
+    /// Returns whether the active memtable has an entry of `key`.
+    pub(super) fn is_active(&self, key: &RowKey) -> bool {
+        self.active.get(key).is_some()
+    }
+
+    /// Counts flush work for the active memtable.
+    pub(super) const fn add_work(&mut self, weight: usize) {
+        self.work += weight as u64;
+    }
+
+    pub(super) const fn counted_work(&self) -> u64 {
+        self.work
+    }
+
+    /// Returns whether the active memtable has reached its limit of flush work.
+    pub(super) fn has_most_work(&self) -> bool {
+        self.work - self.work_before >= self.budget.flush_work_max() as u64 && !self.active.is_empty()
+    }
+
+    /// Returns whether both memtables together have so much flush work that the flush must not rest.
+    pub(super) fn is_urgent(&self) -> bool {
+        let before = self.frozen.as_ref().map_or(self.work_before, |frozen| frozen.work_before);
+        self.work - before >= self.budget.flush_work_max() as u64 / 4
+    }
+
     /// Returns whether the active memtable should be frozen. While space is short, the log must not grow into the reserve. Without
     /// any room, a flush could fail.
     pub(super) fn is_big(&self, room: DiskSpace) -> bool {
@@ -151,6 +180,7 @@ impl Memtables {
             DiskSpace::Scarce | DiskSpace::Low => self.budget.log_bytes / 64,
         };
         self.active.bytes() >= self.budget.memtable_bytes_max()
+            || self.has_most_work()
             || (self.log_end - self.active_from >= log_bytes_max as u64 && !self.active.is_empty())
     }
 
@@ -167,6 +197,7 @@ impl Memtables {
                 pieces_count: 0,
                 is_ending: false,
                 log_from: self.active_from,
+                work_before: std::mem::replace(&mut self.work_before, self.work),
             });
             self.active_from = self.log_end;
         }

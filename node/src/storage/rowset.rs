@@ -194,12 +194,15 @@ pub struct CommittedChunk {
     pub bytes: u64,
     /// Whether it is the first chunk of its flush.
     pub is_first: bool,
+    /// See `Flush::is_urgent`.
+    pub is_urgent: bool,
 }
 
 impl CommittedChunk {
     /// Describes a chunk by what it has written.
     pub(super) const fn of(written: &WriteVolume, is_first: bool) -> Self {
-        Self { rows: written.rows, bytes: written.rows_bytes + written.digests_bytes + written.feed_bytes, is_first }
+        let bytes = written.rows_bytes + written.digests_bytes + written.feed_bytes;
+        Self { rows: written.rows, bytes, is_first, is_urgent: false }
     }
 }
 

@@ -309,6 +309,9 @@ impl Lane for ReadLane {
                         StoreDone::Repair(RepairEvent::Digests { partition, digests: rows.digests(partition, limit)? })
                     }
                     ReadEffect::Partitions => StoreDone::Repair(RepairEvent::Partitions { partitions: rows.sizes()? }),
+                    ReadEffect::Weigh { key, bytes, rows_count } => {
+                        StoreDone::Weighed { weight: rows.flush_work(&key, bytes)? * rows_count }
+                    }
                     ReadEffect::Keys(request) => {
                         StoreDone::Repair(RepairEvent::Keys { id: request.id, keys: rows.bucket_keys(&request)? })
                     }

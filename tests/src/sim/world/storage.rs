@@ -105,6 +105,7 @@ fn kind(done: &StoreDone) -> u8 {
         StoreDone::Repair(_) => 14,
         StoreDone::Dropped { .. } => 15,
         StoreDone::Swept(_) => 16,
+        StoreDone::Weighed { .. } => 17,
     }
 }
 
@@ -129,6 +130,7 @@ pub(super) fn describe(done: &StoreDone) -> String {
         StoreDone::Repair(RepairEvent::Verified { partition, report }) => format!("verified {partition:?} {report:?}"),
         StoreDone::Dropped { work, .. } => format!("dropped {}", work.id.0),
         StoreDone::Swept(swept) => format!("swept {:?} {}", swept.purged, swept.expired.len()),
+        StoreDone::Weighed { weight } => format!("weighed {weight}"),
         StoreDone::Spare { bytes } => format!("spare {bytes}"),
         StoreDone::Space(room) => format!("space {room:?}"),
         StoreDone::Repair(RepairEvent::Partitions { partitions }) => format!("partitions {}", partitions.len()),
@@ -155,6 +157,7 @@ pub(super) fn describe_effect(effect: &StoreEffect) -> String {
         StoreEffect::Reads(ReadEffect::Digests { partition, .. }) => format!("digests {partition:?}"),
         StoreEffect::Reads(ReadEffect::Partitions) => "partitions".into(),
         StoreEffect::Reads(ReadEffect::Keys(request)) => format!("keys {}", request.id.0),
+        StoreEffect::Reads(ReadEffect::Weigh { .. }) => "weigh".into(),
         StoreEffect::Reopen => "reopen".into(),
     }
 }

@@ -236,6 +236,7 @@ impl World {
                 StoreDone::Repair(RepairEvent::Verified { .. }) => 9,
                 StoreDone::Dropped { .. } => 11,
                 StoreDone::Swept(_) => 13,
+                StoreDone::Weighed { .. } => 14,
                 StoreDone::Space(_) | StoreDone::Spare { .. } => 10,
                 StoreDone::Repair(RepairEvent::Partitions { .. }) => 11,
                 StoreDone::Repair(_) => 12,

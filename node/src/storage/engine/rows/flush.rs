@@ -81,7 +81,7 @@ impl RowsWriter {
         let mut marks = vec![(PIECES, self.reader().at().pieces + 1)];
         marks.extend(work.replay_from.map(|replay_from| (REPLAY_FROM, replay_from.0)));
         let (written, left) = self.write(&rows, rules, &marks, &mut |chunk| {
-            throttle(CommittedChunk { is_first: chunk.is_first && work.is_first, ..chunk });
+            throttle(CommittedChunk { is_first: chunk.is_first && work.is_first, is_urgent: work.is_urgent, ..chunk });
         })?;
         Ok((written, left.first().map(|row| row.key.clone())))
     }

@@ -10,6 +10,7 @@ use shoal_protocol::object::Object;
 use crate::storage::effect::{ScanRequest, StoreDone, StoreFailure};
 use crate::storage::engine::failed;
 use crate::storage::engine::metered::FetchMeter;
+use crate::storage::flush_work::flush_work;
 use crate::storage::key::RowKey;
 use crate::storage::row::Row;
 use crate::storage::rowset::{LoadedRow, RowRead, ScannedRow, ScannedRows, StoredRow};
@@ -36,6 +37,13 @@ impl Snapshot {
             rows.push(LoadedRow { key, row, wasted_bytes });
         }
         Ok(StoreDone::Loaded { rows, at: self.at })
+    }
+
+    /// Returns the flush work of a delta of `bytes` to a row; 0 if the row is missing or damaged.
+    pub(in crate::storage) fn flush_work(&self, key: &RowKey, bytes: usize) -> Result<usize, StoreFailure> {
+        let Some(value) = self.rows.get(key.as_bytes()).map_err(failed)? else { return Ok(0) };
+        let object = Row::decode(key.as_bytes(), value.value()).and_then(|row| Object::decode(row.object).ok());
+        Ok(object.map_or(0, |object| flush_work(object.weight(), bytes)))
     }
 
     pub(in crate::storage) fn scan(&self, request: &ScanRequest) -> Result<ScannedRows, StoreFailure> {

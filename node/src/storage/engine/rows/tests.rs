@@ -284,6 +284,7 @@ impl World {
             rows: Arc::new(frozen),
             replay_from: Some(Lsn(self.lsn)),
             is_first: true,
+            is_urgent: false,
             lww: Arc::clone(&self.lww),
             digest_key: DIGEST_KEY,
         }
