@@ -4,8 +4,8 @@
 //! its next row or its end. Otherwise a feed could still bring an earlier one (docs/design/requests.md#scans).
 //! If a replica is slow, one more is read, and the page goes on with those that answer first.
 //! Tombstones and expired rows are merged but not returned. A replica that showed less than the merged object
-//! is sent what it lacks. A page ends after `limit` returned rows, `EXAMINED_ROWS_MAX` examined rows, or
-//! about `answer_bytes_max` bytes.
+//! is sent what it lacks. A page ends after `limit` returned rows, `EXAMINED_ROWS_MAX` examined rows,
+//! about `answer_bytes_max` bytes, or merges of `MERGED_WEIGHT_MAX`.
 //! Invariants: each row of a `complete` page is as fresh as a read of its key, but the page is not a snapshot; the
 //! cursor skips a row only in a page that is not `complete`.
 
@@ -51,6 +51,8 @@ pub(crate) struct ScanPages {
     bytes: usize,
     examined: usize,
     examined_bytes: usize,
+    /// The weight of the objects that were merged because they differed between replicas.
+    merged_weight: usize,
     /// Whether a quorum was read for every row. With too few replicas, the scan goes on with those that are left.
     complete: bool,
     left_out: Option<ScanPosition>,
@@ -144,6 +146,7 @@ impl ScanPages {
             bytes: 0,
             examined: 0,
             examined_bytes: 0,
+            merged_weight: 0,
             complete: true,
             left_out: None,
             horizon: around.calendar.horizon,
@@ -296,6 +299,7 @@ impl ScanPages {
             || self.examined >= EXAMINED_ROWS_MAX
             || self.bytes >= bytes_max
             || self.examined_bytes >= EXAMINED_PAGES_MAX * bytes_max
+            || self.merged_weight >= MERGED_WEIGHT_MAX
     }
 
     /// Returns whether some layout needs more feeds for its quorum than those that count.
@@ -407,7 +411,7 @@ impl ScanPages {
 
     /// Merges the objects of a row that differ between replicas, and sends each replica what it lacks. An
     /// object that cannot be decoded counts as missing.
-    fn merge(&self, cx: &mut StepContext<'_>, position: &ScanPosition, shown: &[(NodeId, Option<Bytes>)]) -> Bytes {
+    fn merge(&mut self, cx: &mut StepContext<'_>, position: &ScanPosition, shown: &[(NodeId, Option<Bytes>)]) -> Bytes {
         let decoded = |bytes: &Option<Bytes>| {
             bytes.as_ref().and_then(|bytes| Object::decode_shared(bytes).ok()).unwrap_or_default()
         };
@@ -415,6 +419,7 @@ impl ScanPages {
         let mut merged = Object::default();
         for (_, object) in &shown {
             merged.merge_into(object);
+            self.merged_weight += object.weight();
         }
         if self.conflict == Conflict::Lww {
             merged.prune_lww();
@@ -458,6 +463,9 @@ impl ScanPages {
 const EXAMINED_ROWS_MAX: usize = 20_000;
 /// Bytes examined for one page, in full pages. This limits a scan for keys, which returns no objects.
 const EXAMINED_PAGES_MAX: usize = 2;
+/// Weight of the objects that are decoded and merged for one page. A short row of nested maps can weigh a hundred times its
+/// bytes, and the event loop merges a page without a pause.
+const MERGED_WEIGHT_MAX: usize = 4 << 20;
 /// Rows requested from a replica at a time.
 const FEED_ROWS_MAX: usize = 2_000;
 /// Time after which a scan reads one more replica. Guess: a busy disk reads a page in less.

@@ -36,6 +36,24 @@ fn a_page_of_keys_ends_when_it_has_examined_many_bytes() {
 }
 
 #[test]
+fn a_page_ends_when_it_has_merged_heavy_rows() {
+    let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+    let heavy = Operation::AddSibling { value: Value::json("1".repeat(1 << 20)) };
+    let heavy = bind(&heavy, &mint, &Object::default()).unwrap().encode();
+    let rows: Vec<_> = (0..6).map(|key| ("c".into(), vec![key].into(), heavy.clone())).collect();
+
+    for (other_rows, expected) in [(rows.clone(), 6), (Vec::new(), 4)] {
+        let mut scene = Scene::new();
+        scene.start(keys(1_000));
+        for ((ask, _), rows) in std::mem::take(&mut scene.asks).into_iter().zip([rows.clone(), other_rows]) {
+            let answer = PeerResponse::Rows { rows, finished: true };
+            scene.run(|coordinator, around, out| coordinator.answered(around, ask, answer, out));
+        }
+        assert!(scene.trace.ends_with(&format!("answer 9 {expected} rows, complete true\n")), "{}", scene.trace);
+    }
+}
+
+#[test]
 fn a_short_page_passes_many_deleted_rows_in_few_questions() {
     let mut scene = Scene::new();
     scene.start(keys(1));
