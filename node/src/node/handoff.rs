@@ -13,7 +13,7 @@ use bytes::Bytes;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Lsn, NodeId, Partition, PrincipalId, RequestId};
 use shoal_protocol::member::Presence;
-use shoal_protocol::object::Object;
+use shoal_protocol::object::{Digest, Object};
 use shoal_protocol::peer::{ApplyCause, NodeRequest, PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::{Day, Instant, Now};
 
@@ -138,7 +138,9 @@ impl Node {
         // limit here, a hint could become too large for a message, and could never be delivered.
         let (key, mut stored_bytes) = (key.row_key(partition), None);
         self.run_cell(turn, cell, |replica, _| stored_bytes = replica.object_weight(&key));
-        let stored_bytes = stored_bytes.unwrap_or_else(|| self.repairs.handoff.hint_bytes_at_most(place));
+        let keys = self.cluster.system.keys().ok_or(Refusal::NotSynced)?;
+        let digest = Digest::of_encoded(&keys.digest, place, &[]);
+        let stored_bytes = stored_bytes.unwrap_or_else(|| self.repairs.handoff.hint_bytes_at_most(digest));
         // A hint without a principal was accepted earlier, and is handed on by a node that departs.
         let bytes_max = self.config.limits.objects.object_bytes_max;
         if stored_bytes >= bytes_max || of.is_some() && delta.len() > bytes_max {
@@ -147,7 +149,7 @@ impl Node {
 
         let bytes = HINT_BYTES + place.collection.len() + place.key.len() + delta.len();
         if self.repairs.handoff.admit(turn.now.instant, (target, partition), of, bytes) {
-            self.repairs.handoff.note_hint_bytes(place, delta.len());
+            self.repairs.handoff.note_hint_bytes(digest, delta.len());
             Ok(partition)
         } else {
             Err(Refusal::Full)
@@ -414,6 +416,7 @@ const DELIVERY_DEADLINE: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests {
+    use shoal_protocol::address::Place;
     use shoal_protocol::causality::Dot;
     use shoal_protocol::id::Actor;
     use shoal_protocol::object::{Mint, Object, Operation, Value, bind};
@@ -422,21 +425,32 @@ mod tests {
     use super::super::rig::{Rig, place_in};
     use super::*;
 
+    /// Returns whether the node takes the `n`th sibling of a key as a hint. The effects are not performed, so the row is never read.
+    fn holds(rig: &mut Rig, place: &Place, n: u64, bytes: usize) -> bool {
+        let mint = Mint { dot: Dot { actor: Actor(1), n }, prev: n - 1, hlc: Hlc(1), total: None };
+        let add = Operation::AddSibling { value: Value::json("1".repeat(bytes)) };
+        let delta = bind(&add, &mint, &Object::default()).unwrap().encode();
+        let mut effects = Vec::new();
+        let mut turn = rig.node.begin_turn(super::super::rig::now(), &mut effects);
+        let key = HintKey { target: NodeId(2), place };
+        rig.node.check_hold(&mut turn, key, &delta, Some(PrincipalId(1))).is_ok()
+    }
+
     #[test]
     fn a_hint_stops_growing_also_while_its_row_is_not_in_memory() {
         let mut rig = Rig::start(1);
         let place = place_in(rig.keyspace(), 0, 1);
-        let mut hold = |n: u64, bytes: usize| {
-            let mint = Mint { dot: Dot { actor: Actor(1), n }, prev: n - 1, hlc: Hlc(1), total: None };
-            let add = Operation::AddSibling { value: Value::json("1".repeat(bytes)) };
-            let delta = bind(&add, &mint, &Object::default()).unwrap().encode();
-            // The effects are not performed, so the row is never read.
-            let mut effects = Vec::new();
-            let mut turn = rig.node.begin_turn(super::super::rig::now(), &mut effects);
-            let key = HintKey { target: NodeId(2), place: &place };
-            rig.node.check_hold(&mut turn, key, &delta, Some(PrincipalId(1))).is_ok()
-        };
-        assert!(!hold(1, 5 << 20), "no primary would take it");
-        assert_eq!([2, 3, 4].map(|n| hold(n, 3 << 20)), [true, true, false]);
+        assert!(!holds(&mut rig, &place, 1, 5 << 20), "no primary would take it");
+        assert_eq!([2, 3, 4].map(|n| holds(&mut rig, &place, n, 3 << 20)), [true, true, false]);
+    }
+
+    #[test]
+    fn full_hints_of_a_key_with_a_similar_hash_keep_out_no_other_key() {
+        let mut rig = Rig::start(1);
+        let victim = place_in(rig.keyspace(), 0, 1);
+        let mut places = (0..).map(|number: u32| Place { key: format!("k{number}").into(), ..victim.clone() });
+        let aimed = places.find(|place| (place.row_hash() ^ victim.row_hash()).trailing_zeros() >= 16).unwrap();
+        assert_eq!([1, 2, 3].map(|n| holds(&mut rig, &aimed, n, 3 << 20)), [true, true, false]);
+        assert!(holds(&mut rig, &victim, 1, 1));
     }
 }

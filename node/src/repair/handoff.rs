@@ -16,9 +16,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use shoal_protocol::address::Place;
 use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
 use shoal_protocol::id::{Lsn, NodeId, Partition, PrincipalId};
+use shoal_protocol::object::Digest;
 use shoal_protocol::time::Instant;
 
 use super::delivery::{Delivery, OutgoingRow};
@@ -121,15 +121,15 @@ impl Handoff {
         self.missed_writes.keep(is_needed);
     }
 
-    /// Notes the bytes of a delta that was admitted as a hint.
-    pub fn note_hint_bytes(&mut self, place: &Place, bytes: usize) {
-        self.hints.note_bytes(place, bytes);
+    /// Notes the bytes of a delta that was admitted as a hint. `key` is a digest of the hint's place.
+    pub fn note_hint_bytes(&mut self, key: Digest, bytes: usize) {
+        self.hints.note_bytes(key, bytes);
     }
 
     /// Returns an upper bound of the bytes that were noted for a key and are not delivered yet.
     #[must_use]
-    pub fn hint_bytes_at_most(&self, place: &Place) -> usize {
-        self.hints.bytes_at_most(place)
+    pub fn hint_bytes_at_most(&self, key: Digest) -> usize {
+        self.hints.bytes_at_most(key)
     }
 
     /// Counts one more hint of `bytes`, for a target and a partition, if the limits allow it. Returns whether they do.
@@ -492,6 +492,7 @@ fn can_be_sent(row: &HandoffRow) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use shoal_protocol::address::Place;
     use shoal_protocol::id::{Class, KeyspaceId};
 
     use super::*;

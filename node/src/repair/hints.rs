@@ -8,8 +8,8 @@
 
 use std::collections::BTreeMap;
 
-use shoal_protocol::address::Place;
 use shoal_protocol::id::{NodeId, Partition, PrincipalId};
+use shoal_protocol::object::Digest;
 use shoal_protocol::time::Instant;
 
 use super::handoff_effect::HandoffLimits;
@@ -22,8 +22,9 @@ pub(super) struct Hints {
     bytes: u64,
     /// The bytes that each principal has brought since a target last had no hints.
     shares: BTreeMap<NodeId, BTreeMap<Option<PrincipalId>, u64>>,
-    /// The bytes of all deltas since there were no hints, added up for each slot of keys.
-    slots: BTreeMap<u64, usize>,
+    /// The bytes of all deltas since there were no hints, added up for each slot of keys. A keyed digest selects the slot, so
+    /// that a client cannot aim at the slot of another client's key.
+    slots: BTreeMap<u128, usize>,
     limits: HandoffLimits,
 }
 
@@ -71,13 +72,13 @@ impl Hints {
     }
 
     /// Notes the bytes of a delta that was admitted for a key.
-    pub(super) fn note_bytes(&mut self, place: &Place, bytes: usize) {
-        *self.slots.entry(place.row_hash() % SLOTS_COUNT).or_default() += bytes;
+    pub(super) fn note_bytes(&mut self, key: Digest, bytes: usize) {
+        *self.slots.entry(key.0 % SLOTS_COUNT).or_default() += bytes;
     }
 
     /// Returns an upper bound of what this process has added to the hints for a key, without reading them.
-    pub(super) fn bytes_at_most(&self, place: &Place) -> usize {
-        self.slots.get(&(place.row_hash() % SLOTS_COUNT)).copied().unwrap_or(0)
+    pub(super) fn bytes_at_most(&self, key: Digest) -> usize {
+        self.slots.get(&(key.0 % SLOTS_COUNT)).copied().unwrap_or(0)
     }
 
     /// Counts a hint that was stored before this process started.
@@ -172,7 +173,7 @@ impl HeldHints {
 }
 
 /// With a full store of hints, a slot has far less than one object may have.
-const SLOTS_COUNT: u64 = 1 << 16;
+const SLOTS_COUNT: u128 = 1 << 16;
 
 #[cfg(test)]
 mod tests {
