@@ -24,6 +24,7 @@ mod deferred;
 mod effect;
 mod figures;
 mod flow;
+mod heaviest;
 mod hedge;
 mod hot;
 mod op;
@@ -64,6 +65,7 @@ pub use self::effect::{Ask, Effect, MissedWrite};
 use self::figures::StepCounters;
 pub use self::figures::{CoordinatorFigures, Times};
 use self::flow::Flow;
+use self::heaviest::HeaviestWork;
 use self::hedge::Hedge;
 pub use self::hot::HotCollection;
 use self::hot::HotCollections;
@@ -98,8 +100,7 @@ pub struct Coordinator<T> {
     budget: Budget,
     /// Requests that wait for their turn to start.
     backlog: Backlog<T>,
-    /// The client whose operation continued last.
-    served: Option<PrincipalId>,
+    heaviest: HeaviestWork,
     /// Scans that wait until the budget has room for a page.
     waiting: Waiting,
     abandoned: AbandonedPages,
@@ -168,7 +169,7 @@ impl<T: Copy> Coordinator<T> {
             confirming_count: 0,
             budget,
             backlog: Backlog::new(),
-            served: None,
+            heaviest: HeaviestWork::default(),
             waiting: Waiting::default(),
             abandoned: AbandonedPages::default(),
             deferred: DeferredAnswers::default(),
@@ -192,13 +193,6 @@ impl<T: Copy> Coordinator<T> {
     #[must_use]
     pub fn has_backlog(&self) -> bool {
         self.backlog.is_behind() || self.shows.next_deadline().is_some() || self.has_due_answers()
-    }
-
-    /// Takes the time that the event loop has spent on the last input. Returns the client whose operation that input
-    /// continued last.
-    pub fn took(&mut self, time: Duration) -> Option<PrincipalId> {
-        self.backlog.took(time);
-        self.served.take()
     }
 
     /// Starts no request of a client before `until`.
@@ -272,6 +266,7 @@ impl<T: Copy> Coordinator<T> {
         // The replica may be behind the new horizon, and show a value whose removal the others have forgotten.
         let is_outdated = asked.horizon != around.calendar.horizon && response.shows_objects();
         let response = if is_outdated { PeerResponse::Refused(Refusal::UnknownView) } else { response };
+        self.weigh_answer(asked.op, &response);
         self.step(around, asked.op, out, |op, cx| op.answered(cx, asked.to, response));
     }
 
@@ -396,7 +391,7 @@ impl<T: Copy> Coordinator<T> {
         take: impl FnOnce(&mut Op, &mut StepContext<'_>) -> Step,
     ) {
         let Some(entry) = self.ops.get_mut(&id) else { return };
-        self.served = Some(entry.held.account().id());
+        self.heaviest.note(entry.held.account().id(), 0);
         let mut cx = StepContext {
             around,
             deadline: entry.deadline,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use shoal_protocol::client::{BatchItem, DataRequest, check_batch};
 
-use super::backlog::PendingCall;
+use super::backlog::{PendingCall, decoded_bytes};
 use super::batch::Batch;
 use super::op::Op;
 use super::watch::WATCHES_MAX;
@@ -81,7 +81,7 @@ impl<T: Copy> Coordinator<T> {
     fn start_one(&mut self, around: ClusterView<'_>, reply: ReplySlot<T>, call: Call, out: &mut Vec<Effect<T>>) {
         let Call { session, rights, account, deadline, request } = call;
         // Checking a request takes time, also if it is refused.
-        self.served = Some(account.id());
+        self.heaviest.note(account.id(), decoded_bytes(&request));
         let is_watch = matches!(request, DataRequest::Watch(_));
         let op = if !is_watch || admits(WATCHES_MAX, self.watches_count, account.watches_count(), 1) {
             validate::permit(around, &rights, &request).and_then(|()| {

@@ -176,8 +176,13 @@ impl<T: Copy> Backlog<T> {
 
 /// Returns the cost of starting a request: 1 for a short one.
 fn cost(request: &DataRequest) -> usize {
-    let bytes_per_cost = if matches!(request, DataRequest::Write(_)) { DELTA_BYTES_PER_COST } else { BYTES_PER_COST };
-    1 + request.written_bytes() / bytes_per_cost + request.context_bytes() / DELTA_BYTES_PER_COST
+    1 + decoded_bytes(request) / DELTA_BYTES_PER_COST
+}
+
+/// Returns the length of a delta that takes as long to check as the request.
+pub(super) fn decoded_bytes(request: &DataRequest) -> usize {
+    let divisor = if matches!(request, DataRequest::Write(_)) { 1 } else { BYTES_PER_COST / DELTA_BYTES_PER_COST };
+    request.written_bytes() / divisor + request.context_bytes()
 }
 
 /// Cost of the requests that one turn may start. They take about a millisecond, measured with gets and small

@@ -221,6 +221,26 @@ fn the_requests_of_a_pausing_client_wait_and_those_of_others_start() {
 }
 
 #[test]
+fn the_client_with_the_longest_request_or_answer_pays_for_an_input() {
+    let mut scene = Scene::new();
+    let hog = Some(scene.coordinator.budget.account("hog").id());
+    let payer = |scene: &mut Scene| {
+        scene.ask_as("bob", get(Some(1)));
+        scene.coordinator.took(Duration::ZERO).map(|(_, principal)| principal)
+    };
+    scene.ask_as("hog", get(Some(1)));
+    let (ask, _) = scene.asks[0];
+    assert_ne!(payer(&mut scene), hog, "of equal requests, the last one counts");
+
+    let shown = scene.state(&value(5_000));
+    scene.run(|coordinator, around, out| coordinator.answered(around, ask, shown, out));
+    assert_eq!(payer(&mut scene), hog);
+
+    scene.ask_as("hog", write(None));
+    assert_eq!(payer(&mut scene), hog);
+}
+
+#[test]
 fn after_a_costly_request_each_turn_starts_one_until_requests_are_short_again() {
     let mut scene = Scene::new();
     (0..1_000).for_each(|_| scene.start(get(Some(1))));

@@ -16,11 +16,14 @@ impl WorkerState {
     /// Takes the processor time of the last input, and lets its client pause if that was long.
     pub(in crate::node) fn took(&mut self, cells: &mut [Replica<Asker>], now: Now, time: Duration) {
         let heaviest = cells.iter_mut().filter_map(Replica::take_heaviest).max();
-        let heavy = heaviest.filter(|(bytes, _)| *bytes >= HEAVY_BYTES).map(|(_, principal)| principal);
         let coordinated = self.coordinator.took(time);
+        let is_outweighed = |bytes, principal| {
+            coordinated.is_some_and(|(other_bytes, other)| other != principal && other_bytes > bytes)
+        };
+        let heavy = heaviest.filter(|&(bytes, principal)| bytes >= HEAVY_BYTES && !is_outweighed(bytes, principal));
         // A client also uses the node while its earlier requests go on.
-        coordinated.into_iter().for_each(|principal| self.pauses.asked(now.instant, principal));
-        if let Some(principal) = heavy.or(coordinated).or(heaviest.map(|(_, principal)| principal))
+        coordinated.into_iter().for_each(|(_, principal)| self.pauses.asked(now.instant, principal));
+        if let Some((_, principal)) = heavy.or(coordinated).or(heaviest)
             && let Some(until) = self.pauses.took(now.instant, InputTime { time, principal, is_heavy: heavy.is_some() })
         {
             self.coordinator.pause(principal, until);
