@@ -88,7 +88,7 @@ pub struct Settings {
     /// Other nodes to contact, `host:port`, comma-separated.
     #[cfg_attr(feature = "cli", arg(long, value_name = "HOST:PORT", value_delimiter = ','))]
     pub seeds: Option<Vec<String>>,
-    /// Nodes to wait for before the cluster is formed [default: 3].
+    /// Nodes to wait for before the cluster is formed [default: 3, or 1 with `--found-alone`].
     #[cfg_attr(feature = "cli", arg(long, value_name = "COUNT"))]
     pub expect: Option<u16>,
     /// Whether a new node becomes a member by itself (`auto`) or waits for `shoal cluster commit` (`manual`)
@@ -209,7 +209,7 @@ impl Settings {
             secrets,
             certificate,
             seeds: self.seeds.unwrap_or_default(),
-            expect: self.expect.unwrap_or(EXPECT_DEFAULT),
+            expect: self.expect.unwrap_or(if self.found_alone { 1 } else { EXPECT_DEFAULT }),
             join: self.join.unwrap_or_default(),
             found_alone: self.found_alone,
             advertise_peer: self.advertise_peer.unwrap_or_default(),
@@ -439,6 +439,12 @@ mod tests {
         // users can read.
         assert!(file("found_alone = true").is_err());
         assert!(file("secret = \"00\"").is_err());
+    }
+
+    #[test]
+    fn a_node_that_founds_a_cluster_alone_expects_no_other_node() {
+        let expect = |found_alone| Settings { found_alone, ..least() }.resolve().unwrap().expect;
+        assert_eq!([true, false].map(expect), [1, EXPECT_DEFAULT]);
     }
 
     #[test]
