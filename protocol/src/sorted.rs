@@ -5,7 +5,9 @@
 //! run. A search first finds the run and then searches in it. An insertion moves the entries of one run, and
 //! the list of runs if that run is full. So large maps cost about as much as a `BTreeMap`. The code of
 //! `BTreeMap` is repeated for every pair of types, and made up a third of the browser's module.
-//! Invariant: every run except the first has an entry. Short runs are not merged.
+//! Invariants: every run except the first has an entry. Clients choose the order of keys, so no order may make short
+//! runs: only a removal leaves a run before the last one less than half full. Short runs are not merged, but free their
+//! spare capacity.
 //! Tests can count the entries that are looked at (`steps`): objects consist of these maps, so this is the work on an
 //! object.
 
@@ -95,13 +97,15 @@ impl<K, V> SortedMap<K, V> {
 
     /// Keeps only the entries for which `keep` returns true.
     pub fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
-        let mut keep = |(key, value): &mut (K, V)| {
-            step(1);
-            keep(key, value)
-        };
-        self.first.retain_mut(&mut keep);
+        for number in 0..=self.more().len() {
+            let run = self.run_mut(number);
+            run.retain_mut(|(key, value)| {
+                step(1);
+                keep(key, value)
+            });
+            free_spare_capacity(run);
+        }
         if let Some(more) = &mut self.more {
-            more.0.iter_mut().for_each(|run| run.retain_mut(&mut keep));
             more.0.retain(|run| !run.is_empty());
         }
     }
@@ -191,6 +195,7 @@ impl<K: Ord, V> SortedMap<K, V> {
         let (number, at) = self.find(key).ok()?;
         let run = self.run_mut(number);
         let (_, value) = run.remove(at);
+        free_spare_capacity(run);
         if run.is_empty() && number > 0 {
             self.more_mut().remove(number - 1);
         }
@@ -240,8 +245,9 @@ impl<K: Ord, V> SortedMap<K, V> {
             return (number, at);
         }
         // If keys arrive in ascending order, leave a full run behind.
-        let kept = if at == RUN_MAX { RUN_MAX } else { RUN_MAX / 2 };
-        let rest = run.split_off(kept);
+        let kept = if at == RUN_MAX && number == self.more().len() { RUN_MAX } else { RUN_MAX / 2 };
+        let rest = self.run_mut(number).split_off(kept);
+        step(self.more().len() - number);
         self.more_mut().insert(number, rest);
         let place = if at < kept { (number, at) } else { (number + 1, at - kept) };
         self.run_mut(place.0).insert(place.1, (key, value));
@@ -469,6 +475,13 @@ impl<K: Debug> Debug for SortedSet<K> {
     }
 }
 
+/// Shrinks a run that has lost most of its entries. The weight of an object counts only entries.
+fn free_spare_capacity<T>(run: &mut Vec<T>) {
+    if run.capacity() > CAPACITY_PER_ENTRY_MAX * run.len().max(1) {
+        run.shrink_to_fit();
+    }
+}
+
 /// Counts entries that are looked at or copied, in tests only.
 #[cfg(test)]
 fn step(count: usize) {
@@ -493,6 +506,9 @@ thread_local! {
 
 /// Entries of one run. Moving half of them takes less time than finding the position.
 const RUN_MAX: usize = 128;
+
+/// Capacity that a run keeps for each entry after a removal. A new vector has as much for its first entry.
+const CAPACITY_PER_ENTRY_MAX: usize = 4;
 
 #[cfg(test)]
 mod tests {
@@ -522,6 +538,31 @@ mod tests {
             4 => Just(Step::Pop),
             1 => (1..8_u16).prop_map(Step::Retain),
         ]
+    }
+
+    #[test]
+    fn descending_keys_behind_a_full_run_take_linear_work() {
+        let count = 20 * RUN_MAX;
+        let keys = (0..RUN_MAX).chain((RUN_MAX..count).rev());
+
+        let work = steps(|| drop(keys.collect::<SortedSet<_>>()));
+
+        assert!(work < 2 * count as u64, "{work} steps for {count} keys");
+    }
+
+    #[test]
+    fn a_map_frees_the_memory_of_removed_entries() {
+        let full: SortedMap<usize, ()> = (0..20 * RUN_MAX).map(|key| (key, ())).collect();
+        let mut by_retain = full.clone();
+        let mut by_remove = full.clone();
+
+        by_retain.retain(|key, ()| key % RUN_MAX == 0);
+        full.keys().filter(|key| *key % RUN_MAX != 0).for_each(|key| assert!(by_remove.remove(key).is_some()));
+
+        for map in [by_retain, by_remove] {
+            let capacity: usize = map.more().iter().chain([&map.first]).map(Vec::capacity).sum();
+            assert!(capacity <= CAPACITY_PER_ENTRY_MAX * map.len(), "capacity {capacity} for {} entries", map.len());
+        }
     }
 
     proptest! {
