@@ -79,7 +79,6 @@ impl Memtable {
     /// the entry was a whole object before.
     pub(super) fn hold(&mut self, key: &RowKey, whole: &[u8], lsn: Lsn, heals: bool) -> bool {
         self.last = self.last.max(lsn);
-        self.orders.note(key, lsn);
         let mut entry =
             MemtableEntry { held: EntryForm::Encoded(whole.into()), joined_count: 1, is_whole: true, lsn, heals };
         self.bytes += entry.bytes();
@@ -87,10 +86,12 @@ impl Memtable {
             entry.heals |= held.heals;
             let before = std::mem::replace(held, entry);
             self.bytes -= before.bytes();
+            self.orders.note(key, Some(before.lsn), lsn);
             before.is_whole
         } else {
             self.bytes += key_bytes(key);
             self.entries.insert(key.clone(), entry);
+            self.orders.note(key, None, lsn);
             false
         }
     }
@@ -116,13 +117,14 @@ impl Memtable {
                 };
                 self.bytes += key_bytes(key) + entry.bytes();
                 self.entries.insert(key.clone(), entry);
-                self.orders.note(key, delta.lsn);
+                self.orders.note(key, None, delta.lsn);
             }
             Some(entry) => {
                 self.bytes -= entry.bytes();
                 entry.join(delta.object, lost);
-                entry.lsn = entry.lsn.max(delta.lsn);
-                self.orders.note(key, entry.lsn);
+                let lsn = entry.lsn.max(delta.lsn);
+                self.orders.note(key, Some(entry.lsn), lsn);
+                entry.lsn = lsn;
                 entry.heals |= delta.heals;
                 self.bytes += entry.bytes();
             }
@@ -134,11 +136,17 @@ impl Memtable {
     pub(super) fn split_end(&mut self, rows_max: usize, bytes_max: usize) -> Self {
         let (entries, bytes) = self.entries.split_end(rows_max, bytes_max, row_bytes);
         self.bytes -= bytes;
+        if !self.orders.is_empty() {
+            self.orders.forget(entries.range((Bound::Unbounded, Bound::Unbounded)));
+        }
         Self { entries, bytes, last: self.last, orders: Orders::default() }
     }
 
     /// Removes the entries between two bounds whose newest delta is at or below `through`.
     pub(super) fn drop_range(&mut self, bounds: &KeyBounds, through: Lsn) {
+        if !self.orders.is_empty() {
+            self.orders.forget(self.entries.range(bounds.clone()).filter(|(_, entry)| entry.lsn <= through));
+        }
         self.bytes -= self.entries.remove_range(bounds, |entry| entry.lsn <= through, row_bytes);
     }
 

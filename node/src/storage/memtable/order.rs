@@ -1,12 +1,11 @@
 //! The order of changes in a memtable, which a reader of the change feed follows.
 //!
-//! Shape: for each partition whose feed was read, a list of (lsn, key) that grows with each joined delta. A pair is
-//! outdated if the entry has a newer lsn by now, and is passed over. So a page costs what it shows, and a partition
-//! without readers costs nothing.
-//! Invariant: the lsns of a list ascend. A list that would break this, or that has mostly outdated pairs, is dropped
-//! and built again for the next reader.
+//! Shape: for each partition whose feed was read, the keys by the lsns of their entries. So a page costs what it shows,
+//! and a partition without readers costs nothing.
+//! Invariant: the order of a partition has exactly one pair for each of its entries.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use shoal_protocol::id::{Lsn, Partition};
 
@@ -16,47 +15,44 @@ use crate::storage::memtable::MemtableEntry;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Orders {
-    by_partition: BTreeMap<Partition, Order>,
-    /// The pairs with which the lists were built. Their entries have counted the copies of long keys.
+    by_partition: BTreeMap<Partition, BTreeMap<Lsn, RowKey>>,
+    pair_count: usize,
+    /// The pairs with which the orders were built.
     built_count: usize,
-    /// Approximate memory of all later pairs in bytes.
-    noted_bytes: usize,
-}
-
-#[derive(Clone, Debug)]
-struct Order {
-    changes: Vec<(Lsn, RowKey)>,
-    built_count: usize,
-    noted_bytes: usize,
 }
 
 impl Orders {
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_partition.is_empty()
+    }
+
+    /// Returns the approximate memory of all pairs. Their entries have counted the copies of long keys.
     pub(super) const fn bytes(&self) -> usize {
-        self.built_count * PAIR_BYTES + self.noted_bytes
+        self.pair_count * PAIR_BYTES
     }
 
+    /// Returns the part of `bytes` that writes have added.
     pub(super) const fn noted_bytes(&self) -> usize {
-        self.noted_bytes
+        self.pair_count.saturating_sub(self.built_count) * PAIR_BYTES
     }
 
-    /// Notes that the newest delta of `key` has this lsn.
-    pub(super) fn note(&mut self, key: &RowKey, lsn: Lsn) {
-        if self.by_partition.is_empty() {
+    /// Notes that the entry of `key` has this lsn now. `before` is its last lsn, or `None` if the entry is new.
+    pub(super) fn note(&mut self, key: &RowKey, before: Option<Lsn>, lsn: Lsn) {
+        if self.is_empty() {
             return;
         }
-        let partition = key.partition();
-        let Some(order) = self.by_partition.get_mut(&partition) else { return };
-        let len_max = 2 * order.built_count + SPARE_MIN;
-        if order.changes.len() >= len_max || order.changes.last().is_some_and(|(last, _)| *last > lsn) {
-            self.built_count -= order.built_count;
-            self.noted_bytes -= order.noted_bytes;
-            self.by_partition.remove(&partition);
-            return;
+        let Some(order) = self.by_partition.get_mut(&key.partition()) else { return };
+        let moved = before.and_then(|before| order.remove(&before));
+        self.pair_count += usize::from(moved.is_none());
+        order.insert(lsn, moved.unwrap_or_else(|| key.clone()));
+    }
+
+    /// Removes the pairs of entries that leave the memtable.
+    pub(super) fn forget<'a>(&mut self, entries: impl Iterator<Item = (&'a RowKey, &'a MemtableEntry)>) {
+        for (key, entry) in entries {
+            let removed = self.by_partition.get_mut(&key.partition()).and_then(|order| order.remove(&entry.lsn));
+            self.pair_count -= usize::from(removed.is_some());
         }
-        let bytes = PAIR_BYTES + key.heap_bytes();
-        order.noted_bytes += bytes;
-        self.noted_bytes += bytes;
-        order.changes.push((lsn, key.clone()));
     }
 }
 
@@ -67,10 +63,10 @@ impl Memtable {
             return;
         }
         let entries = self.entries.range(partition_bounds(partition));
-        let mut changes: Vec<_> = entries.map(|(key, entry)| (entry.lsn, key.clone())).collect();
-        changes.sort_unstable_by_key(|(lsn, _)| *lsn);
-        self.orders.built_count += changes.len();
-        self.orders.by_partition.insert(partition, Order { built_count: changes.len(), noted_bytes: 0, changes });
+        let order: BTreeMap<_, _> = entries.map(|(key, entry)| (entry.lsn, key.clone())).collect();
+        self.orders.pair_count += order.len();
+        self.orders.built_count += order.len();
+        self.orders.by_partition.insert(partition, order);
     }
 
     /// Returns the entries of a partition that changed after an lsn, in the order of their changes; at most
@@ -88,35 +84,40 @@ impl Memtable {
             changed.truncate(count_max);
             return changed;
         };
-        let from = order.changes.partition_point(|(lsn, _)| *lsn <= after);
-        let newest = |(lsn, key): &(Lsn, RowKey)| self.entries.entry(key).filter(|(_, entry)| entry.lsn == *lsn);
-        order.changes[from..].iter().filter_map(newest).take(count_max).collect()
+        let keys = order.range((Bound::Excluded(after), Bound::Unbounded)).take(count_max);
+        keys.filter_map(|(_, key)| self.entries.entry(key)).collect()
     }
 }
 
-const PAIR_BYTES: usize = size_of::<(Lsn, RowKey)>();
-/// Changes that a new list can take, in addition to twice its length.
-const SPARE_MIN: usize = 1_024;
+/// Memory of a pair in a tree whose nodes are half full.
+const PAIR_BYTES: usize = 2 * size_of::<(Lsn, RowKey)>();
 
 #[cfg(test)]
 mod tests {
     use super::super::tests::{join, key};
     use super::*;
 
-    /// The order that is kept up to date is the one that a new list would have.
+    /// A pair that outlived its change would cost each reader of the feed a lookup.
     #[test]
-    fn changes_come_in_order_with_and_without_a_list() {
+    fn a_kept_order_has_the_newest_change_of_each_entry_and_no_other() {
         let mut kept = Memtable::default();
         let partition = key(0).partition();
 
-        for lsn in 1..=4 * SPARE_MIN as u64 {
-            if lsn % 1_500 == 0 {
+        for lsn in 1..=4_000 {
+            if lsn == 500 {
                 kept.put_in_order(partition);
             }
             if lsn % 700 == 0 {
                 let _ = kept.split_end(1, 1);
             }
+            if lsn % 900 == 0 {
+                kept.drop_range(&partition_bounds(partition), Lsn(lsn - 20));
+            }
             join(&mut kept, lsn * lsn % 97, lsn);
+            if lsn >= 500 {
+                assert_eq!(kept.orders.by_partition[&partition].len(), kept.iter().len(), "at {lsn}");
+                assert_eq!(kept.orders.bytes(), kept.iter().len() * PAIR_BYTES, "at {lsn}");
+            }
             if lsn % 50 == 0 {
                 let unordered = Memtable { orders: Orders::default(), ..kept.clone() };
                 for after in [0, lsn / 2, lsn - 3, lsn].map(Lsn) {
@@ -127,17 +128,5 @@ mod tests {
                 }
             }
         }
-
-        let bytes = kept.orders.by_partition.values().map(|order| order.built_count * PAIR_BYTES + order.noted_bytes);
-        assert_eq!(kept.orders.bytes(), bytes.sum::<usize>());
-    }
-
-    #[test]
-    fn a_list_does_not_grow_with_every_change_of_the_same_keys() {
-        let mut table = Memtable::default();
-        join(&mut table, 1, 1);
-        table.put_in_order(key(0).partition());
-        (2..=3 * SPARE_MIN as u64).for_each(|lsn| join(&mut table, 1, lsn));
-        assert!(table.orders.by_partition.is_empty());
     }
 }
