@@ -52,10 +52,18 @@ impl CachedForms {
     }
 
     /// Returns the object for a change, and drops the encoded form.
-    pub(super) fn change(&mut self) -> &mut Object {
+    fn change(&mut self) -> &mut Object {
         self.object();
         self.encoded = None;
         self.object()
+    }
+
+    /// Applies `change` to the object, and copies its values. A value that is a slice of the old bytes would keep all of
+    /// them in memory, which the weight does not count.
+    pub(super) fn change_and_detach(&mut self, change: impl FnOnce(&mut Object)) {
+        let object = self.change();
+        change(object);
+        object.detach();
     }
 
     /// Returns the canonical bytes. They are kept until the object changes; the decoded form is kept only if
@@ -340,7 +348,7 @@ mod tests {
     use shoal_protocol::address::Place;
     use shoal_protocol::causality::Dot;
     use shoal_protocol::id::{Actor, Class, Partition};
-    use shoal_protocol::object::{Mint, Operation, bind};
+    use shoal_protocol::object::{Mint, Operation, Value, bind};
     use shoal_protocol::time::Hlc;
 
     use super::*;
@@ -361,6 +369,24 @@ mod tests {
         assert_eq!(cache.bytes(), encoded + object.weight() + DECODED_BYTES);
         cache.shrink_to(encoded);
         assert_eq!(cache.bytes(), 0);
+    }
+
+    #[test]
+    fn an_object_keeps_no_part_of_its_row_after_any_change() {
+        let put = |actor| {
+            let mint = Mint { dot: Dot { actor: Actor(actor), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+            let value = Value::json("1".repeat(2 * ENCODED_WEIGHT_MAX));
+            bind(&Operation::AddSibling { value }, &mint, &Object::default()).unwrap()
+        };
+        let row = shoal_protocol::object::merge(&put(1), &put(2)).encode();
+        let removal = Object::of_context(put(2).context().clone());
+        let [mut loaded, mut written] = [(); 2].map(|()| CachedForms::encoded(row.clone()));
+
+        loaded.change_and_detach(|object| object.merge_into(&removal));
+        written.merge(&removal, false, &mut 0);
+
+        assert!(row.is_unique());
+        assert_eq!(loaded.bytes(), written.bytes());
     }
 
     #[test]

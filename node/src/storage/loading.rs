@@ -85,13 +85,15 @@ impl Store {
 
         let is_lww = self.rules.lww.contains(key.keyspace());
         for entry in entries.into_iter().flatten() {
-            let (object, delta) = (visible.held.change(), entry.object());
-            *joined_bytes += object.weight() + delta.weight();
-            object.merge_into(&delta);
-            if is_lww {
-                lost.join(&object.lww_losers());
-                object.prune_lww();
-            }
+            let delta = entry.object();
+            visible.held.change_and_detach(|object| {
+                *joined_bytes += object.weight() + delta.weight();
+                object.merge_into(&delta);
+                if is_lww {
+                    lost.join(&object.lww_losers());
+                    object.prune_lww();
+                }
+            });
             visible.lsn = visible.lsn.max(entry.lsn);
             visible.digest = None;
         }
