@@ -101,7 +101,7 @@ async fn list_all(caller: &HttpCaller, info: &KeyspaceInfo, listing: &ListParame
         let listing = ListParameters { limit: Some(left), ..listing.clone() };
         let page = scan(caller, info, &listing, ScanScope::Partition(partition), inner.take()).await?;
         all.complete &= page.complete;
-        bytes_count += page.rows.iter().map(|row| row.object.len()).sum::<usize>();
+        bytes_count += page.rows.iter().map(row_bytes).sum::<usize>();
         all.rows.extend(page.rows);
         match page.cursor {
             Some(cursor) => inner = Some(cursor),
@@ -142,8 +142,8 @@ async fn scan(
 async fn answer(caller: &HttpCaller, conflict: Conflict, page: Page) -> Result<Response, Problem> {
     let mut text = r#"{"rows":["#.to_owned();
     let mut separator = "";
-    for rows in pieces(page.rows, |row| row.object.len()) {
-        let bytes = rows.iter().map(|row| row.object.len()).sum();
+    for rows in pieces(page.rows, row_bytes) {
+        let bytes = rows.iter().map(row_bytes).sum();
         let now = caller.now();
         let write = move || {
             rows.iter().map(|row| record_of(conflict, row, &view(conflict, now, row)?)).collect::<Result<Vec<_>, _>>()
@@ -156,6 +156,11 @@ async fn answer(caller: &HttpCaller, conflict: Conflict, page: Page) -> Result<R
     let cursor = page.cursor.map(|cursor| format!(r#""cursor":"{}","#, URL_SAFE_NO_PAD.encode(cursor)));
     text += &format!(r#"],{}"complete":{}}}"#, cursor.unwrap_or_default(), page.complete);
     Ok(([(CONTENT_TYPE, JSON)], text).into_response())
+}
+
+/// Returns the bytes of a row. Names count, because a listing of keys has no objects.
+fn row_bytes(row: &Row) -> usize {
+    row.collection.len() + row.key.len() + row.object.len()
 }
 
 /// Splits items into pieces that end with the item that fills `PIECE_BYTES`. Other clients get their turn between two
@@ -258,7 +263,7 @@ pub(super) async fn write_events(
     id: Option<String>,
     events: Vec<WatchEvent>,
 ) -> Result<String, Problem> {
-    let bytes_of = |event: &WatchEvent| if let WatchEvent::Changed(row) = event { row.object.len() } else { 0 };
+    let bytes_of = |event: &WatchEvent| if let WatchEvent::Changed(row) = event { row_bytes(row) } else { 0 };
     let mut pieces = pieces(events, bytes_of).into_iter().peekable();
     let mut text = String::new();
     while let Some(events) = pieces.next() {
@@ -297,9 +302,9 @@ pub(super) const EVENTS: &str = "text/event-stream";
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 /// Rows of a page, if the request sets no limit.
 const ROWS_COUNT: u32 = 100;
-/// Bytes of objects after which a page of a whole keyspace ends. Pages of a collection have the same limit.
+/// Bytes of rows after which a page of a whole keyspace ends. Pages of a collection have the same limit.
 const PAGE_BYTES_MAX: usize = 4 << 20;
-/// Bytes of objects after which a piece of a page ends. Nested maps of this size take about 20 ms.
+/// Bytes of rows after which a piece of a page ends. Nested maps of this size take about 20 ms.
 const PIECE_BYTES: usize = 32 << 10;
 /// How long to wait for a change before a comment is sent, in ms.
 pub(super) const WAIT_MS: u32 = 15_000;
