@@ -6,6 +6,7 @@
 //! its oldest one. So a single client can use all permits, but cannot keep others out.
 //! Invariant: every entry belongs to a `ConnectionPermit` that exists.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -31,12 +32,15 @@ struct Permits {
     taken: BTreeMap<u64, PermitEntry>,
     /// The numbers of each holder's permits.
     held: BTreeMap<ClientKey, BTreeSet<u64>>,
-    /// The holders by their number of permits, so that a flood of connections needs no search.
-    strangers: BTreeSet<(usize, ClientKey)>,
-    principals: BTreeSet<(usize, ClientKey)>,
+    /// The ranks of the holders, so that a flood of connections needs no search.
+    strangers: BTreeSet<HolderRank>,
+    principals: BTreeSet<HolderRank>,
     strangers_count: usize,
     last: u64,
 }
+
+/// The count of a holder's permits, and the number of its oldest one. The highest rank loses that permit.
+type HolderRank = (usize, Reverse<u64>);
 
 #[derive(Debug)]
 struct PermitEntry {
@@ -98,11 +102,11 @@ impl Permits {
     /// Returns the connection that loses its permit to the next one.
     fn loser(&self, count_max: usize) -> Option<u64> {
         let largest = self.principals.last().filter(|(count, _)| *count > count_max / SMALL_PART);
-        let (_, holder) = match largest {
+        let (_, Reverse(oldest)) = match largest {
             Some(largest) if self.strangers_count <= count_max / STRANGERS_PART => largest,
             Some(_) | None => self.strangers.last()?,
         };
-        self.held.get(holder)?.first().copied()
+        Some(*oldest)
     }
 
     fn insert(&mut self, number: u64, entry: PermitEntry) {
@@ -119,7 +123,8 @@ impl Permits {
     /// Changes the permits of a holder, and its rank.
     fn change(&mut self, holder: &ClientKey, change: impl FnOnce(&mut BTreeSet<u64>)) {
         let mut numbers = self.held.remove(holder).unwrap_or_default();
-        let before = numbers.len();
+        let rank = |numbers: &BTreeSet<u64>| Some((numbers.len(), Reverse(*numbers.first()?)));
+        let (before, rank_before) = (numbers.len(), rank(&numbers));
         change(&mut numbers);
         let ranks = if matches!(holder, ClientKey::Stranger(..)) {
             self.strangers_count = self.strangers_count + numbers.len() - before;
@@ -127,9 +132,11 @@ impl Permits {
         } else {
             &mut self.principals
         };
-        ranks.remove(&(before, holder.clone()));
-        if !numbers.is_empty() {
-            ranks.insert((numbers.len(), holder.clone()));
+        if let Some(rank) = rank_before {
+            ranks.remove(&rank);
+        }
+        if let Some(rank) = rank(&numbers) {
+            ranks.insert(rank);
             self.held.insert(holder.clone(), numbers);
         }
     }
@@ -224,6 +231,16 @@ mod tests {
         assert!(!is_lost(&known) && !is_lost(&quiet) && !is_lost(&next));
         drop(next);
         assert!(limit.enter(address(3)).is_some() && !is_lost(&crowd[1]), "a place was free");
+    }
+
+    #[test]
+    fn of_strangers_with_one_connection_each_the_oldest_gives_way() {
+        let behind_proxy = |_| None;
+        for address_of in [behind_proxy, address] {
+            let limit = ConnectionLimit::new(8);
+            let permits: Vec<ConnectionPermit> = (0..12).map(|at| limit.enter(address_of(at)).unwrap()).collect();
+            assert!(permits[..4].iter().all(is_lost) && !permits[4..].iter().any(is_lost));
+        }
     }
 
     #[test]
