@@ -184,7 +184,7 @@ impl Store {
     /// otherwise losing values would be flushed into rows.
     pub fn set_lww(&mut self, keyspaces: LwwKeyspaces) {
         if *self.rules.lww != keyspaces {
-            self.cache.clear();
+            self.cache.forget_keyspaces(&self.rules.lww.differing(&keyspaces));
             self.rules.lww = Arc::new(keyspaces);
         }
     }

@@ -1,6 +1,6 @@
 //! The keyspaces whose rows a store treats differently. Their settings never change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_protocol::id::KeyspaceId;
 
@@ -11,6 +11,11 @@ pub struct LwwKeyspaces(pub BTreeMap<KeyspaceId, Option<u32>>);
 impl LwwKeyspaces {
     pub(super) fn contains(&self, keyspace: KeyspaceId) -> bool {
         self.0.contains_key(&keyspace)
+    }
+
+    /// Returns the keyspaces that only one of the two has, or that have different settings.
+    pub(super) fn differing(&self, other: &Self) -> BTreeSet<KeyspaceId> {
+        self.0.keys().chain(other.0.keys()).filter(|id| self.0.get(id) != other.0.get(id)).copied().collect()
     }
 
     pub(super) fn ttl_max_s(&self, keyspace: KeyspaceId) -> Option<u32> {

@@ -1,15 +1,16 @@
 //! What a read of rows costs, and when it is repeated.
 
 use shoal_node::storage::{
-    FeedId, FeedRequest, ReadEffect, RowKey, RowsEffect, StoreDone, StoreEffect, Sweep, Visible, WatchRequest,
+    FeedId, FeedRequest, LwwKeyspaces, ReadEffect, RowKey, RowsEffect, StoreDone, StoreEffect, Sweep, Visible,
+    WatchRequest,
 };
 use shoal_protocol::address::Place;
-use shoal_protocol::id::Lsn;
+use shoal_protocol::id::{KeyspaceId, Lsn};
 use shoal_protocol::object::{Operation, Value};
 use shoal_protocol::time::WallTime;
 use shoal_tests::sim::disk::SimDisk;
 
-use super::rig::{History, Rig, SIBLINGS, key, partition};
+use super::rig::{History, LWW, Rig, SIBLINGS, key, partition};
 
 #[test]
 fn a_read_is_repeated_only_after_a_commit_of_its_own_key() {
@@ -24,6 +25,20 @@ fn a_read_is_repeated_only_after_a_commit_of_its_own_key() {
         assert_eq!(rig.out.iter().any(|effect| matches!(effect, StoreEffect::Reads(_))), is_repeated);
         assert_eq!(rig.read(&key(0)), Some(history.objects(1).remove(&key(0)).unwrap_or_default()));
     }
+}
+
+#[test]
+fn a_new_lww_keyspace_removes_only_its_own_objects_from_the_cache() {
+    const NEW: KeyspaceId = KeyspaceId(9);
+    let mut rig = Rig::open(&SimDisk::default()).unwrap();
+    rig.settle();
+    let place = |keyspace| Place { keyspace, collection: "".into(), key: "k".into() };
+    let keys = [SIBLINGS, LWW, NEW].map(|keyspace| RowKey::new(partition(), &place(keyspace)));
+    keys.iter().for_each(|key| assert!(rig.read(key).is_some()));
+
+    rig.store.set_lww(LwwKeyspaces([(LWW, None), (NEW, None)].into()));
+
+    assert_eq!(keys.map(|key| rig.store.cached_bytes(&key) > 0), [true, true, false]);
 }
 
 #[test]
