@@ -11,6 +11,7 @@
 mod admission;
 mod orders;
 mod shutdown;
+mod token_checks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -30,6 +31,7 @@ use tracing::info_span;
 pub(super) use self::orders::Control;
 use self::orders::next_control;
 pub(super) use self::shutdown::StopStage;
+pub(super) use self::token_checks::TokenChecks;
 use super::audit::Audit;
 use super::clock::CpuTime;
 use super::connections::Connections;
@@ -65,6 +67,7 @@ pub(super) struct EventLoop<'n> {
     /// A buffer for the effects that are being performed.
     pub(super) performed: Vec<Effect>,
     pub(super) connections: Connections,
+    pub(super) token_checks: TokenChecks,
     pub(super) meter: Meter,
     pub(super) audit: Audit,
     pub(super) tracer: Tracer,
@@ -150,6 +153,7 @@ impl EventLoop<'_> {
                 self.handle(Input::Tick);
             }
             self.end_abandoned_requests();
+            self.token_checks.run_if_due(began, |principal| self.node.read().check_proof(self.node.now(), principal));
             self.perform();
             if !self.awaiting.is_empty() || self.stage != StopStage::Serving {
                 self.tell_if_serving();
@@ -171,7 +175,8 @@ impl EventLoop<'_> {
     }
 
     fn next_timer(&self, next_turn: NextTurn) -> Option<Instant> {
-        let node = next_turn.deadline.map(|deadline| self.common.node.clock.timer(deadline));
+        let deadline = next_turn.deadline.into_iter().chain(self.token_checks.next_deadline()).min();
+        let node = deadline.map(|deadline| self.common.node.clock.timer(deadline));
         let stage = match self.stage {
             StopStage::Serving => None,
             StopStage::Draining(_) | StopStage::Leaving(_) if self.controls.is_none() => None,
@@ -217,12 +222,14 @@ impl EventLoop<'_> {
                 let welcomed = self.welcome(now, &hello, is_private);
                 if let Ok((_, principal)) = &welcomed {
                     outbox.bill(&self.node.read().budget().account(&principal.name));
+                    self.token_checks.add(connection, principal, &outbox);
                     self.connections.add_client(connection, outbox);
                 }
                 let _ = verdict.send(welcomed);
             }
             Event::ClientGone { connection } => {
                 self.connections.remove_client(connection);
+                self.token_checks.remove(connection);
                 self.clients_gone([connection].into());
             }
             Event::Ask { credentials, call, name, answer } => match self.caller(now, &credentials) {

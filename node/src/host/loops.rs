@@ -187,6 +187,7 @@ impl LoopParts {
             peers,
             performed: Vec::new(),
             connections: Connections::new(id),
+            token_checks: Default::default(),
             audit,
             tracer: Tracer::start(&config.traces, node, &config.name, common.node.clock.now(), span_ids),
             gossip_links: GossipLinks::default(),

@@ -1,16 +1,19 @@
 //! Connections and requests that a node refuses, with their errors; the node continues to serve others.
 
 use bytes::Bytes;
+use shoal_client::Client;
+use shoal_node::host::access::{AccessConfig, Auth};
+use shoal_node::host::config::ServerConfig;
 use shoal_node::host::limits::LinkLimits;
 use shoal_node::host::tls::{ALPN_CLIENT, ALPN_GOSSIP, ALPN_PEER, Role};
-use shoal_protocol::client::{ClientRequest, ClientResponse, ClusterRequest};
+use shoal_protocol::client::{ClientHello, ClientRequest, ClientResponse, ClusterRequest, PROTOCOL_VERSIONS, Welcome};
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::{CLIENT_FRAME_BYTES_MAX, FrameKind};
 use shoal_protocol::id::{ClusterId, NodeId};
 use shoal_protocol::peer::{PeerHello, PeerResponse, Refusal};
 
-use super::caller::{Caller, Lone, client_hello, peer_hello, secret};
+use super::caller::{Caller, Lone, client_hello, config, peer_hello, secret, serving};
 
 const STRANGER: NodeId = NodeId(7);
 
@@ -221,4 +224,27 @@ async fn a_stopping_node_sends_a_goodbye() {
     let (goodbye, stopped) = tokio::join!(caller.goodbye(), server.shutdown());
     assert!(matches!(goodbye, RequestError::NotServing { .. }));
     stopped.unwrap();
+}
+
+#[tokio::test]
+async fn the_idle_connection_of_a_revoked_token_is_closed() {
+    let data = tempfile::tempdir().unwrap();
+    let access = AccessConfig { auth: Auth::On, ..AccessConfig::open() };
+    let server = serving(ServerConfig { access, ..config(data.path(), "a") }).await;
+    let url = format!("shoal://{}/?ca={}", server.facts().local_address, server.facts().ca_pin);
+    let operator = Client::builder().access_token(secret(1).operator_token()).connect(&url).await.unwrap();
+    let connect = async |name| {
+        let access_token = Some(operator.create_token(name, vec!["read:*".parse().unwrap()], None).await.unwrap());
+        let mut caller = Caller::stranger(server.facts().local_address).await;
+        caller.say(FrameKind::Hello, 0, &ClientHello { access_token, ..client_hello(PROTOCOL_VERSIONS) }).await;
+        let _: Welcome = caller.hear(FrameKind::Welcome).await;
+        caller
+    };
+    let (mut revoked, mut valid) = (connect("ada").await, connect("bob").await);
+
+    let credentials = operator.credentials().await.unwrap();
+    operator.revoke(credentials.iter().find(|credential| credential.name == "ada").unwrap().id()).await.unwrap();
+
+    assert!(matches!(revoked.goodbye().await, RequestError::Unauthenticated { .. }));
+    assert_eq!(valid.status().await.node, server.facts().node);
 }
