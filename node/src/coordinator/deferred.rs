@@ -3,7 +3,7 @@
 //! A pause keeps a client's requests from starting, but hundreds of them can be under way, and merging each of their answers
 //! can take milliseconds.
 //! Shape: after the pause, one portion of the client's answers is handled in each turn, so that the next pause can begin in between.
-//! Invariant: the operation of a waiting answer has reserved memory for it.
+//! Invariant: each waiting answer counts in the share of its client. One operation can have dozens of them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -14,12 +14,21 @@ use shoal_protocol::time::Instant;
 
 use super::op::Op;
 use super::{ClusterView, Coordinator, Effect, OVERLOADED};
+use crate::budget::Hold;
 
 #[derive(Debug, Default)]
 pub(super) struct DeferredAnswers {
-    /// The answers of each client that has any, each with the time of its arrival.
-    lines: BTreeMap<PrincipalId, VecDeque<(Instant, RequestId, PeerResponse)>>,
+    /// The answers of each client that has any.
+    lines: BTreeMap<PrincipalId, VecDeque<DeferredAnswer>>,
     served_at: Instant,
+}
+
+#[derive(Debug)]
+struct DeferredAnswer {
+    arrived: Instant,
+    ask: RequestId,
+    response: PeerResponse,
+    held: Hold,
 }
 
 impl<T: Copy> Coordinator<T> {
@@ -32,10 +41,18 @@ impl<T: Copy> Coordinator<T> {
             && let principal = entry.held.account().id()
             && (self.backlog.paused_until(principal) > now || self.deferred.lines.contains_key(&principal))
         {
-            if !entry.held.grow_to(bytes) {
+            if !entry.held.grow_to(bytes) || entry.held.account().is_far_above_limit() {
                 return Some(PeerResponse::Refused(Refusal::Request(OVERLOADED)));
             }
-            self.deferred.lines.entry(principal).or_default().push_back((now, ask, response));
+            // This may exceed the share, because reads and scans have filled it with reserves for these very answers.
+            let mut held = entry.held.account().hold();
+            held.set(bytes);
+            self.deferred.lines.entry(principal).or_default().push_back(DeferredAnswer {
+                arrived: now,
+                ask,
+                response,
+                held,
+            });
             return None;
         }
         Some(response)
@@ -47,13 +64,14 @@ impl<T: Copy> Coordinator<T> {
         let Some((_, principal)) = self.next_deferred().filter(|(at, _)| *at <= now) else { return };
         let Some(mut line) = self.deferred.lines.remove(&principal) else { return };
         self.deferred.served_at = now;
-        // The operations of some answers have ended meanwhile, and no longer count their memory.
-        line.retain(|(_, ask, _)| self.asks.get(ask).is_some());
+        // The operations of some answers have ended meanwhile.
+        line.retain(|answer| self.asks.get(&answer.ask).is_some());
         let mut bytes = 0;
-        while let Some((arrived, ask, response)) = line.pop_front_if(|_| bytes < PORTION_BYTES) {
+        while let Some(DeferredAnswer { arrived, ask, response, held }) = line.pop_front_if(|_| bytes < PORTION_BYTES) {
             // The replica was not slow.
             self.asks.get_mut(&ask).into_iter().for_each(|asked| asked.at = asked.at + now.since(arrived));
-            bytes += response.shown_bytes();
+            bytes += held.bytes();
+            drop(held);
             self.answered_one(around, ask, response, out);
         }
         self.deferred.lines.extend((!line.is_empty()).then_some((principal, line)));

@@ -124,6 +124,25 @@ fn the_watches_of_a_pausing_client_merge_nothing_until_the_pause_has_ended() {
 }
 
 #[test]
+fn each_answer_that_waits_for_the_end_of_a_pause_counts_in_the_budget() {
+    const KEYS: [&str; 4] = ["a", "b", "c", "d"];
+    let mut scene = Scene::new();
+    let cursor = scene.cursor();
+    scene.watch(cursor);
+    scene.answer(1, changed(&KEYS.map(|key| (key, 11)), 11, false));
+    scene.asks.clear();
+    scene.wait(5);
+    let principal = scene.coordinator.budget.account(scene.principal).id();
+    scene.coordinator.pause(principal, scene.now.instant + Duration::from_millis(10));
+
+    let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+    let object = bind(&Operation::Put { value: Value::json("1".repeat(10_000)) }, &mint, &Object::default()).unwrap();
+    scene.answer_all(2, &shown(&object, 11));
+
+    assert!(scene.coordinator.budget.held() >= KEYS.len() * object.encode().len(), "{}", scene.trace);
+}
+
+#[test]
 fn an_object_that_all_replicas_show_is_passed_on_as_it_is() {
     let mut scene = Scene::new();
     scene.watch_tenfold();
