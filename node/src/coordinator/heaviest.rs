@@ -29,6 +29,11 @@ impl<T: Copy> Coordinator<T> {
         self.heaviest.0.take()
     }
 
+    /// Counts work on an answer that has left the coordinator.
+    pub fn note_work(&mut self, principal: PrincipalId, bytes: usize) {
+        self.heaviest.note(principal, bytes);
+    }
+
     /// Counts the objects in the answer of a replica as work for the client of the operation `id`.
     pub(super) fn weigh_answer(&mut self, id: OpId, response: &PeerResponse) {
         if let bytes @ 1.. = response.shown_bytes()

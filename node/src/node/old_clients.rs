@@ -1,7 +1,7 @@
 //! Rewrites answers for clients of version 0.1.0, which cannot read floors.
 //!
 //! Shape: any client can claim to be old, and rewriting costs far more than sending. So each principal has a line, of which a few
-//! objects are rewritten at a time. Then that line pauses, in proportion to their bytes.
+//! objects are rewritten at a time. Then that line pauses, in proportion to their bytes or their weight.
 //! Source: docs/design/forgetting.md#clients.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -64,11 +64,12 @@ impl OldClients {
         self.lines.values().map(|line| line.paused_until).min()
     }
 
-    /// Rewrites the next objects of the line whose pause has ended first.
-    pub(super) fn tick(&mut self, now: Instant, out: &mut Vec<Effect>) {
+    /// Rewrites the next objects of the line whose pause has ended first. Returns the principal of that line, and
+    /// the bytes that count for the work.
+    pub(super) fn tick(&mut self, now: Instant, out: &mut Vec<Effect>) -> Option<(PrincipalId, usize)> {
         self.lines.retain(|_, line| !line.waiting.is_empty() || line.paused_until > now);
-        let first = self.lines.values_mut().min_by_key(|line| line.paused_until);
-        let Some(line) = first.filter(|line| line.paused_until <= now) else { return };
+        let first = self.lines.iter_mut().min_by_key(|(_, line)| line.paused_until);
+        let (principal, line) = first.filter(|(_, line)| line.paused_until <= now)?;
 
         let mut bytes = 0;
         while let Some(answer) = line.waiting.front_mut() {
@@ -76,13 +77,15 @@ impl OldClients {
                 None => out.extend(line.waiting.pop_front().map(Answer::into_effect)),
                 Some(_) if bytes >= TURN_BYTES => break,
                 Some(object) => {
-                    bytes += object.len() + OBJECT_BYTES;
-                    *object =
-                        Object::decode_shared(object).map(|read| read.without_floor().encode()).unwrap_or_default();
+                    let read = Object::decode_shared(object);
+                    let weight = read.as_ref().map_or(0, Object::weight);
+                    bytes += object.len().max(weight / WEIGHT_PER_BYTE) + OBJECT_BYTES;
+                    *object = read.map(|read| read.without_floor().encode()).unwrap_or_default();
                 }
             }
         }
         line.paused_until = now + PAUSE_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
+        Some((*principal, bytes))
     }
 }
 
@@ -97,6 +100,8 @@ impl Answer {
 const TURN_BYTES: usize = 16 << 10;
 /// Bytes counted for each object in addition to its own, for the search in its answer.
 const OBJECT_BYTES: usize = 64;
+/// A heavy object counts with its weight divided by this. Guess: the ratio of a set of small elements.
+const WEIGHT_PER_BYTE: usize = 10;
 /// Guess: four times as long as rewriting takes for a set of small elements.
 const PAUSE_PER_BYTE: Duration = Duration::from_nanos(500);
 
@@ -140,5 +145,25 @@ mod tests {
             assert_eq!(out.len(), answers_count);
         }
         assert_eq!(clients.next_deadline(), None);
+    }
+
+    #[test]
+    fn nested_maps_count_for_their_client_with_more_than_their_bytes() {
+        let mint = Mint { dot: Dot { actor: Actor::incarnation(1), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+        let nested = (0..7)
+            .fold(Operation::Enable, |inner, _| Operation::MapUpdate { field: "f".into(), operation: inner.into() });
+        let mut object = bind(&nested, &mint, &Object::default()).unwrap();
+        object.forget(Day(9));
+        let account = Budget::new(1 << 20).account("a");
+        let (mut clients, mut out) = (OldClients::default(), Vec::new());
+        clients.add(ConnectionId(1));
+        let to = ClientTag { connection: ConnectionId(1), request: RequestId(1) };
+        let result = Err(RequestError::Stale { object: object.encode() });
+        clients.send(Answer { to, result, held: account.hold() }, &mut out);
+
+        let (principal, bytes) = clients.tick(Instant(0), &mut out).unwrap();
+
+        assert_eq!(principal, account.id());
+        assert!(bytes > object.encode().len() + OBJECT_BYTES, "{bytes}");
     }
 }

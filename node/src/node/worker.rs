@@ -298,7 +298,9 @@ impl WorkerRun<'_> {
             self.run_cell(turn, cell, |replica, effects| replica.tick(now, effects));
         }
         self.resume_paused(turn);
-        self.state.old_clients.tick(now.instant, turn.out);
+        if let Some((principal, bytes)) = self.state.old_clients.tick(now.instant, turn.out) {
+            self.state.coordinator.note_work(principal, bytes);
+        }
         if next_sweep(self.cells).is_some_and(|at| at <= now.instant) {
             turn.pass(PassedWork::Sweep);
         }
