@@ -22,6 +22,8 @@ use shoal_protocol::time::{CLOCK_AHEAD_MS_MAX, Instant, Now, WallTime};
 pub(super) struct Clocks {
     own: NodeClock,
     others: BTreeMap<NodeId, NodeClock>,
+    /// The last clocks of nodes whose link has ended. They do not vote, but show whether the next report is late.
+    disconnected: BTreeMap<NodeId, NodeClock>,
     /// The last reading of this node's clocks.
     last: Now,
     /// How far this node's clock is ahead of the majority's; 0 if the difference is small.
@@ -103,7 +105,8 @@ impl Clocks {
     /// Takes the times that another node has sent.
     pub(super) fn heard(&mut self, node: NodeId, report: ClockReport, now: Instant) {
         let shows = at_zero(report.wall, now);
-        if self.others.get(&node).is_some_and(|known| self.may_be_late(known, shows, now)) {
+        let known = self.others.get(&node).or_else(|| self.disconnected.get(&node));
+        if known.is_some_and(|known| self.may_be_late(known, shows, now)) {
             self.differed_at = Some(now);
             return;
         }
@@ -120,7 +123,8 @@ impl Clocks {
     }
 
     pub(super) fn forget(&mut self, node: NodeId) {
-        self.others.remove(&node);
+        self.disconnected.retain(|_, clock| self.last.instant.since(clock.heard_at) < LATE_FOR);
+        self.disconnected.extend(self.others.remove_entry(&node));
         self.compare();
     }
 
@@ -273,14 +277,19 @@ mod tests {
 
     #[test]
     fn reports_that_were_delayed_do_not_set_the_time_back_unless_all_are_late_for_long() {
-        let mut clocks = clocks(&[1_000_000, 1_000_000]);
-        let mut hear_late = |after: Duration| {
-            let report = ClockReport { wall: WallTime(992_000 + after.as_millis() as u64), agreed: None };
-            [2, 3].into_iter().for_each(|node| clocks.heard(NodeId(node), report, now(0).instant + after));
-            clocks.is_off_by_ms()
-        };
-        assert_eq!(hear_late(LATE_FOR / 2), None);
-        assert_eq!(hear_late(LATE_FOR), Some(8_000));
+        for has_reconnected in [false, true] {
+            let mut clocks = clocks(&[1_000_000, 1_000_000]);
+            if has_reconnected {
+                [2, 3].into_iter().for_each(|node| clocks.forget(NodeId(node)));
+            }
+            let mut hear_late = |after: Duration| {
+                let report = ClockReport { wall: WallTime(992_000 + after.as_millis() as u64), agreed: None };
+                [2, 3].into_iter().for_each(|node| clocks.heard(NodeId(node), report, now(0).instant + after));
+                clocks.is_off_by_ms()
+            };
+            assert_eq!(hear_late(LATE_FOR / 2), None);
+            assert_eq!(hear_late(LATE_FOR), Some(8_000));
+        }
     }
 
     #[test]
