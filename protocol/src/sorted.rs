@@ -246,7 +246,9 @@ impl<K: Ord, V> SortedMap<K, V> {
         }
         // If keys arrive in ascending order, leave a full run behind.
         let kept = if at == RUN_MAX && number == self.more().len() { RUN_MAX } else { RUN_MAX / 2 };
-        let rest = self.run_mut(number).split_off(kept);
+        let run = self.run_mut(number);
+        let rest = run.split_off(kept);
+        run.shrink_to_fit();
         step(self.more().len() - number);
         self.more_mut().insert(number, rest);
         let place = if at < kept { (number, at) } else { (number + 1, at - kept) };
