@@ -248,7 +248,7 @@ impl<K: Ord, V> SortedMap<K, V> {
         let kept = if at == RUN_MAX && number == self.more().len() { RUN_MAX } else { RUN_MAX / 2 };
         let run = self.run_mut(number);
         let rest = run.split_off(kept);
-        run.shrink_to_fit();
+        shrink(run);
         step(self.more().len() - number);
         self.more_mut().insert(number, rest);
         let place = if at < kept { (number, at) } else { (number + 1, at - kept) };
@@ -480,6 +480,13 @@ impl<K: Debug> Debug for SortedSet<K> {
 /// Shrinks a run that has lost most of its entries. The weight of an object counts only entries.
 fn free_spare_capacity<T>(run: &mut Vec<T>) {
     if run.capacity() > CAPACITY_PER_ENTRY_MAX * run.len().max(1) {
+        shrink(run);
+    }
+}
+
+/// Frees the spare capacity of a run. Browsers keep it: they have no memory budget, and the code is repeated for each type.
+fn shrink<T>(run: &mut Vec<T>) {
+    if cfg!(not(target_arch = "wasm32")) {
         run.shrink_to_fit();
     }
 }
