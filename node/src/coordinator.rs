@@ -200,6 +200,11 @@ impl<T: Copy> Coordinator<T> {
         self.backlog.pause(principal, until);
     }
 
+    /// Sets whether several clients use the node. Each then gets only a share of the links to other nodes.
+    pub const fn set_shared(&mut self, is_shared: bool) {
+        self.flow.set_shared(is_shared);
+    }
+
     /// Returns the number of answered writes that still wait for acks of some replicas.
     #[must_use]
     pub const fn lingering_count(&self) -> usize {
@@ -238,7 +243,7 @@ impl<T: Copy> Coordinator<T> {
     ) {
         // `Admitted` is not the last answer to its question: `Applied` follows.
         if !matches!(response, PeerResponse::Admitted) {
-            self.flow.answered(around.now.instant, ask, &mut self.unsent);
+            self.flow.answered(around.now.instant, ask, &response, &mut self.unsent);
         }
         self.shows.answered(ask, &response);
         if let Some(response) = self.defer(around.now.instant, ask, response) {

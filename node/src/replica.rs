@@ -222,6 +222,12 @@ impl<T: Clone> Replica<T> {
         unserved + self.unsynced.len() + self.slowed.len() + self.scans.len()
     }
 
+    /// Returns how many requests of a principal wait for their turn.
+    #[must_use]
+    pub fn queued_count(&self, principal: PrincipalId) -> usize {
+        self.turns.len_of(principal)
+    }
+
     /// Returns how many writes went to objects that have used more than three quarters of a limit.
     #[must_use]
     pub const fn writes_near_limits(&self) -> u64 {

@@ -56,11 +56,16 @@ impl<T> Pauses<T> {
         }
     }
 
+    /// Returns whether several principals use the node.
+    pub(crate) fn is_shared(&self, now: Instant) -> bool {
+        self.shared_at.is_some_and(|at| now.since(at) < SHARED_FOR)
+    }
+
     /// Takes the time of the input that began at `now`. Returns the end of its principal's pause, if it must pause.
     pub(crate) fn took(&mut self, now: Instant, input: InputTime) -> Option<Instant> {
         let InputTime { time, principal, is_heavy } = input;
         let factor = match time {
-            _ if self.shared_at.is_none_or(|at| now.since(at) >= SHARED_FOR) => return None,
+            _ if !self.is_shared(now) => return None,
             _ if time >= LONG_INPUT => LONG_FACTOR,
             _ if time >= NOTICED_INPUT && is_heavy => 1,
             _ => return None,

@@ -4,6 +4,8 @@
 //! `WINDOW_BYTES` are under way, further such questions to the node wait here. So no connection has to be closed
 //! because its reader is too slow. Short questions never wait, and medium ones have a window of their own: a link that
 //! is busy with scans still carries reads and writes.
+//! All answers take one stream, so a short answer waits for the long ones before it. Therefore a client gets only a share of
+//! the window while others use the node.
 //! A replica may let the questions of a costly client wait. So a client without a question under way can exceed the window.
 //! The size of an object is unknown until it is read. So a question for an object names the bytes that are counted for
 //! it. If the object is longer, the replica only reports its size, and the question is repeated. Units: bytes.
@@ -18,7 +20,7 @@ use std::time::Duration;
 
 use shoal_protocol::conditional::Proposal;
 use shoal_protocol::id::{NodeId, PrincipalId, RequestId};
-use shoal_protocol::peer::{ApplyCause, ReplicaRequest};
+use shoal_protocol::peer::{ApplyCause, PeerResponse, ReplicaRequest};
 use shoal_protocol::time::Instant;
 use shoal_protocol::watch::WatchAsk;
 
@@ -31,6 +33,11 @@ pub(super) struct Flow<T> {
     lanes: BTreeMap<FlowLane, PeerWindow<T>>,
     /// Questions that count and are not answered yet.
     open: BTreeMap<RequestId, SentAsk>,
+    /// Whether several clients use the node.
+    is_shared: bool,
+    /// Until when the scans of each client count in its share. Most pages are far shorter than their `bytes_max`, so scans
+    /// count only after a long page.
+    long_pages: BTreeMap<Option<PrincipalId>, Instant>,
     /// When to check again whether waiting questions can be sent; `None` if none waits.
     look_at: Option<Instant>,
 }
@@ -45,8 +52,8 @@ struct FlowLane {
 #[derive(Debug)]
 struct PeerWindow<T> {
     under_way: usize,
-    /// The number of questions under way for each client that has any.
-    counts: BTreeMap<Option<PrincipalId>, usize>,
+    /// The bytes under way for each client that has any.
+    shares: BTreeMap<Option<PrincipalId>, usize>,
     /// Bytes of all questions that were sent so far.
     sent_bytes: u64,
     /// Each question is due at a value of `sent_bytes`.
@@ -58,12 +65,24 @@ struct SentAsk {
     lane: FlowLane,
     principal: Option<PrincipalId>,
     bytes: usize,
+    is_scan: bool,
     deadline: Instant,
 }
 
 impl<T> Flow<T> {
     pub(super) const fn new() -> Self {
-        Self { lanes: BTreeMap::new(), open: BTreeMap::new(), look_at: None }
+        Self {
+            lanes: BTreeMap::new(),
+            open: BTreeMap::new(),
+            is_shared: false,
+            long_pages: BTreeMap::new(),
+            look_at: None,
+        }
+    }
+
+    /// Sets whether several clients use the node.
+    pub(super) const fn set_shared(&mut self, is_shared: bool) {
+        self.is_shared = is_shared;
     }
 
     /// Sends a question now, or as soon as the window has room for it. Its client holds `held_bytes` of memory.
@@ -75,7 +94,7 @@ impl<T> Flow<T> {
         let lane = FlowLane { to: ask.to, is_long: bytes > MEDIUM_BYTES as usize };
         let lane = self.lanes.entry(lane).or_insert(PeerWindow {
             under_way: 0,
-            counts: BTreeMap::new(),
+            shares: BTreeMap::new(),
             sent_bytes: 0,
             waiting: AskQueue::new(),
         });
@@ -86,11 +105,21 @@ impl<T> Flow<T> {
     }
 
     /// Notes the last answer to a question, and sends questions that have room now.
-    pub(super) fn answered(&mut self, now: Instant, ask: RequestId, out: &mut VecDeque<Ask<T>>) {
+    pub(super) fn answered(
+        &mut self,
+        now: Instant,
+        ask: RequestId,
+        response: &PeerResponse,
+        out: &mut VecDeque<Ask<T>>,
+    ) {
         if self.open.is_empty() {
             return;
         }
         if let Some(open) = self.open.remove(&ask) {
+            if open.is_scan && response.shown_bytes() > LONG_PAGE_BYTES {
+                self.long_pages.retain(|_, until| *until > now);
+                self.long_pages.insert(open.principal, now + LONG_PAGES_FOR);
+            }
             self.arrived(&open);
             self.advance(now, out);
         }
@@ -145,27 +174,29 @@ impl<T> Flow<T> {
     fn arrived(&mut self, open: &SentAsk) {
         if let Some(lane) = self.lanes.get_mut(&open.lane) {
             lane.under_way -= open.bytes;
-            if let Some(count @ 2..) = lane.counts.remove(&open.principal) {
-                lane.counts.insert(open.principal, count - 1);
+            if let Some(share) = lane.shares.remove(&open.principal).filter(|share| *share > open.bytes) {
+                lane.shares.insert(open.principal, share - open.bytes);
             }
         }
     }
 
     fn advance(&mut self, now: Instant, out: &mut VecDeque<Ask<T>>) {
+        let has_long_pages = |ask: &Ask<T>| self.long_pages.get(&ask.principal).is_some_and(|until| *until > now);
+        let is_limited = |ask: &Ask<T>| self.is_shared && (!is_scan(&ask.request) || has_long_pages(ask));
         for (id, lane) in &mut self.lanes {
-            while let Some(mut ask) = lane.pop() {
+            while let Some(mut ask) = lane.pop(|ask| id.is_long && is_limited(ask)) {
                 if ask.deadline < now {
                     continue;
                 }
                 let bytes = weight(&ask.request);
                 lane.under_way += bytes;
-                *lane.counts.entry(ask.principal).or_default() += 1;
+                *lane.shares.entry(ask.principal).or_default() += bytes;
                 lane.sent_bytes += bytes as u64;
                 if is_reading(&ask.request) {
                     ask.deadline = ask.deadline.max(now + READ_WITHIN);
                 }
-                self.open
-                    .insert(ask.ask, SentAsk { lane: *id, principal: ask.principal, bytes, deadline: ask.deadline });
+                let (principal, is_scan) = (ask.principal, is_scan(&ask.request));
+                self.open.insert(ask.ask, SentAsk { lane: *id, principal, bytes, is_scan, deadline: ask.deadline });
                 out.push_back(ask);
             }
         }
@@ -175,12 +206,15 @@ impl<T> Flow<T> {
 }
 
 impl<T> PeerWindow<T> {
-    /// Removes a waiting question that may be sent.
-    fn pop(&mut self) -> Option<Ask<T>> {
+    /// Removes a waiting question that may be sent. `is_limited` selects the questions that must fit their client's share.
+    fn pop(&mut self, is_limited: impl Fn(&Ask<T>) -> bool) -> Option<Ask<T>> {
         let fits = |ask: &Ask<T>, bytes_max| self.under_way + weight(&ask.request) <= bytes_max;
         let is_first_of_client =
-            |ask: &Ask<T>| !self.counts.contains_key(&ask.principal) && fits(ask, WINDOW_BYTES + RESERVE_BYTES);
-        let first = self.waiting.first_among(|_| true)?;
+            |ask: &Ask<T>| !self.shares.contains_key(&ask.principal) && fits(ask, WINDOW_BYTES + RESERVE_BYTES);
+        let exceeds_share = |ask: &Ask<T>| {
+            self.shares.get(&ask.principal).is_some_and(|share| share + weight(&ask.request) > SHARE_BYTES)
+        };
+        let first = self.waiting.first_among(|ask| !(is_limited(ask) && exceeds_share(ask)))?;
         let next = if self.under_way == 0 || fits(first, WINDOW_BYTES) {
             first
         } else {
@@ -199,6 +233,10 @@ pub(super) const fn room_for(bytes: u32) -> u32 {
 /// Returns the bytes of the delta or operation in a question that counts.
 fn delta_bytes(request: &ReplicaRequest) -> usize {
     if is_reading(request) { 0 } else { weight(request) }
+}
+
+const fn is_scan(request: &ReplicaRequest) -> bool {
+    matches!(request, ReplicaRequest::Scan(_))
 }
 
 const fn is_reading(request: &ReplicaRequest) -> bool {
@@ -238,6 +276,12 @@ fn weight(request: &ReplicaRequest) -> usize {
 
 /// Bytes under way in one lane at a time: a quarter of what a connection buffers for its reader.
 const WINDOW_BYTES: usize = 16 << 20;
+/// Bytes of one client's long questions under way to a node, while others use the node. At a round trip of 50 ms, this is 60 MB a second.
+const SHARE_BYTES: usize = 3 << 20;
+/// A full window of scans with pages of this length stays within a share.
+const LONG_PAGE_BYTES: usize = 256 << 10;
+/// How long the scans of a client count in its share after a long page. Guess: far longer than a link takes for a window.
+const LONG_PAGES_FOR: Duration = Duration::from_secs(30);
 /// Bytes beyond the window, for clients that have no other question under way.
 const RESERVE_BYTES: usize = 6 << 20;
 /// Questions up to this size do not count.
@@ -296,9 +340,9 @@ mod tests {
         let short = Ask { request, ..scan(6, NODES[0], late) };
         flow.send(Instant(0), short, 0, &mut out);
         assert_eq!(sent(&mut out), [1, 2, 5, 6]);
-        flow.answered(Instant(1), RequestId(2), &mut out);
+        flow.answered(Instant(1), RequestId(2), &PeerResponse::Same, &mut out);
         assert_eq!(sent(&mut out), [3]);
-        flow.answered(Instant(1), RequestId(2), &mut out);
+        flow.answered(Instant(1), RequestId(2), &PeerResponse::Same, &mut out);
         assert!(sent(&mut out).is_empty(), "an answer counts once");
     }
 
@@ -355,7 +399,49 @@ mod tests {
         let mut out = VecDeque::new();
         (1..=9).for_each(|number| flow.send(Instant(0), scan(number, NODES[0], Instant(9)), 200 << 20, &mut out));
         flow.send(Instant(0), scan(10, NODES[0], Instant(9)), 8 << 20, &mut out);
-        flow.answered(Instant(1), RequestId(1), &mut out);
+        flow.answered(Instant(1), RequestId(1), &PeerResponse::Same, &mut out);
         assert_eq!(sent(&mut out), [1, 2, 10]);
+    }
+
+    #[test]
+    fn a_client_gets_a_share_of_the_window_only_while_others_use_the_node() {
+        let mut flow = Flow::new();
+        let mut out = VecDeque::new();
+        flow.set_shared(true);
+        for (number, principal) in (1..).zip([1, 1, 1, 1, 1, 2]) {
+            let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
+            let request = ReplicaRequest::Get { place, have: None, bytes_max: Some(SHARE_BYTES as u32 / 2) };
+            let principal = Some(PrincipalId(principal));
+            flow.send(
+                Instant(0),
+                Ask { request, principal, ..scan(number, NODES[0], Instant(9_000_000)) },
+                0,
+                &mut out,
+            );
+        }
+        assert_eq!(sent(&mut out), [1, 2, 6]);
+        flow.answered(Instant(1), RequestId(1), &PeerResponse::Same, &mut out);
+        assert_eq!(sent(&mut out), [3]);
+        flow.set_shared(false);
+        flow.tick(flow.next_deadline().unwrap(), &mut out);
+        assert_eq!(sent(&mut out), [4, 5]);
+    }
+
+    #[test]
+    fn scans_count_in_the_share_only_for_a_time_after_a_long_page() {
+        let sent_after = |page_bytes: usize, pause: Duration| {
+            let mut flow = Flow::new();
+            let mut out = VecDeque::new();
+            let late = Instant(u64::MAX);
+            flow.set_shared(true);
+            flow.send(Instant(0), scan(1, NODES[0], late), 0, &mut out);
+            let rows = vec![(Bytes::new(), Bytes::new(), vec![0; page_bytes].into())];
+            flow.answered(Instant(0), RequestId(1), &PeerResponse::Rows { rows, finished: false }, &mut out);
+            (2..=3).for_each(|number| flow.send(Instant(0) + pause, scan(number, NODES[0], late), 0, &mut out));
+            sent(&mut out)
+        };
+        assert_eq!(sent_after(1_000, Duration::ZERO), [1, 2, 3]);
+        assert_eq!(sent_after(1 << 20, Duration::ZERO), [1, 2]);
+        assert_eq!(sent_after(1 << 20, LONG_PAGES_FOR), [1, 2, 3]);
     }
 }

@@ -80,7 +80,8 @@ impl Node {
     /// Handles a request of another node that is not for a replica.
     pub(super) fn peer_call(&mut self, turn: &mut Turn<'_>, peer: PeerTag, call: PeerCall) {
         // The worker has checked it, but the work that other workers have passed may have changed the horizon since.
-        if !self.admits_call(turn, peer, &call, self.cells.waiting_count()) {
+        let is_full = self.cells.waiting_count() >= self.config.limits.replica_requests_max;
+        if !self.admits_call(turn, peer, &call, is_full) {
             return;
         }
         let asker = peer.asker(&call);
@@ -94,22 +95,15 @@ impl Node {
         }
     }
 
-    /// Checks whether another node's request may be served, while `waiting_count` requests wait in the cells. If not,
-    /// refuses it.
-    pub(super) fn admits_call(
-        &self,
-        turn: &mut Turn<'_>,
-        peer: PeerTag,
-        call: &PeerCall,
-        waiting_count: usize,
-    ) -> bool {
+    /// Checks whether another node's request may be served. If not, refuses it. `is_full`: too many requests wait in the cells.
+    pub(super) fn admits_call(&self, turn: &mut Turn<'_>, peer: PeerTag, call: &PeerCall, is_full: bool) -> bool {
         let is_for_node = matches!(call.request, PeerRequest::Node(_));
         let needs_cell = !is_for_node || matches!(call.request, PeerRequest::Node(NodeRequest::Refill { .. }));
         let why = if !self.shares_horizon(call) {
             Refusal::OtherEpoch
         } else if !is_for_node && call.view.is_some_and(|view| view != self.cluster.system.view()) {
             Refusal::UnknownView
-        } else if needs_cell && waiting_count >= self.config.limits.replica_requests_max {
+        } else if needs_cell && is_full {
             Refusal::Overloaded
         } else {
             return true;

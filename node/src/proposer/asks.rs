@@ -1,15 +1,16 @@
 //! The questions to replicas that are not answered yet, also those of rounds that have ended.
 //!
 //! Invariant: the questions under way to one node are limited in number and bytes. A replica that is slower than the majority
-//! is left out, and gets the states by handoff.
+//! is left out, and gets the states by handoff. A client with few open questions can exceed the limit by a reserve.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shoal_protocol::address::Place;
-use shoal_protocol::id::{NodeId, RequestId};
+use shoal_protocol::id::{NodeId, PrincipalId, RequestId};
 use shoal_protocol::time::Instant;
 
+use crate::budget::admits;
 use crate::coordinator::MissedWrite;
 
 #[derive(Debug)]
@@ -18,6 +19,8 @@ pub(super) struct OpenVotes {
     open: BTreeMap<RequestId, OpenVote>,
     /// The weight of the open questions to each node.
     loads: BTreeMap<NodeId, usize>,
+    /// The part of each load that a client has, if any.
+    shares: BTreeMap<(NodeId, PrincipalId), usize>,
     last_id: u64,
 }
 
@@ -27,39 +30,47 @@ pub(super) struct OpenVote {
     pub(super) place: Place,
     /// What to note for handoff if the replica does not accept. It is known once a majority has.
     pub(super) missed: Option<MissedWrite>,
+    principal: PrincipalId,
     weight: usize,
     deadline: Instant,
 }
 
 impl OpenVotes {
     pub(super) const fn new(first_id: u64) -> Self {
-        Self { open: BTreeMap::new(), loads: BTreeMap::new(), last_id: first_id }
+        Self { open: BTreeMap::new(), loads: BTreeMap::new(), shares: BTreeMap::new(), last_id: first_id }
     }
 
-    /// Notes a question of `bytes`, and returns its id and deadline; `None` if too many to this node are open.
+    /// Notes a client's question of `bytes` to a node, and returns its id and deadline; `None` if too many to this node are open.
     pub(super) fn begin(
         &mut self,
         now: Instant,
-        to: NodeId,
+        (to, principal): (NodeId, PrincipalId),
         place: &Place,
         bytes: usize,
     ) -> Option<(RequestId, Instant)> {
+        let (weight, deadline) = (QUESTION_WEIGHT + bytes, now + ANSWER_WITHIN);
         let load = self.loads.entry(to).or_default();
-        if *load >= LOAD_MAX {
+        let share = self.shares.get(&(to, principal)).copied().unwrap_or(0);
+        if *load >= LOAD_MAX && !admits(LOAD_MAX, *load, share, weight) {
             return None;
         }
 
-        let (weight, deadline) = (QUESTION_WEIGHT + bytes, now + ANSWER_WITHIN);
         *load += weight;
+        self.shares.insert((to, principal), share + weight);
         self.last_id += 1;
-        self.open
-            .insert(RequestId(self.last_id), OpenVote { to, place: place.clone(), missed: None, weight, deadline });
+        self.open.insert(
+            RequestId(self.last_id),
+            OpenVote { to, place: place.clone(), missed: None, principal, weight, deadline },
+        );
         Some((RequestId(self.last_id), deadline))
     }
 
     pub(super) fn end(&mut self, ask: RequestId) -> Option<OpenVote> {
         let asked = self.open.remove(&ask)?;
         self.loads.entry(asked.to).and_modify(|load| *load -= asked.weight);
+        if let Some(share) = self.shares.remove(&(asked.to, asked.principal)).filter(|share| *share > asked.weight) {
+            self.shares.insert((asked.to, asked.principal), share - asked.weight);
+        }
         Some(asked)
     }
 
@@ -90,3 +101,25 @@ const LOAD_MAX: usize = 32 << 20;
 const QUESTION_WEIGHT: usize = 4 << 10;
 /// How long a replica may take to vote. Guess: far longer than the slowest disk that is still useful.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use shoal_protocol::id::KeyspaceId;
+
+    use super::*;
+
+    #[test]
+    fn the_open_votes_of_one_client_leave_room_for_those_of_another_one() {
+        let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
+        let mut votes = OpenVotes::new(0);
+        let mut begin = |principal, bytes| votes.begin(Instant(0), (NodeId(1), PrincipalId(principal)), &place, bytes);
+        let open: Vec<_> = std::iter::from_fn(|| begin(1, 1 << 20)).take(100).collect();
+        assert_eq!(open.len(), LOAD_MAX >> 20);
+        assert!(begin(1, 100).is_none());
+        let other = begin(2, 100).expect("the other client is admitted");
+
+        open.into_iter().chain([other]).for_each(|(ask, _)| _ = votes.end(ask));
+        assert!(votes.shares.is_empty());
+    }
+}

@@ -257,7 +257,8 @@ impl<T> Proposer<T> {
             let request = ReplicaRequest::Vote { place: place.clone(), ask: ask.clone() };
 
             let bytes = request.written_bytes().unwrap_or(0);
-            if let Some((ask, deadline)) = self.votes.begin(at.around.now.instant, to, place, bytes) {
+            let payer = writer.unwrap_or(reader);
+            if let Some((ask, deadline)) = self.votes.begin(at.around.now.instant, (to, payer), place, bytes) {
                 poll.waiting.insert(to, ask);
                 at.out.push(ProposerEffect::Ask(VoteQuestion {
                     to,

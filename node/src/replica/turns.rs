@@ -245,6 +245,10 @@ impl<T> Turns<T> {
         self.count
     }
 
+    pub(super) fn len_of(&self, principal: PrincipalId) -> usize {
+        self.lines.get(&principal).map_or(0, |line| line.queues.iter().map(VecDeque::len).sum())
+    }
+
     pub(super) const fn next_deadline(&self) -> Option<Instant> {
         self.due_at
     }

@@ -23,6 +23,7 @@ impl WorkerState {
         let heavy = heaviest.filter(|&(bytes, principal)| bytes >= HEAVY_BYTES && !is_outweighed(bytes, principal));
         // A client also uses the node while its earlier requests go on.
         coordinated.into_iter().for_each(|(_, principal)| self.pauses.asked(now.instant, principal));
+        self.coordinator.set_shared(self.pauses.is_shared(now.instant));
         if let Some((_, principal)) = heavy.or(coordinated).or(heaviest)
             && let Some(until) = self.pauses.took(now.instant, InputTime { time, principal, is_heavy: heavy.is_some() })
         {

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use shoal_protocol::id::{NodeId, RequestId};
+use shoal_protocol::id::{NodeId, PrincipalId, RequestId};
 use shoal_protocol::peer::{Applied, PeerCall, PeerRequest, PeerResponse, ReplicaRequest};
 use shoal_protocol::time::Instant;
 
 use super::WorkerRun;
+use crate::budget::admits;
 use crate::node::calls::{CallId, Owner, PeerAnswer};
 use crate::node::work::{PassedWork, Turn};
 use crate::node::{Asker, PeerTag};
@@ -17,9 +18,7 @@ use crate::storage::hint_partition;
 impl WorkerRun<'_> {
     /// Handles a request of another node.
     pub(super) fn peer_call(&mut self, turn: &mut Turn<'_>, peer: PeerTag, call: PeerCall) {
-        let waiting_count =
-            self.cells.iter().map(Replica::waiting_count).sum::<usize>() + self.state.others.waiting_count;
-        if !self.node.admits_call(turn, peer, &call, waiting_count) {
+        if !self.node.admits_call(turn, peer, &call, self.is_full_for(call.principal)) {
             return;
         }
         let (principal, asker) = (call.principal, peer.asker(&call));
@@ -33,6 +32,14 @@ impl WorkerRun<'_> {
                 self.serve(turn, asker, now + Duration::from_millis(u64::from(call.deadline_ms)), request);
             }
         }
+    }
+
+    /// Returns whether too many requests wait in the cells. A client with short lines can exceed the limit by a reserve.
+    fn is_full_for(&self, principal: Option<PrincipalId>) -> bool {
+        let count = self.cells.iter().map(Replica::waiting_count).sum::<usize>() + self.state.others.waiting_count;
+        let count_max = self.node.config.limits.replica_requests_max;
+        let own = |principal| self.cells.iter().map(|cell| cell.queued_count(principal)).sum();
+        count >= count_max && !principal.is_some_and(|principal| admits(count_max, count, own(principal), 1))
     }
 
     /// Serves a request for data. Hints need the whole node, and so does a request for another worker's cell, whose keyspace
@@ -94,5 +101,33 @@ impl WorkerRun<'_> {
         if let Some(process) = self.node.cluster.peers.linked.get(&from) {
             self.state.acked.note(*process, applied);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::address::Place;
+    use shoal_protocol::peer::Refusal;
+
+    use super::*;
+    use crate::node::rig::{Rig, config, place_in};
+
+    #[test]
+    fn the_waiting_reads_of_one_client_leave_room_for_those_of_another_one() {
+        let mut config = config();
+        config.limits.replica_requests_max = 4_000;
+        let mut rig = Rig::with(config, 1);
+        let place = place_in(rig.keyspace(), 0, 1);
+        // The rig reads no rows, so each read waits.
+        let mut read = |principal, key: u32| {
+            let place = Place { key: key.to_string().into(), ..place.clone() };
+            let get = PeerRequest::Replica(ReplicaRequest::Get { place, have: None, bytes_max: None });
+            let call = PeerCall::new(Duration::from_secs(1), Some(rig.node.hello().view), get);
+            rig.called(PeerCall { principal: Some(PrincipalId(principal)), ..call });
+            std::mem::take(&mut rig.refusals)
+        };
+        assert!((0..4_000).all(|key| read(1, key).is_empty()));
+        assert_eq!(read(1, 4_000), [Refusal::Overloaded]);
+        assert_eq!(read(2, 4_000), []);
     }
 }
