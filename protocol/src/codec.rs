@@ -90,12 +90,14 @@ pub fn decode_from_stranger<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Code
     decoder::decode(bytes, ITEMS_COUNT_MAX)
 }
 
-/// Decodes a message that takes only microseconds. Returns `None` if it has many values, or is invalid.
+/// Decodes a message that takes little time. Returns `None` if it is very long, has many values, or is invalid.
 #[must_use]
 pub fn decode_if_simple<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    decoder::decode(bytes, SIMPLE_ITEMS_COUNT_MAX).ok()
+    if bytes.len() > SIMPLE_BYTES_MAX { None } else { decoder::decode(bytes, SIMPLE_ITEMS_COUNT_MAX).ok() }
 }
 
+/// Longest simple message, in bytes. A write of the largest value fits. Parsing a grant of this length takes milliseconds.
+const SIMPLE_BYTES_MAX: usize = 2 << 20;
 /// Most values in a simple message: those of a batch with a few dozen items.
 const SIMPLE_ITEMS_COUNT_MAX: usize = 512;
 /// Deepest nesting of enums, structs and lists. A batch of operations on nested maps needs about 40.

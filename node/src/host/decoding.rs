@@ -90,4 +90,17 @@ mod tests {
         assert!(decode(BATCH_COUNT_MAX).await.is_ok());
         assert_eq!(decode(BATCH_COUNT_MAX + 1).await.unwrap_err().code(), "limit");
     }
+
+    #[tokio::test]
+    async fn a_very_long_request_with_few_values_waits_for_its_turn() {
+        let slots = FairSlots::new(1);
+        let _taken = slots.take(ClientKey::Principal("bob".into())).await;
+        let waits = |key_bytes| {
+            let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: vec![0; key_bytes].into() };
+            let request = ClientRequest::Data(DataRequest::Get(Get { place, r: None, min_ctx: None }));
+            let body = codec::encode(&ClientCall { deadline_ms: 1, request }).freeze();
+            decode_call(body, "ada", &slots).now_or_never().is_none()
+        };
+        assert_eq!([1 << 20, 8 << 20].map(waits), [false, true]);
+    }
 }

@@ -211,6 +211,7 @@ def main():
     settings = {"conflict": "lww", "layout": "key", "r": 1, "w": 3}
     expect(shoal.call("PUT", "/v1/keyspaces/prices", settings, content_type="application/x-www-form-urlencoded")[0], 201)
     expect(shoal.call("PUT", "/v1/keyspaces/prices", {"conflict": "lww"})[1]["code"], "keyspace_exists")
+    expect(shoal.call("PUT", "/v1/keyspaces/long", {"n": "3" * 5000})[1]["code"], "limit")
     expect(shoal.call("PUT", "/v1/data/prices/milk?w=3", 1.5)[0], 200)
     expect(shoal.call("GET", "/v1/data/prices/milk")[1]["values"], [{"json": 1.5}])
     expect(shoal.call("POST", "/v1/data/prices/sold", {"counter_add": 1})[0], 200)

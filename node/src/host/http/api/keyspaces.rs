@@ -12,6 +12,7 @@ use shoal_protocol::client::{ClientRequest, ClientResponse, KeyspaceInfo, Keyspa
 use super::Problem;
 use super::{CREATED, HttpCaller};
 use crate::documents::{KeyspaceDocument, KeyspaceSettings};
+use crate::host::links::frame_limit;
 
 /// Returns the keyspace with this name.
 pub(super) async fn find(caller: &HttpCaller, name: KeyspaceName) -> Result<KeyspaceInfo, Problem> {
@@ -42,6 +43,10 @@ pub(super) async fn show(caller: HttpCaller, Path(name): Path<String>) -> Result
 }
 
 pub(super) async fn create(caller: HttpCaller, Path(name): Path<String>, body: Bytes) -> Result<Response, Problem> {
+    // The body is parsed on the node's thread, before the caller's rights are checked.
+    if body.len() > SETTINGS_BYTES_MAX as usize {
+        return Err(frame_limit(body.len() as u64, SETTINGS_BYTES_MAX).into());
+    }
     // The `Content-Type` is ignored, because `curl -d` sets a wrong one by default.
     let settings: KeyspaceSettings = serde_json::from_slice(&body).map_err(|error| {
         Problem::request(format!(
@@ -66,3 +71,6 @@ async fn one(caller: &HttpCaller, request: ClientRequest) -> Result<KeyspaceInfo
 fn named(name: String) -> Result<KeyspaceName, Problem> {
     KeyspaceName::new(name).map_err(Problem::request)
 }
+
+/// Longest body with the settings of a keyspace, in bytes. All settings together have a few hundred.
+const SETTINGS_BYTES_MAX: u32 = 4 << 10;
