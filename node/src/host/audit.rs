@@ -1,8 +1,8 @@
 //! The audit log: lines with the target `audit` for administrative changes and refused requests.
 //!
 //! Shape: each change of keyspaces, layout or credentials gets a line with its outcome, and so does each
-//! request that was refused for lack of rights. A principal's refusals beyond `LINES_PER_S` are only counted, and the
-//! next line contains their number. So an attacker cannot fill the disk.
+//! request that was refused for lack of rights. A principal's refusals and failed changes beyond `LINES_PER_S` are only
+//! counted, and the next such line contains their number. So an attacker cannot fill the disk.
 //! Invariant: the lines contain neither tokens nor data.
 
 use std::collections::BTreeSet;
@@ -34,7 +34,7 @@ pub(super) struct Audit {
     /// Limits the lines of each principal separately, so that the refusals of one cannot hide those of
     /// another.
     lines: Limiter<String, HashMapStateStore<String>>,
-    /// Refusals without a line since the last line.
+    /// Refusals and failed changes without a line since the last line.
     untold_count: u64,
 }
 
@@ -108,7 +108,14 @@ impl Audit {
         match (refusal(result), result, change) {
             (Some(error), _, _) => self.refused(now, by, request, error),
             (None, Ok(_), Some(change)) => info!(target: "audit", by, request, "{change}"),
-            (None, Err(error), Some(change)) => info!(target: "audit", by, request, %error, "{change}"),
+            (None, Err(error), Some(change)) if error.may_have_happened() => {
+                info!(target: "audit", by, request, %error, "{change}");
+            }
+            (None, Err(error), Some(change)) => match self.take_line(now, by) {
+                None => {}
+                Some(0) => info!(target: "audit", by, request, %error, "{change}"),
+                Some(others) => info!(target: "audit", by, request, %error, others, "{change}"),
+            },
             (None, _, None) => {}
         }
     }
@@ -127,18 +134,26 @@ impl Audit {
     /// Logs and counts a refusal. `request` is the id of the request, if it has one.
     pub(super) fn refused(&mut self, now: Instant, by: &str, request: Option<&str>, error: &RequestError) {
         self.refusals.get_or_create(&[("code", error.code())]).inc();
+        match self.take_line(now, by) {
+            None => {}
+            Some(0) => warn!(target: "audit", by, request, %error, "refused"),
+            Some(others) => {
+                warn!(target: "audit", by, request, %error, others, "refused; earlier ones were only counted")
+            }
+        }
+    }
+
+    /// Returns how many lines were left out since the last one; `None` if this line of a principal is left out, too.
+    fn take_line(&mut self, now: Instant, by: &str) -> Option<u64> {
         self.lines.clock().set(now);
         if self.lines.len() >= BUCKETS_COUNT_MAX {
             self.lines.retain_recent();
         }
         if self.lines.check_key(&by.to_owned()).is_err() {
             self.untold_count += 1;
-            return;
+            return None;
         }
-        match std::mem::take(&mut self.untold_count) {
-            0 => warn!(target: "audit", by, request, %error, "refused"),
-            others => warn!(target: "audit", by, request, %error, others, "refused; earlier ones were only counted"),
-        }
+        Some(std::mem::take(&mut self.untold_count))
     }
 }
 
@@ -182,7 +197,7 @@ fn change(request: &ClientRequest) -> Option<String> {
 
 /// When there are this many buckets, those of idle principals are removed.
 const BUCKETS_COUNT_MAX: usize = 1_024;
-/// Lines about refusals of one principal per second, and as many at once; guess: enough to identify the principal.
+/// Lines about refusals and failed changes of one principal per second, and as many at once; guess: enough to identify the principal.
 const LINES_PER_S: NonZeroU32 = NonZeroU32::new(10).expect("ten is not zero");
 
 #[cfg(test)]
@@ -204,6 +219,19 @@ mod tests {
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
         assert!(text.contains("refusals_total{code=\"unauthenticated\"} 3000\n"), "{text}");
         assert_eq!(audit.untold_count, 99, "ten lines a second, and one takes the count with it");
+    }
+
+    #[test]
+    fn a_flood_of_failed_changes_is_counted_and_hides_no_change_that_was_made() {
+        let mut audit = Audit::new(Auth::On, &mut Registry::default());
+        let of = (ConnectionId(1), RequestId(1));
+        let drop = ClientRequest::Keyspace(KeyspaceRequest::Drop { name: KeyspaceName::new("app").unwrap() });
+        let failures = vec![Err(RequestError::Overloaded { retry_after_ms: 1 }); 100];
+        for result in failures.into_iter().chain([Ok(ClientResponse::Keyspaces(Vec::new()))]) {
+            audit.began(of, &Arc::new(Principal::operator()), &drop);
+            audit.answered(of, &result, Instant(0));
+        }
+        assert_eq!(audit.untold_count, 100 - u64::from(LINES_PER_S.get()));
     }
 
     #[test]

@@ -281,6 +281,8 @@ impl EventLoop<'_> {
 
     /// Tells the node, the meter, the audit log and the tracer that clients have disconnected.
     fn clients_gone(&mut self, connections: BTreeSet<ConnectionId>) {
+        // Otherwise the audit log would take the refused changes of this turn for ones without an answer, and log each.
+        self.perform();
         let now = self.node.now();
         self.meter.gone(&connections);
         self.audit.gone(&connections);
