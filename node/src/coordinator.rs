@@ -48,7 +48,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{NodeId, PrincipalId, RequestId, ViewId};
+use shoal_protocol::id::{NodeId, RequestId, ViewId};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::{Day, Instant};
 use shoal_protocol::watch::WatchAsk;
@@ -193,16 +193,6 @@ impl<T: Copy> Coordinator<T> {
     #[must_use]
     pub fn has_backlog(&self) -> bool {
         self.backlog.is_behind() || self.shows.next_deadline().is_some() || self.has_due_answers()
-    }
-
-    /// Starts no request of a client before `until`.
-    pub fn pause(&mut self, principal: PrincipalId, until: Instant) {
-        self.backlog.pause(principal, until);
-    }
-
-    /// Sets whether several clients use the node. Each then gets only a share of the links to other nodes.
-    pub const fn set_shared(&mut self, is_shared: bool) {
-        self.flow.set_shared(is_shared);
     }
 
     /// Returns the number of answered writes that still wait for acks of some replicas.
@@ -485,6 +475,7 @@ impl<T: Copy> Coordinator<T> {
             self.watches_count -= usize::from(entry.op.is_watch());
             self.confirming_count -= usize::from(matches!(entry.op, Op::Confirming(_)));
             entry.held.account().ended(entry.op.is_watch());
+            self.waiting.remove(entry.held.account(), id);
             self.give_up_questions(now, &entry);
         }
     }

@@ -8,6 +8,8 @@
 use std::time::Duration;
 
 use shoal_protocol::client::{BatchItem, DataRequest, check_batch};
+use shoal_protocol::id::PrincipalId;
+use shoal_protocol::time::Instant;
 
 use super::backlog::{PendingCall, decoded_bytes};
 use super::batch::Batch;
@@ -17,6 +19,16 @@ use super::{Call, ClusterView, Coordinator, Effect, OP_BYTES, OVERLOADED, Origin
 use crate::budget::admits;
 
 impl<T: Copy> Coordinator<T> {
+    /// Starts no request of a client before `until`.
+    pub fn pause(&mut self, principal: PrincipalId, until: Instant) {
+        self.backlog.pause(principal, until);
+    }
+
+    /// Sets whether several clients use the node. Each then gets only a share of the links to other nodes.
+    pub const fn set_shared(&mut self, is_shared: bool) {
+        self.flow.set_shared(is_shared);
+    }
+
     /// Starts the items of a batch. Their answers come back to the batch, which answers the client.
     pub fn start_batch(
         &mut self,
@@ -119,11 +131,11 @@ impl<T: Copy> Coordinator<T> {
     /// Starts waiting scans as long as there is memory for their pages.
     pub(super) fn start_waiting(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
         let bytes = self.budget.merged_answer_bytes();
-        while let Some(id) = self.waiting.first() {
-            if self.ops.get_mut(&id).is_some_and(|entry| !entry.held.grow_to(bytes)) {
-                break;
-            }
-            self.waiting.pop(id);
+        while let Some(id) = self.waiting.first()
+            && let Some(entry) = self.ops.get_mut(&id)
+            && entry.held.grow_to(bytes)
+        {
+            self.waiting.remove(entry.held.account(), id);
             self.step(around, id, out, Op::start);
         }
         self.waiting.looked(around.now.instant);

@@ -1,8 +1,9 @@
 //! Scans that wait for memory. The client that holds least memory comes first.
 //!
-//! Invariant: scans of one client start in the order in which they came.
+//! Invariants: scans of one client start in the order in which they came, which is that of their ids. A scan that has
+//! ended does not stay here.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use crate::budget::Account;
 /// The waiting scans, by the name of the client's principal.
 #[derive(Debug, Default)]
 pub(super) struct Waiting {
-    queues: BTreeMap<Arc<str>, (Account, VecDeque<OpId>)>,
+    queues: BTreeMap<Arc<str>, (Account, BTreeSet<OpId>)>,
     /// When to check again whether there is memory; `None` if no scan waits.
     look_at: Option<Instant>,
 }
@@ -25,23 +26,25 @@ impl Waiting {
     }
 
     pub(super) fn push(&mut self, now: Instant, account: &Account, op: OpId) {
-        let queue = self.queues.entry(Arc::clone(account.name())).or_insert_with(|| (account.clone(), VecDeque::new()));
-        queue.1.push_back(op);
+        let queue = self.queues.entry(Arc::clone(account.name())).or_insert_with(|| (account.clone(), BTreeSet::new()));
+        queue.1.insert(op);
         self.look_at.get_or_insert(now + LOOK_AGAIN_AFTER);
     }
 
     /// Returns the scan that starts next.
     pub(super) fn first(&self) -> Option<OpId> {
         let least = self.queues.values().min_by_key(|(account, _)| account.held())?;
-        least.1.front().copied()
+        least.1.first().copied()
     }
 
-    /// Removes `op`, which was the first of its client.
-    pub(super) fn pop(&mut self, op: OpId) {
-        for (_, queue) in self.queues.values_mut() {
-            queue.pop_front_if(|first| *first == op);
+    /// Removes a scan of `account`, if it waits.
+    pub(super) fn remove(&mut self, account: &Account, op: OpId) {
+        if let Some((_, queue)) = self.queues.get_mut(account.name())
+            && queue.remove(&op)
+            && queue.is_empty()
+        {
+            self.queues.remove(account.name());
         }
-        self.queues.retain(|_, (_, queue)| !queue.is_empty());
     }
 
     /// Returns when to check again whether there is memory. A timer is needed because clients free memory by

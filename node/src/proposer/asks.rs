@@ -20,8 +20,15 @@ pub(super) struct OpenVotes {
     /// The weight of the open questions to each node.
     loads: BTreeMap<NodeId, usize>,
     /// The part of each load that a client has, if any.
-    shares: BTreeMap<(NodeId, PrincipalId), usize>,
+    shares: BTreeMap<VoterShare, usize>,
     last_id: u64,
+}
+
+/// The questions of one client to one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct VoterShare {
+    pub(super) to: NodeId,
+    pub(super) principal: PrincipalId,
 }
 
 #[derive(Debug)]
@@ -44,19 +51,20 @@ impl OpenVotes {
     pub(super) fn begin(
         &mut self,
         now: Instant,
-        (to, principal): (NodeId, PrincipalId),
+        voter: VoterShare,
         place: &Place,
         bytes: usize,
     ) -> Option<(RequestId, Instant)> {
+        let VoterShare { to, principal } = voter;
         let (weight, deadline) = (QUESTION_WEIGHT + bytes, now + ANSWER_WITHIN);
         let load = self.loads.entry(to).or_default();
-        let share = self.shares.get(&(to, principal)).copied().unwrap_or(0);
+        let share = self.shares.get(&voter).copied().unwrap_or(0);
         if *load >= LOAD_MAX && !admits(LOAD_MAX, *load, share, weight) {
             return None;
         }
 
         *load += weight;
-        self.shares.insert((to, principal), share + weight);
+        self.shares.insert(voter, share + weight);
         self.last_id += 1;
         self.open.insert(
             RequestId(self.last_id),
@@ -68,8 +76,9 @@ impl OpenVotes {
     pub(super) fn end(&mut self, ask: RequestId) -> Option<OpenVote> {
         let asked = self.open.remove(&ask)?;
         self.loads.entry(asked.to).and_modify(|load| *load -= asked.weight);
-        if let Some(share) = self.shares.remove(&(asked.to, asked.principal)).filter(|share| *share > asked.weight) {
-            self.shares.insert((asked.to, asked.principal), share - asked.weight);
+        let voter = VoterShare { to: asked.to, principal: asked.principal };
+        if let Some(share) = self.shares.remove(&voter).filter(|share| *share > asked.weight) {
+            self.shares.insert(voter, share - asked.weight);
         }
         Some(asked)
     }
@@ -113,7 +122,8 @@ mod tests {
     fn the_open_votes_of_one_client_leave_room_for_those_of_another_one() {
         let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
         let mut votes = OpenVotes::new(0);
-        let mut begin = |principal, bytes| votes.begin(Instant(0), (NodeId(1), PrincipalId(principal)), &place, bytes);
+        let voter = |principal| VoterShare { to: NodeId(1), principal: PrincipalId(principal) };
+        let mut begin = |principal, bytes| votes.begin(Instant(0), voter(principal), &place, bytes);
         let open: Vec<_> = std::iter::from_fn(|| begin(1, 1 << 20)).take(100).collect();
         assert_eq!(open.len(), LOAD_MAX >> 20);
         assert!(begin(1, 100).is_none());

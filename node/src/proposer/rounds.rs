@@ -17,6 +17,7 @@ use shoal_protocol::object::{Receipt, Versioned};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::Instant;
 
+use super::asks::VoterShare;
 use super::fair_cache::FairCache;
 use super::ledger::{Draft, Unapplied};
 use super::poll::{Poll, RoundPhase};
@@ -257,8 +258,8 @@ impl<T> Proposer<T> {
             let request = ReplicaRequest::Vote { place: place.clone(), ask: ask.clone() };
 
             let bytes = request.written_bytes().unwrap_or(0);
-            let payer = writer.unwrap_or(reader);
-            if let Some((ask, deadline)) = self.votes.begin(at.around.now.instant, (to, payer), place, bytes) {
+            let voter = VoterShare { to, principal: writer.unwrap_or(reader) };
+            if let Some((ask, deadline)) = self.votes.begin(at.around.now.instant, voter, place, bytes) {
                 poll.waiting.insert(to, ask);
                 at.out.push(ProposerEffect::Ask(VoteQuestion {
                     to,

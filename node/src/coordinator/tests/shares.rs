@@ -118,6 +118,16 @@ fn scans_wait_for_room_and_the_client_that_holds_least_comes_first() {
 }
 
 #[test]
+fn a_scan_that_ends_while_it_waits_for_room_leaves_nothing_behind() {
+    let mut scene = Scene::with_budget(256 << 10);
+    let _taken = scene.coordinator.budget.account("hog").reserve(256 << 10).unwrap();
+    scene.ask_as("hog", scan());
+    assert!(!scene.coordinator.waiting.is_empty());
+    scene.coordinator.forget(scene.now.instant, |_| true);
+    assert!(scene.coordinator.waiting.is_empty());
+}
+
+#[test]
 fn the_pages_of_a_scan_that_has_timed_out_count_until_they_arrive() {
     let mut scene = Scene::new();
     scene.start(scan());
