@@ -12,7 +12,7 @@ use shoal_protocol::address::Address;
 use shoal_protocol::causality::Dot;
 use shoal_protocol::healing::{Explanation, HintView, RepairView, ReplicaRole, ReplicaView};
 use shoal_protocol::id::{Actor, NodeId};
-use shoal_protocol::object::{Content, DecodeError, Live, Object, Writer};
+use shoal_protocol::object::{Content, DecodeError, Element, Live, Object, Writer};
 use shoal_protocol::time::WallTime;
 
 use super::gone::{Gone, Range};
@@ -200,11 +200,21 @@ fn content(piece: &Live<'_>, now: WallTime) -> String {
         Content::Value(value, _) if value.is_expired(now) => "expired".to_owned(),
         Content::Value(value, _) => plain(value),
         Content::On => "on".to_owned(),
-        Content::Element(element) => element_json(element).to_string(),
+        Content::Element(element) => element_json(&beginning(element)).to_string(),
         Content::Part(part) => format!("{part:+}"),
     };
     let path: String = path(piece).iter().map(|field| format!("{field}: ")).collect();
     path + &short(&what)
+}
+
+/// Returns somewhat more of an element than is shown. A long element can have a thousand pieces, one for each write.
+fn beginning(element: &Element) -> Element {
+    let bytes_max = 2 * TEXT_BYTES_MAX;
+    match element {
+        Element::Text(text) => Element::Text(text[..text.floor_char_boundary(bytes_max)].to_owned()),
+        Element::Bytes(bytes) => Element::Bytes(bytes.slice(..bytes.len().min(bytes_max))),
+        Element::Int(int) => Element::Int(*int),
+    }
 }
 
 /// Returns the fields that lead to a piece. Long names are shortened and the last fields may be omitted,
@@ -267,7 +277,7 @@ mod tests {
 
     use shoal_protocol::healing::Held;
     use shoal_protocol::id::{Class, Partition};
-    use shoal_protocol::object::{Digest, Element, Mint, Operation, bind};
+    use shoal_protocol::object::{Digest, Mint, Operation, bind};
     use shoal_protocol::time::Hlc;
     use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 
