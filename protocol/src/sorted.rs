@@ -215,6 +215,14 @@ impl<K: Ord, V> SortedMap<K, V> {
         Iter { run: self.run(run)[at..].iter(), more: self.more()[run..].iter() }
     }
 
+    /// Returns the key that the map holds for `key`, and its value.
+    #[must_use]
+    pub fn get_key_value(&self, key: &K) -> Option<(&K, &V)> {
+        let (run, at) = self.find(key).ok()?;
+        let (key, value) = &self.run(run)[at];
+        Some((key, value))
+    }
+
     /// Returns the last entry with a key up to `key`.
     #[must_use]
     pub fn last_up_to(&self, key: &K) -> Option<(&K, &V)> {

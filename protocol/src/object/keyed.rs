@@ -27,7 +27,7 @@ impl Key for String {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Keyed<K, V>(Option<Box<Parts<K, V>>>);
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Eq)]
 struct Parts<K, V> {
     stores: SortedMap<Arc<K>, V>,
     index: SortedMap<Dot, Arc<K>>,
@@ -105,14 +105,12 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
         let absent = V::default();
         let nothing = Parts::default();
         let changes = &delta.0.as_deref().unwrap_or(&nothing).stores;
-        let mut touched = touched(changes, index, covered);
-        if let Some(key) = stores.keys().find(|key| !touched.contains_key(key)) {
-            touched.or_default(&key);
-        }
+        let covered = CoveredDots::new(index, covered);
+        let untouched = stores.keys().find(|key| covered.of(key).is_empty() && !changes.contains_key(*key));
         let mut parts = SortedMap::new();
-        for (key, covered) in touched {
-            if let Some(store) = stores.get(key) {
-                parts.insert(Arc::clone(key), part(store, changes.get(key).unwrap_or(&absent), &covered));
+        for key in covered.touched_keys(index, changes).chain(untouched) {
+            if let Some((key, store)) = stores.get_key_value(key) {
+                parts.insert(Arc::clone(key), part(store, changes.get(key).unwrap_or(&absent), covered.of(key)));
             }
         }
         Self::from_stores(parts)
@@ -158,6 +156,15 @@ impl<K, V> Default for Keyed<K, V> {
 impl<K, V> Default for Parts<K, V> {
     fn default() -> Self {
         Self { stores: SortedMap::new(), index: SortedMap::new(), counting: SortedSet::default(), live_cells: 0 }
+    }
+}
+
+/// Leaves out the keys in the index. They follow from the stores, and each would be compared once for each of its dots.
+impl<K: PartialEq, V: PartialEq> PartialEq for Parts<K, V> {
+    fn eq(&self, other: &Self) -> bool {
+        let Self { stores, index, counting, live_cells } = self;
+        (stores, counting, live_cells) == (&other.stores, &other.counting, &other.live_cells)
+            && index.keys().eq(other.index.keys())
     }
 }
 
@@ -210,24 +217,25 @@ impl<K: Key, V: DotStore> Parts<K, V> {
             self.stores = SortedMap::for_count(other.stores.len());
         }
 
-        let touched = touched(&other.stores, &self.index, covered);
+        let covered = CoveredDots::new(&self.index, covered);
         let absent = V::default();
         let mut appeared = Vec::new();
         let mut vanished = Vec::new();
-        for (key, covered) in touched {
+        for key in covered.touched_keys(&self.index, &other.stores) {
             let theirs = other.stores.get(key).unwrap_or(&absent);
             let (own_key, mine) = self.stores.slot(key);
+            let covered = covered.of(own_key);
             let was_empty = mine.is_empty();
             let cells_before = mine.live_cells();
             let nested_before = mine.nested_weight();
-            mine.merge(theirs, join, &covered);
+            mine.merge(theirs, join, covered);
             join.change(nested_before, mine.nested_weight());
             self.live_cells = self.live_cells + mine.live_cells() - cells_before;
             if theirs.has_cells() && mine.has_cells() && !self.counting.contains(own_key) {
                 self.counting.insert(Arc::clone(own_key));
             }
 
-            for dot in covered.into_iter().chain(theirs.dots()) {
+            for dot in covered.iter().copied().chain(theirs.dots()) {
                 match (self.index.contains_key(&dot), mine.contains(dot)) {
                     // The key of the delta would be a second copy.
                     (false, true) => appeared.push((dot, Arc::clone(own_key))),
@@ -263,22 +271,106 @@ impl<K: Key, V: DotStore> Parts<K, V> {
     }
 }
 
-/// Returns the keys that a merge of `delta` can change, each with those of its live dots that are `covered`.
-fn touched<'a, K: Key, V>(
-    delta: &'a SortedMap<Arc<K>, V>,
-    index: &'a SortedMap<Dot, Arc<K>>,
-    covered: &[Dot],
-) -> SortedMap<&'a Arc<K>, Vec<Dot>> {
-    let mut touched: SortedMap<&Arc<K>, Vec<Dot>> = delta.keys().map(|key| (key, Vec::new())).collect();
-    for dot in covered {
-        if let Some(key) = index.get(dot) {
-            touched.or_default(&key).push(*dot);
+/// The live dots that a merge removes, by the address of their key. A key can have a megabyte and many thousand dots,
+/// so it must not be compared for each of them.
+struct CoveredDots(SortedMap<usize, Vec<Dot>>);
+
+impl CoveredDots {
+    fn new<K>(index: &SortedMap<Dot, Arc<K>>, covered: &[Dot]) -> Self {
+        let mut groups: SortedMap<usize, Vec<Dot>> = SortedMap::new();
+        for dot in covered {
+            if let Some(key) = index.get(dot) {
+                groups.or_default(&Arc::as_ptr(key).addr()).push(*dot);
+            }
         }
+        Self(groups)
     }
-    touched
+
+    /// Returns the dots of a key. It must be the object's own key, and not an equal one of a delta.
+    fn of<K>(&self, own_key: &Arc<K>) -> &[Dot] {
+        self.0.get(&Arc::as_ptr(own_key).addr()).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the keys that a merge of `delta` can change, each once.
+    fn touched_keys<'a, K: Key, V>(
+        &'a self,
+        index: &'a SortedMap<Dot, Arc<K>>,
+        delta: &'a SortedMap<Arc<K>, V>,
+    ) -> impl Iterator<Item = &'a Arc<K>> {
+        let shrinking = self.0.values().filter_map(|dots| index.get(dots.first()?));
+        delta.keys().chain(shrinking.filter(|key| !delta.contains_key(*key)))
+    }
 }
 
 /// Bytes around the name of a map field: its header, its place among the stores, and the empty stores of its body.
 const FIELD_WEIGHT: usize = 128;
 /// Bytes of a dot in the index, with the pointer to its key.
 const INDEX_WEIGHT: usize = 24;
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::cmp::Ordering;
+
+    use super::*;
+    use crate::causality::Context;
+    use crate::id::Actor;
+    use crate::object::dot_map::DotSet;
+
+    thread_local! {
+        static COMPARISONS_COUNT: Cell<usize> = const { Cell::new(0) };
+    }
+
+    /// A key that counts its comparisons.
+    #[derive(Debug, Eq)]
+    struct CountingKey(u8);
+
+    impl Ord for CountingKey {
+        fn cmp(&self, other: &Self) -> Ordering {
+            COMPARISONS_COUNT.set(COMPARISONS_COUNT.get() + 1);
+            self.0.cmp(&other.0)
+        }
+    }
+
+    impl PartialOrd for CountingKey {
+        fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+            Some(self.cmp(other))
+        }
+    }
+
+    impl PartialEq for CountingKey {
+        fn eq(&self, other: &Self) -> bool {
+            self.cmp(other).is_eq()
+        }
+    }
+
+    impl Key for CountingKey {
+        fn weight(&self) -> usize {
+            1
+        }
+    }
+
+    #[test]
+    fn the_comparisons_of_a_key_do_not_grow_with_its_dots() {
+        let comparisons = |dots_count: u64| {
+            let dots: Vec<_> = (1..=dots_count).map(|n| Dot { actor: Actor(1), n }).collect();
+            let seen = Context::default();
+            let [mut set, same] = [(); 2].map(|()| {
+                let mut set = Keyed::default();
+                for dot in &dots {
+                    let added = Keyed::one(CountingKey((dot.n % 2) as u8), DotSet::one(*dot, ()));
+                    set.merge(&added, &mut Join::new(&seen), &[]);
+                }
+                set
+            });
+
+            COMPARISONS_COUNT.set(0);
+            assert_eq!(set, same);
+            assert_eq!(set.touched(&Keyed::default(), &dots, DotSet::touched).len(), 2);
+            set.merge(&Keyed::default(), &mut Join::new(&seen), &dots);
+            assert!(set.is_empty());
+            COMPARISONS_COUNT.get()
+        };
+        assert!(comparisons(1_000) <= 2 * comparisons(2));
+    }
+}
