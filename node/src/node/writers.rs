@@ -23,6 +23,9 @@ use crate::storage::DiskSpace;
 pub(super) struct Writers {
     to_memory: DecayingSums,
     to_disk: DecayingSums,
+    /// The part of `to_disk` that was written while space was scarce. Overwrites count but take no space, so a principal
+    /// can fill a disk with a small part of all bytes.
+    to_scarce_disk: DecayingSums,
 }
 
 /// The memory and disk space that are left for writes.
@@ -36,7 +39,11 @@ pub(super) struct WriteSpace {
 
 impl Writers {
     pub(super) const fn new() -> Self {
-        Self { to_memory: DecayingSums::new(MEMORY_HALF_LIFE), to_disk: DecayingSums::new(DISK_HALF_LIFE) }
+        Self {
+            to_memory: DecayingSums::new(MEMORY_HALF_LIFE),
+            to_disk: DecayingSums::new(DISK_HALF_LIFE),
+            to_scarce_disk: DecayingSums::new(DISK_HALF_LIFE),
+        }
     }
 
     /// Checks whether this node may coordinate a principal's write now.
@@ -91,7 +98,8 @@ impl Writers {
     /// Returns whether a principal may only remove from consistent keyspaces. Unlike other writes, theirs can still grow a row
     /// a little while the disk is below its reserve.
     pub(super) fn may_only_remove(&self, principal: PrincipalId, left: WriteSpace) -> bool {
-        left.room >= DiskSpace::Scarce && self.to_disk.of(principal) > SCARCE_BYTES && !self.to_disk.is_small(principal)
+        let has_written_most = || self.to_disk.of(principal) > SCARCE_BYTES && !self.to_disk.is_small(principal);
+        left.room >= DiskSpace::Scarce && (has_written_most() || self.to_scarce_disk.of(principal) > SCARCE_BYTES_MAX)
     }
 
     /// Counts a request to this node's replica, if it writes.
@@ -104,12 +112,16 @@ impl Writers {
         if left.pressure >= LOOKED_AT_FROM {
             self.to_memory.add(principal, bytes);
         }
+        if left.room >= DiskSpace::Scarce {
+            self.to_scarce_disk.add(principal, bytes);
+        }
         self.to_disk.add(principal, bytes);
     }
 
     fn decay(&mut self, now: Instant) {
         self.to_memory.decay(now);
         self.to_disk.decay(now);
+        self.to_scarce_disk.decay(now);
     }
 
     /// Returns whether a principal has lately written much. The principal that has filled the memory may have left.
@@ -179,6 +191,8 @@ const SMALL_PART: usize = 8;
 /// Bytes that every principal may write while disk space is short, even if it writes more than others. Guess:
 /// a sixteenth of the default reserve.
 const SCARCE_BYTES: usize = 16 << 20;
+/// Bytes that a principal may write while disk space is short, even if others write far more: a quarter of the default reserve.
+const SCARCE_BYTES_MAX: usize = 64 << 20;
 /// A sum for memory that is little, whatever others write: a steady 25 KB/s. Guess: the reserve lasts many flushes.
 const LITTLE_BYTES: usize = 256 << 10;
 /// Bytes counted for a write in addition to its content: at least a row.
@@ -324,6 +338,17 @@ mod tests {
         assert_eq!(admit(HOG, &operate(Operation::Delete), DiskSpace::Scarce), Ok(()));
         assert!((0..16).all(|_| admit(OTHER, &large, DiskSpace::Scarce).is_ok()));
         assert!(admit(HOG, &large, DiskSpace::Enough).is_ok(), "there is room again");
+    }
+
+    #[test]
+    fn the_writes_of_a_busy_principal_do_not_let_another_one_fill_a_scarce_disk() {
+        let mut writers = Writers::new();
+        let space = |room| WriteSpace { pressure: 0.0, room };
+        (0..10_000).for_each(|_| writers.count(OTHER, &replicated(1 << 20), space(DiskSpace::Enough)));
+        let large = operate(Operation::Put { value: Value::json("x".repeat(1 << 20)) });
+        let mut is_admitted = |room| coordinate(&mut writers, Instant(0), HOG, &large, space(room)).is_ok();
+        assert!((0..100).all(|_| is_admitted(DiskSpace::Enough)));
+        assert_eq!((0..1_000).take_while(|_| is_admitted(DiskSpace::Scarce)).count(), SCARCE_BYTES_MAX >> 20);
     }
 
     #[test]
