@@ -217,7 +217,7 @@ impl<K: Ord, V> SortedMap<K, V> {
 
     /// Returns the key that the map holds for `key`, and its value.
     #[must_use]
-    pub fn get_key_value(&self, key: &K) -> Option<(&K, &V)> {
+    pub fn entry_of(&self, key: &K) -> Option<(&K, &V)> {
         let (run, at) = self.find(key).ok()?;
         let (key, value) = &self.run(run)[at];
         Some((key, value))

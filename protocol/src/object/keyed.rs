@@ -109,7 +109,7 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
         let untouched = stores.keys().find(|key| covered.of(key).is_empty() && !changes.contains_key(*key));
         let mut parts = SortedMap::new();
         for key in covered.touched_keys(index, changes).chain(untouched) {
-            if let Some((key, store)) = stores.get_key_value(key) {
+            if let Some((key, store)) = stores.entry_of(key) {
                 parts.insert(Arc::clone(key), part(store, changes.get(key).unwrap_or(&absent), covered.of(key)));
             }
         }
