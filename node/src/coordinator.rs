@@ -317,9 +317,7 @@ impl<T: Copy> Coordinator<T> {
         self.flow.tick(around.now.instant, &mut self.unsent);
         self.serve_followers(around, out);
         self.serve_deferred(around, out);
-        while let Some(late) = self.backlog.pop(around.now.instant) {
-            self.start_late(around, late, out);
-        }
+        self.serve_backlog(around, out);
         self.start_waiting(around, out);
 
         while let Some(&(at, id)) = self.timers.first().filter(|(at, _)| *at <= around.now.instant) {
@@ -432,7 +430,7 @@ impl<T: Copy> Coordinator<T> {
             }
             if to == around.me {
                 self.unsent.push_back(question);
-            } else if !self.flow.sheds(&question.request) {
+            } else if !self.flow.sheds(&question) {
                 self.flow.send(now, question, entry.held.account().held(), &mut self.unsent);
             }
         }

@@ -5,13 +5,11 @@
 //! also waits in `Waiting`, until there is memory for a page.
 //! A replica that *admits* a write does something else; see `admitters`.
 
-use std::time::Duration;
-
 use shoal_protocol::client::{BatchItem, DataRequest, check_batch};
 use shoal_protocol::id::PrincipalId;
 use shoal_protocol::time::Instant;
 
-use super::backlog::{PendingCall, decoded_bytes};
+use super::backlog::{PendingCall, SWEEP_EVERY, decoded_bytes};
 use super::batch::Batch;
 use super::op::Op;
 use super::watch::WATCHES_MAX;
@@ -43,8 +41,9 @@ impl<T: Copy> Coordinator<T> {
             out.push(Effect::Answer { to: from, result: Err(error), held });
             return;
         }
-        // The items expire at `deadline`. The batch expires after them, so that it gets their answers first.
-        let expires = client.deadline + Duration::from_millis(1);
+        // The batch expires after its items, also after those that still wait for their turn. Their memory counts at the
+        // client's connection, and only until the batch is answered.
+        let expires = client.deadline.max(around.now.instant) + SWEEP_EVERY;
         let batch = Op::Batch(Batch::new(items.len()));
         let id = self.insert(around, ReplySlot { origin: Origin::Outside(from), caller: from, held }, expires, batch);
         for (index, item) in items.into_iter().enumerate() {
@@ -72,9 +71,19 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
+    /// Refuses the waiting requests that have expired, and starts those whose turn has come.
+    pub(super) fn serve_backlog(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
+        for expired in self.backlog.sweep(around.now.instant) {
+            self.start_late(around, expired, out);
+        }
+        while let Some(late) = self.backlog.pop(around.now.instant) {
+            self.start_late(around, late, out);
+        }
+    }
+
     /// Starts a request that has waited for its turn. Refuses it if its deadline has passed, or if it is a
     /// read and the answer of its batch is full.
-    pub(super) fn start_late(&mut self, around: ClusterView<'_>, late: PendingCall<T>, out: &mut Vec<Effect<T>>) {
+    fn start_late(&mut self, around: ClusterView<'_>, late: PendingCall<T>, out: &mut Vec<Effect<T>>) {
         let PendingCall { reply, call } = late;
         let refusal = match reply.origin {
             _ if call.deadline <= around.now.instant => Some(OVERLOADED),

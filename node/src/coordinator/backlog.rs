@@ -6,7 +6,8 @@
 //! most, however much the others send.
 //! If an input keeps the event loop busy for long, turns get short. Requests of a client that pauses
 //! (`crate::budget::Pauses`) wait until its pause has ended.
-//! Invariant: requests of one client start in the order in which they came.
+//! Invariants: requests of one client start in the order in which they came. A tick that comes `SWEEP_EVERY` after the
+//! deadline of a request leaves that request nowhere in a queue.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -42,6 +43,8 @@ pub(super) struct Backlog<T> {
     spent: usize,
     /// The cost of the requests that a turn may start.
     turn_cost_max: usize,
+    /// When expired requests were last removed.
+    swept_at: Instant,
 }
 
 impl<T: Copy> Backlog<T> {
@@ -54,6 +57,7 @@ impl<T: Copy> Backlog<T> {
             turn: Instant(0),
             spent: 0,
             turn_cost_max: TURN_COST,
+            swept_at: Instant(0),
         }
     }
 
@@ -130,17 +134,31 @@ impl<T: Copy> Backlog<T> {
 
     /// Drops the requests of callers that have gone.
     pub(super) fn forget(&mut self, is_gone: impl Fn(T) -> bool) {
-        for queue in self.queues.values_mut().chain(self.pausing.values_mut().map(|(_, queue)| queue)) {
-            queue.retain(|late| {
-                let stays = !is_gone(late.reply.caller);
-                if !stays {
-                    late.call.account.ended(false);
-                }
-                stays
-            });
+        self.take_if(|late| is_gone(late.reply.caller));
+    }
+
+    /// Removes and returns the requests that are past their deadline, unless that was done a moment ago.
+    pub(super) fn sweep(&mut self, now: Instant) -> Vec<PendingCall<T>> {
+        if now < self.swept_at + SWEEP_EVERY {
+            return Vec::new();
         }
+        self.swept_at = now;
+        self.take_if(|late| late.call.deadline <= now)
+    }
+
+    fn take_if(&mut self, is_taken: impl Fn(&PendingCall<T>) -> bool) -> Vec<PendingCall<T>> {
+        let mut taken = Vec::new();
+        for queue in self.queues.values_mut().chain(self.pausing.values_mut().map(|(_, queue)| queue)) {
+            if queue.iter().any(&is_taken) {
+                let mut all = Vec::from(std::mem::take(queue));
+                taken.extend(all.extract_if(.., |late| is_taken(late)));
+                *queue = all.into();
+            }
+        }
+        taken.iter().for_each(|late| late.call.account.ended(false));
         self.queues.retain(|_, queue| !queue.is_empty());
         self.count = self.queues.values().map(VecDeque::len).sum();
+        taken
     }
 
     /// Returns when the next waiting request can start.
@@ -185,6 +203,8 @@ pub(super) fn decoded_bytes(request: &DataRequest) -> usize {
     request.written_bytes() / divisor + request.context_bytes()
 }
 
+/// Least time between two searches for expired requests. A search of ten thousand requests takes far less.
+pub(super) const SWEEP_EVERY: Duration = Duration::from_millis(10);
 /// Cost of the requests that one turn may start. They take about a millisecond, measured with gets and small
 /// puts. A turn must be short, because a request waits for several turns of several nodes.
 const TURN_COST: usize = 32;

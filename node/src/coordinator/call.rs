@@ -84,7 +84,13 @@ impl<T: Copy> Coordinator<T> {
         if let Step::Answer(result) = step
             && let Some(origin) = entry.origin.take()
         {
-            let rest = entry.held.account().hold();
+            let mut rest = entry.held.account().hold();
+            // The client's connection stops counting the request now, but a write may still wait for its first replica.
+            if let Op::Write(write) = &entry.op
+                && let bytes @ 1.. = write.payload_bytes()
+            {
+                rest.set(bytes);
+            }
             let held = std::mem::replace(&mut entry.held, rest);
             let (reply, deadline) = (ReplySlot { origin, caller: entry.caller, held }, entry.deadline);
             match (entry.op.unconfirmed_keyspace(), result) {

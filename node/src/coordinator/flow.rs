@@ -1,9 +1,9 @@
 //! Flow control between nodes: limits the bytes under way between this node and each other one.
 //!
-//! Shape: a question that is long, or that can have a long answer, counts with its bytes until it is answered. Once
+//! Shape: a write, or a question that can have a long answer, counts with its bytes until it is answered. Once
 //! `WINDOW_BYTES` are under way, further such questions to the node wait here. So no connection has to be closed
-//! because its reader is too slow. Short questions never wait, and medium ones have a window of their own: a link that
-//! is busy with scans still carries reads and writes.
+//! because its reader is too slow. Short reads never wait. Short writes and medium questions have windows of their own: a
+//! link that is busy with scans still carries reads and writes.
 //! All answers take one stream, so a short answer waits for the long ones before it. Therefore a client gets only a share of
 //! the window while others use the node.
 //! A replica may let the questions of a costly client wait. So a client without a question under way can exceed the window.
@@ -46,7 +46,14 @@ pub(super) struct Flow<T> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct FlowLane {
     to: NodeId,
-    is_long: bool,
+    size: AskSize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum AskSize {
+    Short,
+    Medium,
+    Long,
 }
 
 #[derive(Debug)]
@@ -91,16 +98,19 @@ impl<T> Flow<T> {
         if bytes == 0 {
             return out.push_back(ask);
         }
-        let lane = FlowLane { to: ask.to, is_long: bytes > MEDIUM_BYTES as usize };
-        let lane = self.lanes.entry(lane).or_insert(PeerWindow {
+        let id = FlowLane { to: ask.to, size: AskSize::of(bytes) };
+        let lane = self.lanes.entry(id).or_insert_with(|| PeerWindow {
             under_way: 0,
             shares: BTreeMap::new(),
             sent_bytes: 0,
             waiting: AskQueue::new(),
         });
-        // The more a client holds, the more bytes of others can pass its question.
-        let due = lane.sent_bytes + (held_bytes + bytes) as u64;
-        lane.waiting.push(due, ask);
+        if lane.waiting.is_empty() && lane.under_way + bytes <= SHARE_BYTES && ask.deadline >= now {
+            return out.push_back(lane.begin(now, id, ask, &mut self.open));
+        }
+        // The more a client holds, the more bytes of others can pass its question. Short writes keep their order.
+        let passing_bytes = if id.size == AskSize::Short { 0 } else { held_bytes + bytes };
+        lane.waiting.push(lane.sent_bytes + passing_bytes as u64, ask);
         self.advance(now, out);
     }
 
@@ -121,20 +131,24 @@ impl<T> Flow<T> {
                 self.long_pages.insert(open.principal, now + LONG_PAGES_FOR);
             }
             self.arrived(&open);
-            self.advance(now, out);
+            if self.look_at.is_some() {
+                self.advance(now, out);
+            }
         }
     }
 
     /// Drops a question, unless it was sent already. Returns whether it was dropped.
     pub(super) fn withdraw(&mut self, to: NodeId, ask: RequestId) -> bool {
-        let mut lanes = self.lanes.range_mut(FlowLane { to, is_long: false }..=FlowLane { to, is_long: true });
+        let mut lanes =
+            self.lanes.range_mut(FlowLane { to, size: AskSize::Short }..=FlowLane { to, size: AskSize::Long });
         lanes.any(|(_, lane)| lane.waiting.remove(ask).is_some())
     }
 
     /// Returns whether a request is a read repair that would add to too many waiting deltas.
-    pub(super) fn sheds(&self, request: &ReplicaRequest) -> bool {
-        self.is_backed_up()
-            && matches!(request, ReplicaRequest::Apply { delta, cause: ApplyCause::ReadRepair, .. } if delta.len() > SHORT_BYTES as usize)
+    pub(super) fn sheds(&self, ask: &Ask<T>) -> bool {
+        let ReplicaRequest::Apply { delta, cause: ApplyCause::ReadRepair, .. } = &ask.request else { return false };
+        let has_waiting = || self.lanes.values().any(|lane| lane.waiting.has_client(ask.principal));
+        self.is_backed_up() && (delta.len() > SHORT_BYTES as usize || has_waiting())
     }
 
     /// Returns whether a question has not been sent yet.
@@ -182,22 +196,16 @@ impl<T> Flow<T> {
 
     fn advance(&mut self, now: Instant, out: &mut VecDeque<Ask<T>>) {
         let has_long_pages = |ask: &Ask<T>| self.long_pages.get(&ask.principal).is_some_and(|until| *until > now);
-        let is_limited = |ask: &Ask<T>| self.is_shared && (!is_scan(&ask.request) || has_long_pages(ask));
         for (id, lane) in &mut self.lanes {
-            while let Some(mut ask) = lane.pop(|ask| id.is_long && is_limited(ask)) {
-                if ask.deadline < now {
-                    continue;
+            // Most answers to medium questions are far shorter than their weight.
+            let is_exact = |ask: &Ask<T>| match id.size {
+                AskSize::Long => !is_scan(&ask.request) || has_long_pages(ask),
+                AskSize::Short | AskSize::Medium => !is_reading(&ask.request),
+            };
+            while let Some(ask) = lane.pop(|ask| self.is_shared && is_exact(ask)) {
+                if ask.deadline >= now {
+                    out.push_back(lane.begin(now, *id, ask, &mut self.open));
                 }
-                let bytes = weight(&ask.request);
-                lane.under_way += bytes;
-                *lane.shares.entry(ask.principal).or_default() += bytes;
-                lane.sent_bytes += bytes as u64;
-                if is_reading(&ask.request) {
-                    ask.deadline = ask.deadline.max(now + READ_WITHIN);
-                }
-                let (principal, is_scan) = (ask.principal, is_scan(&ask.request));
-                self.open.insert(ask.ask, SentAsk { lane: *id, principal, bytes, is_scan, deadline: ask.deadline });
-                out.push_back(ask);
             }
         }
         let is_any_waiting = self.lanes.values().any(|lane| !lane.waiting.is_empty());
@@ -205,7 +213,37 @@ impl<T> Flow<T> {
     }
 }
 
+impl AskSize {
+    const fn of(bytes: usize) -> Self {
+        match bytes {
+            _ if bytes > MEDIUM_BYTES as usize => Self::Long,
+            _ if bytes > SHORT_BYTES as usize => Self::Medium,
+            _ => Self::Short,
+        }
+    }
+}
+
 impl<T> PeerWindow<T> {
+    /// Counts a question as under way, and returns it for sending.
+    fn begin(
+        &mut self,
+        now: Instant,
+        lane: FlowLane,
+        mut ask: Ask<T>,
+        open: &mut BTreeMap<RequestId, SentAsk>,
+    ) -> Ask<T> {
+        let (principal, bytes) = (ask.principal, weight(&ask.request));
+        self.under_way += bytes;
+        *self.shares.entry(principal).or_default() += bytes;
+        self.sent_bytes += bytes as u64;
+        let deadline = ask.deadline.max(now + CARRIED_WITHIN);
+        if is_reading(&ask.request) {
+            ask.deadline = deadline;
+        }
+        open.insert(ask.ask, SentAsk { lane, principal, bytes, is_scan: is_scan(&ask.request), deadline });
+        ask
+    }
+
     /// Removes a waiting question that may be sent. `is_limited` selects the questions that must fit their client's share.
     fn pop(&mut self, is_limited: impl Fn(&Ask<T>) -> bool) -> Option<Ask<T>> {
         let fits = |ask: &Ask<T>, bytes_max| self.under_way + weight(&ask.request) <= bytes_max;
@@ -249,9 +287,16 @@ const fn is_reading(request: &ReplicaRequest) -> bool {
     )
 }
 
-/// Returns the bytes that a question and its answer can have, or 0 if both are short.
+/// Returns the bytes that a question and its answer can have, or 0 if it is a short read.
 fn weight(request: &ReplicaRequest) -> usize {
     let long = |bytes: usize| if bytes > SHORT_BYTES as usize { bytes } else { 0 };
+    let written = |bytes: usize| match long(bytes) {
+        0 => {
+            let names_bytes = request.place().map_or(0, |place| place.collection.len() + place.key.len());
+            (FRAME_BYTES + names_bytes + bytes).min(SHORT_BYTES as usize)
+        }
+        _ => bytes,
+    };
     match request {
         ReplicaRequest::Scan(scan) => scan.bytes_max as usize,
         ReplicaRequest::Watch(WatchAsk::Show { bytes_max, .. }) | ReplicaRequest::Get { bytes_max, .. } => {
@@ -261,10 +306,10 @@ fn weight(request: &ReplicaRequest) -> usize {
         | ReplicaRequest::Admit { .. }
         | ReplicaRequest::Hold { .. }
         | ReplicaRequest::Mint { .. }
-        | ReplicaRequest::Bind { .. } => request.written_bytes().map_or(0, long),
+        | ReplicaRequest::Bind { .. } => request.written_bytes().map_or(0, written),
         // The longest answer has twice this size, and a link buffers four windows.
         ReplicaRequest::Propose(proposal) if proposal.write.is_none() => MEDIUM_BYTES as usize,
-        ReplicaRequest::Propose(proposal) => long(proposal.written_bytes()),
+        ReplicaRequest::Propose(proposal) => written(proposal.written_bytes()),
         // The proposer limits its questions itself.
         ReplicaRequest::Vote { .. } => 0,
         ReplicaRequest::Watch(
@@ -276,7 +321,7 @@ fn weight(request: &ReplicaRequest) -> usize {
 
 /// Bytes under way in one lane at a time: a quarter of what a connection buffers for its reader.
 const WINDOW_BYTES: usize = 16 << 20;
-/// Bytes of one client's long questions under way to a node, while others use the node. At a round trip of 50 ms, this is 60 MB a second.
+/// Bytes under way in one lane for one client, while others use the node. At a round trip of 50 ms, this is 60 MB a second.
 const SHARE_BYTES: usize = 3 << 20;
 /// A full window of scans with pages of this length stays within a share.
 const LONG_PAGE_BYTES: usize = 256 << 10;
@@ -284,13 +329,15 @@ const LONG_PAGE_BYTES: usize = 256 << 10;
 const LONG_PAGES_FOR: Duration = Duration::from_secs(30);
 /// Bytes beyond the window, for clients that have no other question under way.
 const RESERVE_BYTES: usize = 6 << 20;
-/// Questions up to this size do not count.
+/// Bytes of a write on a link beside its names and its content.
+const FRAME_BYTES: usize = 64;
+/// Reads up to this size do not count, and writes up to this size never wait for longer ones.
 pub(super) const SHORT_BYTES: u32 = 16 << 10;
 /// Questions up to this size never wait for longer ones. Guess: more than most objects have.
 pub(super) const MEDIUM_BYTES: u32 = 32 << 10;
-/// The least time for which a missing answer with objects counts. Otherwise a client with short deadlines would free
-/// the window while its answers are still under way. Guess: a slow link carries a window in this time.
-const READ_WITHIN: Duration = Duration::from_secs(1);
+/// The least time for which a question without an answer counts. Otherwise a client with short deadlines would free
+/// the window while its bytes are still under way. Guess: a slow link carries a window in this time.
+const CARRIED_WITHIN: Duration = Duration::from_secs(1);
 /// Pause between two checks of the waiting questions, in case an answer never comes.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(20);
 
@@ -370,7 +417,7 @@ mod tests {
         assert_eq!(sent(&mut out), [1, 2]);
         flow.tick(flow.next_deadline().unwrap(), &mut out);
         assert!(sent(&mut out).is_empty(), "the answers can be under way, although their client no longer waits");
-        let look_at = Instant(1) + READ_WITHIN;
+        let look_at = Instant(1) + CARRIED_WITHIN;
         flow.tick(look_at, &mut out);
         assert_eq!(sent(&mut out), [4], "the deadline of the third has passed");
         flow.lost(NODES[0]);
@@ -425,6 +472,27 @@ mod tests {
         flow.set_shared(false);
         flow.tick(flow.next_deadline().unwrap(), &mut out);
         assert_eq!(sent(&mut out), [4, 5]);
+    }
+
+    #[test]
+    fn short_and_medium_writes_of_one_client_wait_in_order_and_those_of_others_pass() {
+        for bytes in [10, 16_000, 17_000] {
+            let mut flow = Flow::new();
+            let mut out = VecDeque::new();
+            flow.set_shared(true);
+            let write = |number, principal| {
+                let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: vec![0; 512].into() };
+                let request = ReplicaRequest::Apply { place, delta: vec![0; bytes].into(), cause: ApplyCause::Write };
+                Ask { request, principal: Some(PrincipalId(principal)), ..scan(number, NODES[0], Instant(9)) }
+            };
+            (1..=6_000).for_each(|number| flow.send(Instant(0), write(number, 1), 0, &mut out));
+            let sent_count = sent(&mut out).len();
+            assert_eq!(sent_count, SHARE_BYTES / weight(&write(0, 1).request));
+
+            flow.send(Instant(0), write(7_000, 2), 0, &mut out);
+            flow.answered(Instant(1), RequestId(1), &PeerResponse::Same, &mut out);
+            assert_eq!(sent(&mut out), [7_000, sent_count as u64 + 1]);
+        }
     }
 
     #[test]

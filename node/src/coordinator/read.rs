@@ -346,7 +346,8 @@ impl Read {
     }
 
     fn answer(&mut self, result: Result<ClientResponse, RequestError>) -> Step {
-        self.answered = true;
+        // The read may wait for late replicas, and nothing counts the context then.
+        (self.answered, self.min_ctx) = (true, None);
         Step::Answer(result)
     }
 

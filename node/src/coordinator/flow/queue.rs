@@ -31,6 +31,10 @@ impl<T> AskQueue<T> {
         self.asks.contains_key(&ask)
     }
 
+    pub(super) fn has_client(&self, principal: Option<PrincipalId>) -> bool {
+        self.orders.contains_key(&principal)
+    }
+
     /// Returns the bytes of all deltas and operations in the questions.
     pub(super) const fn delta_bytes(&self) -> usize {
         self.delta_bytes

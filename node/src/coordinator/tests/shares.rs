@@ -295,6 +295,23 @@ fn a_request_whose_turn_comes_too_late_is_refused_and_stores_nothing() {
 }
 
 #[test]
+fn an_expired_batch_leaves_no_items_behind_an_older_request() {
+    let mut scene = Scene::new();
+    let start = scene.now.instant;
+    scene.coordinator.pause(scene.coordinator.budget.account(scene.principal).id(), start + Duration::from_secs(60));
+    // The first request has the later deadline.
+    scene.now.instant = start + Duration::from_secs(30);
+    scene.start(get(Some(1)));
+    scene.now.instant = start;
+    scene.start_batch(vec![get(Some(1)), write(None)]);
+
+    scene.wait(2_000);
+    let Some(Ok(ClientResponse::Batch(results))) = scene.answered.take() else { panic!("{}", scene.trace) };
+    assert_eq!(results, [Err(OVERLOADED), Err(OVERLOADED)]);
+    assert_eq!(scene.coordinator.backlog.len(), 1);
+}
+
+#[test]
 fn a_collection_name_above_the_limit_is_not_remembered() {
     let mut scene = Scene::new();
     let place = Place { collection: vec![b'c'; 1 << 20].into(), ..place() };
@@ -327,6 +344,21 @@ fn the_write_of_a_client_that_left_counts_with_its_content() {
     scene.start(DataRequest::Write(write));
     scene.run(|coordinator, around, _| coordinator.forget(around.now.instant, |_| true));
     assert!(scene.held() > 100_000, "{}", scene.trace);
+}
+
+#[test]
+fn a_write_that_goes_on_after_its_deadline_counts_with_its_content() {
+    let mut scene = Scene::new();
+    let BatchItem::Write(mut write) = write(None) else { unreachable!("made as a write") };
+    write.delta = value(100_000).encode();
+    let call = Call { deadline: scene.now.instant + Duration::from_millis(1), ..scene.call(DataRequest::Write(write)) };
+    scene.run(|coordinator, around, out| coordinator.start(around, 9, call, out));
+
+    scene.wait(1);
+    assert_eq!(scene.refusal(), "unknown");
+    assert!(scene.held() > 100_000, "{}", scene.trace);
+    scene.wait(1_000);
+    assert_eq!(scene.held(), 0);
 }
 
 #[test]
