@@ -242,8 +242,9 @@ limits! {
     gaps_max: node.objects.gaps_max, "COUNT", usize::MAX;
 }
 
-/// Memory of the machine for each connection that is allowed, in bytes: three times what its buffers can take.
-const MEMORY_PER_CONNECTION: u64 = 600 << 10;
+/// Memory of the machine for each connection that is allowed, in bytes. The limit holds for each of three kinds, and
+/// the buffers of a WebSocket alone can take a quarter of this. They count in no share.
+const MEMORY_PER_CONNECTION: u64 = 2 << 20;
 /// One operation per nanosecond.
 const RATE_MAX: usize = 1_000_000_000;
 /// A day in ms: the largest `link_stalled_ms_max`, and a seventh of the largest `exchange_period_ms`.

@@ -185,7 +185,7 @@ async fn upgrade(
         .read_buffer_size(BUFFER_BYTES)
         .write_buffer_size(0)
         // Without this limit, answers to pings would pile up for a client that does not read them.
-        .max_write_buffer_size(4 * MESSAGE_BYTES_MAX)
+        .max_write_buffer_size(2 * MESSAGE_BYTES_MAX)
         .max_message_size(MESSAGE_BYTES_MAX)
         .max_frame_size(MESSAGE_BYTES_MAX)
         .on_upgrade(async move |socket| {
