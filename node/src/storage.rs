@@ -306,6 +306,12 @@ impl Store {
         self.memtables.pressure()
     }
 
+    /// Returns the memory of the log's records that wait for the disk.
+    #[must_use]
+    pub const fn unsynced_bytes(&self) -> usize {
+        self.memtables.unsynced_bytes()
+    }
+
     /// Returns the room left on the disk. Below `Enough`, the caller must refuse client writes, except those
     /// that shrink an object.
     #[must_use]
@@ -341,6 +347,7 @@ impl Store {
             StoreDone::Failed(failure) => self.fail(failure, out, events),
             StoreDone::Synced { through, log_end } => {
                 self.progress.synced(through);
+                self.memtables.synced(through);
                 self.memtables.log_ends(log_end);
                 self.flush_when_big(out);
                 self.flush_frozen(out);

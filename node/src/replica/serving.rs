@@ -164,6 +164,7 @@ impl<T: Clone> Replica<T> {
     fn serve(&mut self, now: Now, mut question: Question<T>, out: &mut Vec<ReplicaEffect<T>>) {
         let written_bytes = question.request.written_bytes().unwrap_or(0);
         let (memtables_bytes, unsynced_count) = (self.store.memtables_bytes(), self.unsynced.len());
+        let unsynced_bytes = self.store.unsynced_bytes();
         self.store.take_used_bytes();
         self.unsynced.look(now.instant);
         let (pressure, flush_work) = (self.store.pressure(), self.store.flush_work());
@@ -179,8 +180,9 @@ impl<T: Clone> Replica<T> {
         self.charge(now.instant, question.principal, bytes);
         let flush_work = self.store.flush_work() - flush_work;
         if served.is_ok() && (bytes >= COUNTED_BYTES || pressure >= 1.0 || flush_work > 0) {
-            // A repeated write grows only the log.
-            let grown = Grown { bytes: grown.max(written_bytes), flush_work };
+            // A repeated write grows only the log, and a short removal can log a long delta.
+            let logged = self.store.unsynced_bytes().saturating_sub(unsynced_bytes);
+            let grown = Grown { bytes: grown.max(written_bytes).max(logged), flush_work };
             self.growth.add(self.store.flushed_through(), question.principal, grown);
         }
         if let Some(principal) = question.principal.filter(|_| bytes >= COUNTED_BYTES) {

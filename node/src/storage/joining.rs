@@ -61,6 +61,7 @@ impl Store {
         self.watches.joined(key, lsn);
         self.sweeper.joined(delta, self.spare_if_tight().is_some());
         let record = LogRecord { lsn, key: key.clone(), delta: bytes, heals };
+        self.memtables.appended(&record);
         out.push(StoreEffect::Log(LogEffect::Append(record)));
 
         self.renew_leases(out);

@@ -9,6 +9,7 @@
 //! Invariant: at most one memtable is frozen, and at most one of its pieces is being flushed; no key is in
 //! both the piece and the rest.
 
+use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use shoal_protocol::causality::Context;
 use shoal_protocol::id::{Lsn, Partition};
 
 use super::budget::StoreBudget;
-use super::effect::DiskSpace;
+use super::effect::{DiskSpace, LogRecord};
 use super::key::{Extent, RowKey, RowRange};
 use super::memtable::{Delta, Memtable, MemtableEntry};
 
@@ -26,6 +27,9 @@ pub(super) struct Memtables {
     frozen: Option<FrozenMemtable>,
     /// Length of the log.
     log_end: u64,
+    /// The lsn and the memory of each record that waits for the disk. A repeated delta grows no memtable, and its client may have left.
+    unsynced: VecDeque<(Lsn, usize)>,
+    unsynced_bytes: usize,
     /// Length of the log when `active` began.
     active_from: u64,
     /// The flush work of all memtables so far, and of those before `active`.
@@ -65,7 +69,18 @@ pub(super) type Parts<T> = [Option<T>; 3];
 impl Memtables {
     /// Starts with the replayed log, all of which is synced.
     pub(super) fn new(budget: StoreBudget, replayed: Memtable) -> Self {
-        Self { active: replayed, frozen: None, log_end: 0, active_from: 0, work: 0, work_before: 0, budget }
+        let (unsynced, unsynced_bytes) = Default::default();
+        Self {
+            active: replayed,
+            frozen: None,
+            log_end: 0,
+            unsynced,
+            unsynced_bytes,
+            active_from: 0,
+            work: 0,
+            work_before: 0,
+            budget,
+        }
     }
 
     /// Joins `delta`. For an `lww` keyspace, `lost` is used as in `Memtable::join_lww`.
@@ -137,6 +152,24 @@ impl Memtables {
 
     pub(super) fn log_end(&self) -> u64 {
         self.log_end
+    }
+
+    /// Counts a record until it is synced.
+    pub(super) fn appended(&mut self, record: &LogRecord) {
+        let bytes = RECORD_BYTES + record.key.as_bytes().len() + record.delta.len();
+        self.unsynced.push_back((record.lsn, bytes));
+        self.unsynced_bytes += bytes;
+    }
+
+    pub(super) fn synced(&mut self, through: Lsn) {
+        while let Some((_, bytes)) = self.unsynced.pop_front_if(|(lsn, _)| *lsn <= through) {
+            self.unsynced_bytes -= bytes;
+        }
+    }
+
+    /// Returns the memory of the records that wait for the disk.
+    pub(super) const fn unsynced_bytes(&self) -> usize {
+        self.unsynced_bytes
     }
 
     pub(super) fn log_ends(&mut self, log_end: u64) {
@@ -242,18 +275,20 @@ impl Memtables {
     }
 
     /// Returns 0 while the memtables together hold less than the size at which one is frozen and at most half
-    /// of the log is used, 1 when memtables or log are full, and more beyond that.
+    /// of the log is used, 1 when memtables or log are full, and more beyond that. Unsynced records count like memtables.
     pub(super) fn pressure(&self) -> f32 {
         let log_from = self.frozen.as_ref().map_or(self.active_from, |frozen| frozen.log_from);
         let log = (self.log_end - log_from) as f32 / self.budget.log_bytes as f32;
         let begin = self.budget.memtable_bytes_max();
         let full = self.budget.memtables_bytes_max();
         let written: usize = self.tables().iter().flatten().map(|memtable| memtable.written_bytes()).sum();
-        let memory = written.saturating_sub(begin) as f32 / (full - begin) as f32;
+        let memory = written.max(self.unsynced_bytes).saturating_sub(begin) as f32 / (full - begin) as f32;
         (2.0 * log - 1.0).max(memory).max(0.0)
     }
 }
 
+/// Memory of a record beside its key and its delta.
+const RECORD_BYTES: usize = size_of::<LogRecord>();
 /// Rows of a piece: one chunk of the rows file. Source: docs/design/storage.md#rows.
 const PIECE_ROWS_MAX: usize = 8_000;
 
@@ -286,6 +321,20 @@ mod tests {
         memtables.log_ends(2 * BUDGET.log_bytes as u64);
         assert!(memtables.pressure() > 1.0 && memtables.next_piece(Lsn(1)).is_some() && memtables.flushed().is_some());
         assert!(memtables.pressure() <= 0.0);
+    }
+
+    #[test]
+    fn records_that_wait_for_the_disk_raise_the_pressure() {
+        let mut memtables = Memtables::new(BUDGET, Memtable::default());
+        let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: "k".into() };
+        let key = RowKey::new(place.partition(Class { n: 3, r: 2, w: 2 }), &place);
+        let delta = bytes::Bytes::from(vec![0; BUDGET.bytes / 8]);
+        (1..=8).for_each(|lsn| {
+            memtables.appended(&LogRecord { lsn: Lsn(lsn), key: key.clone(), delta: delta.clone(), heals: false })
+        });
+        assert!(memtables.pressure() > 1.0);
+        memtables.synced(Lsn(4));
+        assert!(memtables.pressure() <= 0.0 && memtables.unsynced_bytes() > 4 * delta.len());
     }
 
     #[test]
