@@ -1,8 +1,8 @@
 //! Flow control between nodes: limits the bytes under way between this node and each other one.
 //!
 //! Shape: a write, or a question that can have a long answer, counts with its bytes until it is answered. Once
-//! `WINDOW_BYTES` are under way, further such questions to the node wait here. So no connection has to be closed
-//! because its reader is too slow. Short reads never wait. Short writes and medium questions have windows of their own: a
+//! `WINDOW_BYTES` are under way, further such questions to the node wait here, and not in the link's buffer.
+//! Short reads never wait, so they can still fill a slow link. Short writes and medium questions have windows of their own: a
 //! link that is busy with scans still carries reads and writes.
 //! All answers take one stream, so a short answer waits for the long ones before it. Therefore a client gets only a share of
 //! the window while others use the node.
