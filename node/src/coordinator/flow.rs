@@ -1,9 +1,8 @@
 //! Flow control between nodes: limits the bytes under way between this node and each other one.
 //!
-//! Shape: a write, or a question that can have a long answer, counts with its bytes until it is answered. Once
+//! Shape: a write counts with its bytes, and a read with those of its longest answer, until it is answered. Once
 //! `WINDOW_BYTES` are under way, further such questions to the node wait here, and not in the link's buffer.
-//! Short reads never wait, so they can still fill a slow link. Short writes and medium questions have windows of their own: a
-//! link that is busy with scans still carries reads and writes.
+//! Short writes and medium questions have windows of their own: a link that is busy with scans still carries reads and writes.
 //! All answers take one stream, so a short answer waits for the long ones before it. Therefore a client gets only a share of
 //! the window while others use the node.
 //! A replica may let the questions of a costly client wait. So a client without a question under way can exceed the window.
@@ -35,9 +34,9 @@ pub(super) struct Flow<T> {
     open: BTreeMap<RequestId, SentAsk>,
     /// Whether several clients use the node.
     is_shared: bool,
-    /// Until when the scans of each client count in its share. Most pages are far shorter than their `bytes_max`, so scans
-    /// count only after a long page.
-    long_pages: BTreeMap<Option<PrincipalId>, Instant>,
+    /// Until when the reads of each client and size count in its share. Most answers are far shorter than their `bytes_max`, so
+    /// reads count only after a long answer.
+    long_answers: BTreeMap<(Option<PrincipalId>, AskSize), Instant>,
     /// When to check again whether waiting questions can be sent; `None` if none waits.
     look_at: Option<Instant>,
 }
@@ -72,7 +71,7 @@ struct SentAsk {
     lane: FlowLane,
     principal: Option<PrincipalId>,
     bytes: usize,
-    is_scan: bool,
+    is_reading: bool,
     deadline: Instant,
 }
 
@@ -82,7 +81,7 @@ impl<T> Flow<T> {
             lanes: BTreeMap::new(),
             open: BTreeMap::new(),
             is_shared: false,
-            long_pages: BTreeMap::new(),
+            long_answers: BTreeMap::new(),
             look_at: None,
         }
     }
@@ -98,7 +97,7 @@ impl<T> Flow<T> {
         if bytes == 0 {
             return out.push_back(ask);
         }
-        let id = FlowLane { to: ask.to, size: AskSize::of(bytes) };
+        let id = FlowLane { to: ask.to, size: AskSize::of(&ask.request, bytes) };
         let lane = self.lanes.entry(id).or_insert_with(|| PeerWindow {
             under_way: 0,
             shares: BTreeMap::new(),
@@ -126,9 +125,12 @@ impl<T> Flow<T> {
             return;
         }
         if let Some(open) = self.open.remove(&ask) {
-            if open.is_scan && response.shown_bytes() > LONG_PAGE_BYTES {
-                self.long_pages.retain(|_, until| *until > now);
-                self.long_pages.insert(open.principal, now + LONG_PAGES_FOR);
+            // A full window of shorter answers stays within a share.
+            if open.is_reading && response.shown_bytes() > open.bytes / WINDOW_BYTES.div_ceil(SHARE_BYTES) {
+                let earlier = self.long_answers.insert((open.principal, open.lane.size), now + LONG_ANSWERS_FOR);
+                if earlier.is_none() {
+                    self.long_answers.retain(|_, until| *until > now);
+                }
             }
             self.arrived(&open);
             if self.look_at.is_some() {
@@ -195,12 +197,11 @@ impl<T> Flow<T> {
     }
 
     fn advance(&mut self, now: Instant, out: &mut VecDeque<Ask<T>>) {
-        let has_long_pages = |ask: &Ask<T>| self.long_pages.get(&ask.principal).is_some_and(|until| *until > now);
         for (id, lane) in &mut self.lanes {
-            // Most answers to medium questions are far shorter than their weight.
-            let is_exact = |ask: &Ask<T>| match id.size {
-                AskSize::Long => !is_scan(&ask.request) || has_long_pages(ask),
-                AskSize::Short | AskSize::Medium => !is_reading(&ask.request),
+            let is_exact = |ask: &Ask<T>| {
+                // A long question for an object names the size that the replica has reported.
+                let is_guess = is_reading(&ask.request) && (id.size != AskSize::Long || is_scan(&ask.request));
+                !is_guess || self.long_answers.get(&(ask.principal, id.size)).is_some_and(|until| *until > now)
             };
             while let Some(ask) = lane.pop(|ask| self.is_shared && is_exact(ask)) {
                 if ask.deadline >= now {
@@ -214,10 +215,10 @@ impl<T> Flow<T> {
 }
 
 impl AskSize {
-    const fn of(bytes: usize) -> Self {
+    const fn of(request: &ReplicaRequest, bytes: usize) -> Self {
         match bytes {
             _ if bytes > MEDIUM_BYTES as usize => Self::Long,
-            _ if bytes > SHORT_BYTES as usize => Self::Medium,
+            _ if bytes > SHORT_BYTES as usize || is_reading(request) => Self::Medium,
             _ => Self::Short,
         }
     }
@@ -237,10 +238,11 @@ impl<T> PeerWindow<T> {
         *self.shares.entry(principal).or_default() += bytes;
         self.sent_bytes += bytes as u64;
         let deadline = ask.deadline.max(now + CARRIED_WITHIN);
-        if is_reading(&ask.request) {
+        let is_reading = is_reading(&ask.request);
+        if is_reading {
             ask.deadline = deadline;
         }
-        open.insert(ask.ask, SentAsk { lane, principal, bytes, is_scan: is_scan(&ask.request), deadline });
+        open.insert(ask.ask, SentAsk { lane, principal, bytes, is_reading, deadline });
         ask
     }
 
@@ -287,20 +289,16 @@ const fn is_reading(request: &ReplicaRequest) -> bool {
     )
 }
 
-/// Returns the bytes that a question and its answer can have, or 0 if it is a short read.
+/// Returns the bytes that a question and its answer can have, or 0 if the question does not count.
 fn weight(request: &ReplicaRequest) -> usize {
-    let long = |bytes: usize| if bytes > SHORT_BYTES as usize { bytes } else { 0 };
-    let written = |bytes: usize| match long(bytes) {
-        0 => {
-            let names_bytes = request.place().map_or(0, |place| place.collection.len() + place.key.len());
-            (FRAME_BYTES + names_bytes + bytes).min(SHORT_BYTES as usize)
-        }
-        _ => bytes,
+    let written = |bytes: usize| {
+        let names_bytes = request.place().map_or(0, |place| place.collection.len() + place.key.len());
+        (FRAME_BYTES + names_bytes + bytes).min(SHORT_BYTES as usize).max(bytes)
     };
     match request {
         ReplicaRequest::Scan(scan) => scan.bytes_max as usize,
         ReplicaRequest::Watch(WatchAsk::Show { bytes_max, .. }) | ReplicaRequest::Get { bytes_max, .. } => {
-            long(bytes_max.map_or(WINDOW_BYTES, |bytes| bytes as usize))
+            bytes_max.map_or(WINDOW_BYTES, |bytes| bytes as usize)
         }
         ReplicaRequest::Apply { .. }
         | ReplicaRequest::Admit { .. }
@@ -323,15 +321,13 @@ fn weight(request: &ReplicaRequest) -> usize {
 const WINDOW_BYTES: usize = 16 << 20;
 /// Bytes under way in one lane for one client, while others use the node. At a round trip of 50 ms, this is 60 MB a second.
 const SHARE_BYTES: usize = 3 << 20;
-/// A full window of scans with pages of this length stays within a share.
-const LONG_PAGE_BYTES: usize = 256 << 10;
-/// How long the scans of a client count in its share after a long page. Guess: far longer than a link takes for a window.
-const LONG_PAGES_FOR: Duration = Duration::from_secs(30);
+/// How long the reads of a client count in its share after a long answer. Guess: far longer than a link takes for a window.
+const LONG_ANSWERS_FOR: Duration = Duration::from_secs(30);
 /// Bytes beyond the window, for clients that have no other question under way.
 const RESERVE_BYTES: usize = 6 << 20;
 /// Bytes of a write on a link beside its names and its content.
 const FRAME_BYTES: usize = 64;
-/// Reads up to this size do not count, and writes up to this size never wait for longer ones.
+/// Writes up to this size never wait for longer ones. A read counts with this size if this node holds the object.
 pub(super) const SHORT_BYTES: u32 = 16 << 10;
 /// Questions up to this size never wait for longer ones. Guess: more than most objects have.
 pub(super) const MEDIUM_BYTES: u32 = 32 << 10;
@@ -347,7 +343,7 @@ mod tests {
     use shoal_protocol::address::Place;
     use shoal_protocol::causality::{Context, Dot};
     use shoal_protocol::id::{Actor, Class, KeyspaceId, Partition};
-    use shoal_protocol::object::Operation;
+    use shoal_protocol::object::{Digest, Operation};
     use shoal_protocol::peer::PeerScan;
     use shoal_protocol::time::{Day, Hlc};
 
@@ -509,7 +505,29 @@ mod tests {
             sent(&mut out)
         };
         assert_eq!(sent_after(1_000, Duration::ZERO), [1, 2, 3]);
-        assert_eq!(sent_after(1 << 20, Duration::ZERO), [1, 2]);
-        assert_eq!(sent_after(1 << 20, LONG_PAGES_FOR), [1, 2, 3]);
+        assert_eq!(sent_after(2 << 20, Duration::ZERO), [1, 2]);
+        assert_eq!(sent_after(2 << 20, LONG_ANSWERS_FOR), [1, 2, 3]);
+    }
+
+    #[test]
+    fn short_reads_stay_within_the_window_and_after_a_long_answer_within_the_share() {
+        for (answer_bytes, bytes_max) in [(100, WINDOW_BYTES), (15_000, SHARE_BYTES)] {
+            let mut flow = Flow::new();
+            let mut out = VecDeque::new();
+            flow.set_shared(true);
+            let read = |number, principal| {
+                let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
+                let request = ReplicaRequest::Get { place, have: None, bytes_max: Some(SHORT_BYTES) };
+                Ask { request, principal: Some(PrincipalId(principal)), ..scan(number, NODES[0], Instant(9)) }
+            };
+            flow.send(Instant(0), read(1, 1), 0, &mut out);
+            let answer = PeerResponse::State { object: vec![0; answer_bytes].into(), digest: Digest(1) };
+            flow.answered(Instant(0), RequestId(1), &answer, &mut out);
+            (2..=2_000).for_each(|number| flow.send(Instant(0), read(number, 1), 0, &mut out));
+            assert_eq!(sent(&mut out).len(), 1 + bytes_max / SHORT_BYTES as usize);
+
+            flow.send(Instant(0), read(3_000, 2), 0, &mut out);
+            assert_eq!(sent(&mut out), [3_000]);
+        }
     }
 }
