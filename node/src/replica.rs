@@ -16,6 +16,7 @@
 mod authors;
 mod doubling;
 mod growth;
+mod log_shares;
 mod losses;
 mod minting;
 mod oversize;
@@ -54,6 +55,7 @@ pub use self::voting::vote;
 
 use self::authors::Authors;
 use self::growth::Growth;
+use self::log_shares::LogShares;
 use self::oversize::Oversize;
 use self::refills::Refills;
 pub(crate) use self::refills::{DurableRefills, REFILLS_BLOB};
@@ -149,6 +151,7 @@ pub struct Replica<T> {
     repaired_when_full: usize,
     writes_near_limits: u64,
     growth: Growth,
+    log_shares: LogShares,
     /// Chooses the deltas whose rows are weighed. Clients must not know which these are.
     samples: ChaCha8Rng,
     last_space: LastSpace,
@@ -185,6 +188,7 @@ impl<T: Clone> Replica<T> {
             repaired_when_full: 0,
             writes_near_limits: 0,
             growth: Growth::default(),
+            log_shares: LogShares::default(),
             samples: ChaCha8Rng::seed_from_u64(!process),
             last_space: LastSpace::default(),
             oversize: Oversize::new(process),
@@ -381,6 +385,7 @@ impl<T: Clone> Replica<T> {
             }
         }
         self.authors.replace();
+        self.log_shares = LogShares::default();
         let unleased = std::mem::take(&mut self.unleased).into_iter().map(|question| question.from);
         let scans = std::mem::take(&mut self.scans).into_values().map(|(from, _)| from);
         let parked =

@@ -312,6 +312,12 @@ impl Store {
         self.memtables.unsynced_bytes()
     }
 
+    /// Returns the lsn of the log's last record, synced or not.
+    #[must_use]
+    pub const fn last_appended(&self) -> Lsn {
+        self.progress.appended()
+    }
+
     /// Returns the room left on the disk. Below `Enough`, the caller must refuse client writes, except those
     /// that shrink an object.
     #[must_use]

@@ -17,6 +17,7 @@ use shoal_protocol::time::{Instant, Now};
 use shoal_protocol::watch::{WatchAnswer, WatchAsk};
 
 use super::growth::Grown;
+use super::log_shares::COUNTED_QUEUE_BYTES;
 use super::minting::Basis;
 use super::space::{ROW_BYTES, RowWrite, check_space};
 use super::turns::{Gate, Released, Turns};
@@ -102,6 +103,7 @@ impl<T: Clone> Replica<T> {
     /// Serves the requests whose turn has come.
     pub(super) fn take_turns(&mut self, now: Now, out: &mut Vec<ReplicaEffect<T>>) {
         self.turns.tidy(now.instant, self.store.synced());
+        self.log_shares.synced(self.store.synced());
         while let Some(next) = self.at_gate(now, Turns::next) {
             self.release(now, next, out);
         }
@@ -130,8 +132,13 @@ impl<T: Clone> Replica<T> {
     }
 
     fn serve_in_turn(&mut self, now: Now, question: Question<T>, out: &mut Vec<ReplicaEffect<T>>) {
+        let may_wait = |principal| {
+            self.turns.knows(principal)
+                || self.parked.is_full_for(now.instant, principal)
+                || self.log_shares.is_full_for(now.instant, principal)
+        };
         match question.principal {
-            Some(principal) if self.turns.knows(principal) || self.parked.is_full_for(now.instant, principal) => {
+            Some(principal) if may_wait(principal) => {
                 let released = self.at_gate(now, |turns, gate| turns.admit(gate, principal, question));
                 released.into_iter().for_each(|released| self.release(now, released, out));
             }
@@ -151,7 +158,7 @@ impl<T: Clone> Replica<T> {
         let lacks_row = |principal, key: &RowKey| {
             self.parked.is_full_for(now.instant, principal) && self.store.cached_bytes(key) == 0
         };
-        run(&mut self.turns, &Gate { now: now.instant, lacks_row: &lacks_row })
+        run(&mut self.turns, &Gate { now: now.instant, lacks_row: &lacks_row, log_shares: &self.log_shares })
     }
 
     /// Serves the mints that waited for a lease.
@@ -179,9 +186,15 @@ impl<T: Clone> Replica<T> {
         let bytes = grown.max(written_bytes + self.store.take_used_bytes());
         self.charge(now.instant, question.principal, bytes);
         let flush_work = self.store.flush_work() - flush_work;
+        // A repeated write grows only the log, and a short removal can log a long delta.
+        let logged = self.store.unsynced_bytes().saturating_sub(unsynced_bytes);
+        if let Some(principal) = question.principal.filter(|_| logged > 0) {
+            self.log_shares.wrote(now.instant, principal);
+            if unsynced_bytes + logged >= COUNTED_QUEUE_BYTES {
+                self.log_shares.count(principal, self.store.last_appended(), logged);
+            }
+        }
         if served.is_ok() && (bytes >= COUNTED_BYTES || pressure >= 1.0 || flush_work > 0) {
-            // A repeated write grows only the log, and a short removal can log a long delta.
-            let logged = self.store.unsynced_bytes().saturating_sub(unsynced_bytes);
             let grown = Grown { bytes: grown.max(written_bytes).max(logged), flush_work };
             self.growth.add(self.store.flushed_through(), question.principal, grown);
         }

@@ -254,6 +254,32 @@ fn copies_of_a_changing_object_do_not_pile_up_before_a_sync() {
 }
 
 #[test]
+fn a_principal_gets_a_share_of_the_queue_of_the_log_only_while_others_write() {
+    let admitted_count = |bench: &Bench| bench.answers(HOG).len();
+    let flooded = |first_writer| {
+        let mut bench = Bench::new();
+        bench.write(first_writer, 0, 1);
+        for key in 1..=20 {
+            bench.write(HOG, key, 1_000_000);
+            bench.complete(&Object::default());
+            bench.now.instant = bench.now.instant + PAST;
+        }
+        bench
+    };
+    assert_eq!(admitted_count(&flooded(HOG)), 21);
+
+    let mut bench = flooded(OTHER);
+    assert_eq!((admitted_count(&bench), bench.replica.turns.len()), (5, 15));
+    bench.write(OTHER, 0, 1);
+    assert_eq!(bench.answers(OTHER), [&PeerResponse::Admitted; 2]);
+
+    let through = bench.replica.store.last_appended();
+    bench.replica.log_shares.synced(through);
+    bench.next_turn();
+    assert!(bench.replica.turns.len() < 15);
+}
+
+#[test]
 fn only_the_principal_that_has_filled_the_memtables_is_refused() {
     let mut bench = Bench::new();
     let is_refused =

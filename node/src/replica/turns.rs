@@ -2,7 +2,7 @@
 //!
 //! Shape: a request can be cheap when it arrives and costly later, when its row or page has been read. So requests pass
 //! this gate when they arrive and whenever they continue. A request waits in the line of its principal while the
-//! principal pauses, has used its work of this turn, or has too many reads or unsynced answers under way.
+//! principal pauses, has used its work of this turn, or has too many reads, unsynced answers or unsynced writes under way.
 //! Source: docs/decisions/0043. Units: bytes of objects in memory. A turn is one reading of the clock.
 //! Invariants: requests of one principal for one key stay in order, unless they are `Need::Shown`. No request waits for another principal.
 
@@ -15,6 +15,7 @@ use shoal_protocol::peer::ReplicaRequest;
 use shoal_protocol::time::Instant;
 use shoal_protocol::watch::WatchAsk;
 
+use super::log_shares::LogShares;
 use super::{PAST, Question};
 use crate::storage::RowKey;
 
@@ -65,6 +66,7 @@ pub(super) struct Gate<'a> {
     pub(super) now: Instant,
     /// Returns whether a principal would have too many requests that wait for rows.
     pub(super) lacks_row: &'a dyn Fn(PrincipalId, &RowKey) -> bool,
+    pub(super) log_shares: &'a LogShares,
 }
 
 /// A request that does not wait in its line.
@@ -135,7 +137,7 @@ impl<T> Turns<T> {
             Need::Shown(_) if matches!(question.request, ReplicaRequest::Vote { .. }) => false,
             Need::Shown(_) | Need::Scan => !line.queues[need.queue()].is_empty(),
         };
-        let at = line.ready_at(gate, principal, &need);
+        let at = line.ready_at(gate, principal, &need, &question.request);
         if at <= gate.now && !is_behind_others {
             return Some(Released::Served(question));
         }
@@ -165,7 +167,7 @@ impl<T> Turns<T> {
         for (principal, line) in &mut self.lines {
             for kind in 0..line.queues.len() {
                 let Some(Queued { since, need, question }) = line.queues[kind].front() else { continue };
-                let at = line.ready_at(gate, *principal, need);
+                let at = line.ready_at(gate, *principal, need, &question.request);
                 let next = match at {
                     _ if question.deadline < gate.now => Released::Expired,
                     _ if at <= gate.now => Released::Served,
@@ -278,11 +280,14 @@ impl<T> Turns<T> {
 
 impl<T> PrincipalLine<T> {
     /// Returns when a request may be served; `NEVER` if it waits for a completion of the store.
-    fn ready_at(&self, gate: &Gate<'_>, principal: PrincipalId, need: &Need) -> Instant {
+    fn ready_at(&self, gate: &Gate<'_>, principal: PrincipalId, need: &Need, request: &ReplicaRequest) -> Instant {
+        let is_new_write = matches!(request, ReplicaRequest::Admit { .. } | ReplicaRequest::Mint { .. });
         let waits_for_store = match need {
             Need::Scan => self.scans_count >= SCANS_COUNT_MAX,
             Need::Object(key) | Need::Shown(key) => {
-                self.unsynced.1 >= UNSYNCED_BYTES_MAX || (gate.lacks_row)(principal, key)
+                self.unsynced.1 >= UNSYNCED_BYTES_MAX
+                    || (gate.lacks_row)(principal, key)
+                    || is_new_write && gate.log_shares.is_full_for(gate.now, principal)
             }
         };
         let next_turn = if self.work.1 >= TURN_BYTES { self.work.0 + PAST } else { Instant(0) };

@@ -55,6 +55,10 @@ impl StoreProgress {
         self.durable
     }
 
+    pub(super) const fn appended(&self) -> Lsn {
+        self.appended
+    }
+
     pub(super) fn append(&mut self, lsn: Lsn) {
         self.appended = lsn;
     }
