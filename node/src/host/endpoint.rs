@@ -22,7 +22,7 @@ use shoal_protocol::id::NodeId;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 
 use super::handshakes::WAITING_COUNT_MAX;
-use super::packets::CheckingTls;
+use super::packets::{CheckingTls, FairRuntime};
 use super::secret::ClusterSecret;
 use super::tls::NodeTls;
 use super::windows::NARROW_BYTES;
@@ -84,7 +84,7 @@ pub(super) fn open(
     config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(ids_key)));
     config.max_udp_payload_size(MTU_BYTES_MAX).expect("6,500 is above QUIC's least of 1,200");
 
-    quinn::Endpoint::new(config, sides.map(|sides| sides.server.clone()), socket, Arc::new(quinn::TokioRuntime))
+    quinn::Endpoint::new(config, sides.map(|sides| sides.server.clone()), socket, Arc::new(FairRuntime))
 }
 
 /// Returns the keys of a socket for stateless resets and for connection ids.
@@ -113,7 +113,7 @@ pub(super) fn sides(tls: &NodeTls, window_bytes: u32) -> Sides {
     // attackers.
     server.migration(false);
     server.max_incoming(INCOMING_COUNT_MAX);
-    server.incoming_buffer_size_total(INCOMING_BYTES_MAX);
+    server.incoming_buffer_size(ATTEMPT_BYTES_MAX).incoming_buffer_size_total(INCOMING_BYTES_MAX);
 
     let mut peer = quinn::ClientConfig::new(tls.peer_client.clone());
     let mut to_peers = transport(window_bytes, IDLE_PEER);
@@ -235,7 +235,9 @@ const DATAGRAMS_BYTES_MAX: usize = 64 << 10;
 const KEEP_ALIVE_PEER: Duration = Duration::from_secs(1);
 /// Most attempts that QUIC keeps, and the bytes kept for them: those in the line, and those that have just arrived.
 const INCOMING_COUNT_MAX: usize = 2 * WAITING_COUNT_MAX;
-const INCOMING_BYTES_MAX: u64 = 16 << 20;
+const INCOMING_BYTES_MAX: u64 = 2 << 20;
+/// Most bytes kept for one attempt beside its first packet. A browser's hello has two packets, which it may repeat.
+const ATTEMPT_BYTES_MAX: u64 = 8 << 10;
 /// With more open connections than this, a sender must first prove its address. Guess.
 const RETRY_ABOVE_COUNT: usize = 256;
 /// Most connections from addresses of cluster nodes, in addition to those of clients. Each node has up to

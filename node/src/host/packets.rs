@@ -1,10 +1,12 @@
 //! Checks each packet of a client after it was decrypted, and before QUIC handles its frames.
 //!
 //! Shape: quinn has no hook for that, so these types wrap its TLS, and add the check to each key for incoming packets.
-//! Connections of nodes are checked only until their certificate is known.
+//! Connections of nodes are checked only until their certificate is known. Before that, `runtime` limits how many packets reach QUIC at a time.
 //! Source: docs/design/security.md#pieces-from-the-network.
 //! Invariant: a packet that fails the check is emptied. QUIC then closes the connection, as for any packet without frames.
 
+mod fair_queue;
+mod runtime;
 mod waste;
 
 use std::any::Any;
@@ -18,6 +20,7 @@ use quinn_proto::crypto::{
 use quinn_proto::transport_parameters::TransportParameters;
 use quinn_proto::{ConnectionId, Side, TransportError};
 
+pub(super) use self::runtime::FairRuntime;
 use self::waste::Waste;
 use super::endpoint::MTU_BYTES_MAX;
 use super::tls::PeerIdentity;

@@ -4,6 +4,7 @@
 //! pieces into a new buffer, and keeps that buffer as long as one of them is unread. So a client with many short or repeated
 //! frames can make it copy without end, and keep hundreds of such buffers.
 //! Shape: each stream has a count. A frame adds the length of its packet, and each new byte takes `NEW_BYTE_WORTH` away.
+//! Frames about connection ids are counted, too, because quinn sends each through a channel without a limit.
 //! Source: RFC 9000 §19 for the frames; `connection/assembler.rs` of quinn-proto 0.11.19. Units: bytes.
 //! Invariant: the count of a sender that fills its packets stays near 0, also if many of them are lost.
 
@@ -13,9 +14,13 @@ use bytes::Buf;
 use quinn_proto::VarInt;
 use quinn_proto::coding::Codec;
 
-/// The counts of all streams of a connection, by their id. The handshake's data has `None`.
+/// The counts of one connection.
 #[derive(Debug, Default)]
-pub(super) struct Waste(BTreeMap<Option<u64>, StreamWaste>);
+pub(super) struct Waste {
+    /// By the id of the stream. The handshake's data has `None`.
+    streams: BTreeMap<Option<u64>, StreamWaste>,
+    id_frames_count: usize,
+}
 
 #[derive(Debug, Default)]
 struct StreamWaste {
@@ -24,6 +29,13 @@ struct StreamWaste {
     /// The bytes before `end` that have not arrived.
     missing: u64,
     wasted: u64,
+}
+
+enum QuicFrame {
+    Piece(StreamPiece),
+    /// Announces or retires a connection id.
+    ConnectionId,
+    Other,
 }
 
 /// A frame with data of a stream.
@@ -39,13 +51,17 @@ impl Waste {
         let mut frames = packet;
         while !frames.is_empty() {
             match read_frame(&mut frames) {
-                Some(Some(piece)) => self.0.entry(piece.stream).or_default().add(&piece, packet.len() as u64),
-                Some(None) => {}
+                Some(QuicFrame::Piece(piece)) => {
+                    self.streams.entry(piece.stream).or_default().add(&piece, packet.len() as u64)
+                }
+                Some(QuicFrame::ConnectionId) => self.id_frames_count += 1,
+                Some(QuicFrame::Other) => {}
                 None => return false,
             }
         }
-        self.0.len() <= STREAMS_COUNT_MAX
-            && self.0.values().map(|stream| stream.wasted).sum::<u64>() <= WASTED_BYTES_MAX
+        self.streams.len() <= STREAMS_COUNT_MAX
+            && self.id_frames_count <= ID_FRAMES_COUNT_MAX
+            && self.streams.values().map(|stream| stream.wasted).sum::<u64>() <= WASTED_BYTES_MAX
     }
 }
 
@@ -61,20 +77,20 @@ impl StreamWaste {
     }
 }
 
-/// Reads a frame, and returns its data if it belongs to a stream. Returns `None` for a frame that quinn refuses, too.
-fn read_frame(frames: &mut &[u8]) -> Option<Option<StreamPiece>> {
+/// Reads a frame. Returns `None` for a frame that quinn refuses, too.
+fn read_frame(frames: &mut &[u8]) -> Option<QuicFrame> {
     let kind = number(frames)?;
     match kind {
         // CRYPTO
         0x06 => {
             let offset = number(frames)?;
-            return Some(Some(StreamPiece { stream: None, offset, len: skip_data(frames, true)? }));
+            return Some(QuicFrame::Piece(StreamPiece { stream: None, offset, len: skip_data(frames, true)? }));
         }
         // STREAM
         0x08..=0x0f => {
             let stream = Some(number(frames)?);
             let offset = if kind & 0x04 == 0 { 0 } else { number(frames)? };
-            return Some(Some(StreamPiece { stream, offset, len: skip_data(frames, kind & 0x02 != 0)? }));
+            return Some(QuicFrame::Piece(StreamPiece { stream, offset, len: skip_data(frames, kind & 0x02 != 0)? }));
         }
         // PADDING is one byte, and comes in long runs.
         0x00 => skip(frames, padding_bytes(frames))?,
@@ -86,8 +102,8 @@ fn read_frame(frames: &mut &[u8]) -> Option<Option<StreamPiece>> {
             let ranges_count = number(frames)?;
             skip_numbers(frames, 1 + 2 * ranges_count + if kind == 0x03 { 3 } else { 0 })?;
         }
-        // Limits of flow control, the ends of streams, RETIRE_CONNECTION_ID and ACK_FREQUENCY have only numbers.
-        0x10 | 0x12..=0x14 | 0x16 | 0x17 | 0x19 => skip_numbers(frames, 1)?,
+        // Limits of flow control, the ends of streams and ACK_FREQUENCY have only numbers.
+        0x10 | 0x12..=0x14 | 0x16 | 0x17 => skip_numbers(frames, 1)?,
         0x05 | 0x11 | 0x15 => skip_numbers(frames, 2)?,
         0x04 => skip_numbers(frames, 3)?,
         0xaf => skip_numbers(frames, 4)?,
@@ -96,7 +112,10 @@ fn read_frame(frames: &mut &[u8]) -> Option<Option<StreamPiece>> {
             skip_numbers(frames, 2)?;
             let id_bytes = frames.try_get_u8().ok()?;
             skip(frames, u64::from(id_bytes) + 16)?;
+            return Some(QuicFrame::ConnectionId);
         }
+        // RETIRE_CONNECTION_ID
+        0x19 => return skip_numbers(frames, 1).map(|()| QuicFrame::ConnectionId),
         // PATH_CHALLENGE, PATH_RESPONSE
         0x1a | 0x1b => skip(frames, 8)?,
         // CONNECTION_CLOSE of QUIC, and of the application
@@ -108,7 +127,7 @@ fn read_frame(frames: &mut &[u8]) -> Option<Option<StreamPiece>> {
         0x07 | 0x30 | 0x31 => _ = skip_data(frames, kind != 0x30)?,
         _ => return None,
     }
-    Some(None)
+    Some(QuicFrame::Other)
 }
 
 fn padding_bytes(frames: &[u8]) -> u64 {
@@ -141,6 +160,8 @@ const NEW_BYTE_WORTH: u64 = 3;
 const WASTED_BYTES_MAX: u64 = 1 << 20;
 /// Most streams in the life of a connection. A browser opens five or six.
 const STREAMS_COUNT_MAX: usize = 32;
+/// Most frames about connection ids in the life of a connection. It cannot move, so a client announces a few ids and keeps them.
+const ID_FRAMES_COUNT_MAX: usize = 128;
 
 #[cfg(test)]
 mod tests {
@@ -164,13 +185,22 @@ mod tests {
         // Every second packet of a window is lost, and sent again afterwards.
         let mut offsets = (0..2_500).step_by(2).chain((1..2_500).step_by(2)).map(|n| 2_000_000 + 1_200 * n);
         assert!(offsets.all(|offset| waste.admits(&frame(0, offset, 1_200))));
-        assert_eq!(waste.0[&Some(0)].wasted, 0);
+        assert_eq!(waste.streams[&Some(0)].wasted, 0);
     }
 
     #[test]
     fn many_frames_in_a_packet_end_the_connection() {
         for repeated in [frame(0, 9, 1), vec![0x06, 1, 1, 0]] {
             assert!(!Waste::default().admits(&[frame(0, 0, 3_000), repeated.repeat(430)].concat()));
+        }
+    }
+
+    #[test]
+    fn many_frames_about_connection_ids_end_the_connection() {
+        for frame in [vec![0x19, 1], [&[0x18, 1, 0, 8][..], &[0; 24]].concat()] {
+            let mut waste = Waste::default();
+            assert!(waste.admits(&frame.repeat(16)));
+            assert!(!(0..ID_FRAMES_COUNT_MAX).all(|_| waste.admits(&frame)));
         }
     }
 
@@ -190,7 +220,7 @@ mod tests {
         for padding in (0..40).map(|len| vec![0; len]) {
             let packet = [&padding[..], &frame(0, 0, 9), &padding].concat();
             let mut waste = Waste::default();
-            assert!(waste.admits(&packet) && waste.0[&Some(0)].end == 9);
+            assert!(waste.admits(&packet) && waste.streams[&Some(0)].end == 9);
         }
         assert!(!Waste::default().admits(&[0x40, 0x77]) && !Waste::default().admits(&frame(0, 0, 9)[..8]));
     }
