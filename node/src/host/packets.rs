@@ -1,12 +1,13 @@
 //! Checks each packet of a client after it was decrypted, and before QUIC handles its frames.
 //!
-//! Shape: quinn has no hook for that, so these types wrap its TLS, and add the check to each key for incoming packets.
+//! Shape: quinn has no hook for that, so these types wrap its TLS, and add the check to each key. Sent packets are only counted.
 //! Connections of nodes are checked only until their certificate is known. Before that, `runtime` limits how many packets reach QUIC at a time.
 //! Source: docs/design/security.md#pieces-from-the-network.
 //! Invariant: a packet that fails the check is emptied. QUIC then closes the connection, as for any packet without frames.
 
 mod fair_queue;
 mod runtime;
+mod unacked;
 mod waste;
 
 use std::any::Any;
@@ -52,7 +53,14 @@ impl PacketCheck {
     }
 
     fn add_to_pair(&self, pair: KeyPair<Box<dyn PacketKey>>) -> KeyPair<Box<dyn PacketKey>> {
-        KeyPair { remote: Box::new(CheckingKey { key: pair.remote, check: self.clone() }), ..pair }
+        let checking = |key| Box::new(CheckingKey { key, check: self.clone() });
+        KeyPair { local: checking(pair.local), remote: checking(pair.remote) }
+    }
+
+    fn count_sent(&self, number: u64, frames: &[u8]) {
+        if let Some(waste) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+            waste.sent(number, frames);
+        }
     }
 
     fn apply(&self, packet: &mut BytesMut) {
@@ -146,6 +154,7 @@ impl PacketKey for CheckingKey {
     }
 
     fn encrypt(&self, packet: u64, buf: &mut [u8], header_len: usize) {
+        self.check.count_sent(packet, &buf[header_len..buf.len() - self.tag_len()]);
         self.key.encrypt(packet, buf, header_len);
     }
 

@@ -14,12 +14,15 @@ use bytes::Buf;
 use quinn_proto::VarInt;
 use quinn_proto::coding::Codec;
 
+use super::unacked::Unacked;
+
 /// The counts of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Waste {
     /// By the id of the stream. The handshake's data has `None`.
     streams: BTreeMap<Option<u64>, StreamWaste>,
     id_frames_count: usize,
+    unacked: Unacked,
 }
 
 #[derive(Debug, Default)]
@@ -35,6 +38,10 @@ enum QuicFrame {
     Piece(StreamPiece),
     /// Announces or retires a connection id.
     ConnectionId,
+    Ack {
+        largest: u64,
+    },
+    Padding,
     Other,
 }
 
@@ -55,13 +62,22 @@ impl Waste {
                     self.streams.entry(piece.stream).or_default().add(&piece, packet.len() as u64)
                 }
                 Some(QuicFrame::ConnectionId) => self.id_frames_count += 1,
-                Some(QuicFrame::Other) => {}
+                Some(QuicFrame::Ack { largest }) => self.unacked.acknowledged(largest),
+                Some(QuicFrame::Padding | QuicFrame::Other) => {}
                 None => return false,
             }
         }
         self.streams.len() <= STREAMS_COUNT_MAX
             && self.id_frames_count <= ID_FRAMES_COUNT_MAX
+            && self.unacked.is_within_limit()
             && self.streams.values().map(|stream| stream.wasted).sum::<u64>() <= WASTED_BYTES_MAX
+    }
+
+    /// Counts a packet for the client, before it is encrypted.
+    pub(super) fn sent(&mut self, number: u64, mut frames: &[u8]) {
+        let is_ack = std::iter::from_fn(|| read_frame(&mut frames))
+            .all(|frame| matches!(frame, QuicFrame::Ack { .. } | QuicFrame::Padding));
+        self.unacked.sent(number, is_ack);
     }
 }
 
@@ -93,14 +109,16 @@ fn read_frame(frames: &mut &[u8]) -> Option<QuicFrame> {
             return Some(QuicFrame::Piece(StreamPiece { stream, offset, len: skip_data(frames, kind & 0x02 != 0)? }));
         }
         // PADDING is one byte, and comes in long runs.
-        0x00 => skip(frames, padding_bytes(frames))?,
+        0x00 => return skip(frames, padding_bytes(frames)).map(|()| QuicFrame::Padding),
         // PING, HANDSHAKE_DONE, IMMEDIATE_ACK
         0x01 | 0x1e | 0x1f => {}
         // ACK, without and with the counts of ECN
         0x02 | 0x03 => {
-            skip_numbers(frames, 2)?;
+            let largest = number(frames)?;
+            skip_numbers(frames, 1)?;
             let ranges_count = number(frames)?;
             skip_numbers(frames, 1 + 2 * ranges_count + if kind == 0x03 { 3 } else { 0 })?;
+            return Some(QuicFrame::Ack { largest });
         }
         // Limits of flow control, the ends of streams and ACK_FREQUENCY have only numbers.
         0x10 | 0x12..=0x14 | 0x16 | 0x17 => skip_numbers(frames, 1)?,
@@ -202,6 +220,17 @@ mod tests {
             assert!(waste.admits(&frame.repeat(16)));
             assert!(!(0..ID_FRAMES_COUNT_MAX).all(|_| waste.admits(&frame)));
         }
+    }
+
+    #[test]
+    fn answers_that_are_never_acknowledged_end_the_connection() {
+        let (ack, ping) = ([0x02, 0, 0, 0, 0, 0], [0x01]);
+        let mut waste = Waste::default();
+        (1..20_000).for_each(|number| waste.sent(number, &ack));
+        assert!(waste.admits(&ping));
+        (20_000..30_000).for_each(|number| waste.sent(number, &[&ack[..], &frame(0, 0, 9)].concat()));
+        assert!(!waste.admits(&ack));
+        assert!(waste.admits(&[0x02, 0x80, 0, 0x75, 0x2f, 0, 0, 0]), "acknowledges packet 29,999");
     }
 
     #[test]
