@@ -10,6 +10,7 @@
 
 mod asks;
 mod fair_cache;
+mod lease_ages;
 mod ledger;
 mod poll;
 mod queue;

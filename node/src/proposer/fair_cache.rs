@@ -66,6 +66,9 @@ impl<K: Hash + Ord + Clone, V> FairCache<K, V> {
     }
 }
 
+/// Memory of an entry, without its content.
+pub(super) const ENTRY_BYTES: usize = 256;
+
 #[cfg(test)]
 mod tests {
     use super::*;

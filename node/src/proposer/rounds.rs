@@ -10,50 +10,38 @@ use std::time::Duration;
 
 use rand_core::Rng;
 use shoal_protocol::address::Place;
-use shoal_protocol::conditional::{Ballot, Epoch, Ticket, Version, VoteAsk};
+use shoal_protocol::conditional::{Ballot, Epoch, Ticket, VoteAsk};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::id::{KeyspaceId, NodeId, PrincipalId, ViewId};
+use shoal_protocol::id::{NodeId, PrincipalId, ViewId};
 use shoal_protocol::object::{Receipt, Versioned};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::Instant;
 
 use super::asks::VoterShare;
-use super::fair_cache::FairCache;
+use super::fair_cache::{ENTRY_BYTES, FairCache};
+use super::lease_ages::LeaseAges;
 use super::ledger::{Draft, Unapplied};
 use super::poll::{Poll, RoundPhase};
 use super::queue::{BATCH_COUNT_MAX, KeyQueue, QueueTurn};
 use super::{Moment, Proposer, ProposerEffect, VoteQuestion};
 use crate::coordinator::{MissedWrite, VIEW_RETRY};
-use crate::rules::Rule;
 
 /// What the proposer keeps of keys between their rounds.
 #[derive(Debug)]
 pub(super) struct Remembered {
     /// The last state that this proposer has written, in an epoch that it may still have.
     epochs: FairCache<Place, (ViewId, Versioned)>,
-    /// Since when this process has known the version of each key with a lease. Keys are named by their hash.
-    leases: FairCache<(KeyspaceId, u64), (Version, Instant)>,
+    leases: LeaseAges,
 }
 
 impl Remembered {
     pub(super) fn new() -> Self {
-        Self { epochs: FairCache::new(EPOCHS_BYTES_MAX), leases: FairCache::new(LEASES_BYTES_MAX) }
+        Self { epochs: FairCache::new(EPOCHS_BYTES_MAX), leases: LeaseAges::new() }
     }
 
-    /// Returns whether the state has a lease that was not renewed for its length. The holder counts from before it asked for
-    /// this version, so its lease ends first, even if its clock is a hundredth slower.
-    fn has_lease_ended(&mut self, now: Instant, owner: PrincipalId, place: &Place, state: &Versioned) -> bool {
-        let Some(lease) = state.ledger.lease else { return false };
-        let key = (place.keyspace, place.row_hash());
-        match self.leases.get(&key) {
-            Some((version, since)) if *version == state.ledger.version || Rule::RenewalsResetAges.is_broken() => {
-                now.since(*since) > Duration::from_micros(u64::from(lease.lease_ms) * 1_010)
-            }
-            Some(_) | None => {
-                self.leases.insert(owner, key, (state.ledger.version, now), ENTRY_BYTES);
-                false
-            }
-        }
+    fn has_lease_ended<T>(&mut self, now: Instant, queue: &KeyQueue<T>, state: &Versioned) -> bool {
+        let askers = queue.batch.iter().map(|waiter| waiter.principal);
+        self.leases.has_ended(now, &queue.place, state, askers)
     }
 }
 
@@ -166,7 +154,7 @@ impl<T> Proposer<T> {
         let (now, principal) = (at.around.now.instant, principal_of(queue));
         match poll.phase {
             RoundPhase::Peek => self.peeked(at, queue, poll.newest),
-            RoundPhase::Read if self.remembered.has_lease_ended(now, principal, &queue.place, &poll.newest) => {
+            RoundPhase::Read if self.remembered.has_lease_ended(now, queue, &poll.newest) => {
                 self.prepare(at, queue, poll.newest);
             }
             RoundPhase::Read => {
@@ -207,7 +195,7 @@ impl<T> Proposer<T> {
     /// Applies the batch to `state`, and asks the replicas to accept the result under a ballot after `after`.
     fn propose(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, after: Ballot, state: Versioned) {
         let (now, principal) = (at.around.now, principal_of(queue));
-        let has_lease_ended = self.remembered.has_lease_ended(now.instant, principal, &queue.place, &state);
+        let has_lease_ended = self.remembered.has_lease_ended(now.instant, queue, &state);
         let mut draft = Draft::new(state, after, now.wall, self.limits);
         if has_lease_ended {
             draft.end_lease();
@@ -234,7 +222,7 @@ impl<T> Proposer<T> {
         let state = draft.finish();
         self.shares.note_value(principal, value_bytes(&state));
         // The age of a lease begins here.
-        self.remembered.has_lease_ended(now.instant, principal, &queue.place, &state);
+        self.remembered.has_lease_ended(now.instant, queue, &state);
         self.begin_poll(at, queue, RoundPhase::Accept, state);
     }
 
@@ -368,7 +356,3 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// Memory for the states of keys whose epoch is kept: 20,000 keys with values of 256 bytes.
 const EPOCHS_BYTES_MAX: usize = 16 << 20;
-/// Memory for the ages of leases: 32,000 keys. A lease whose age was dropped lasts up to one length longer.
-const LEASES_BYTES_MAX: usize = 8 << 20;
-/// Memory of an entry in a cache, without its content.
-const ENTRY_BYTES: usize = 256;
