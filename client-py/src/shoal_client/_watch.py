@@ -20,13 +20,13 @@ class Watch:
         self.cluster, self.path, self.node = cluster, path, cluster.node
         self.headers = {"Accept": "text/event-stream"}
         self.event: dict[str, Any] = {}
-        self.rest = b""
+        self.rest = bytearray()
         self.failures_count = 0
         self.failing_since = 0.0
 
     def request(self) -> httpx.Request:
         """Returns the request for the next stream."""
-        self.node, self.event, self.rest = self.cluster.node, {}, b""
+        self.node, self.event, self.rest = self.cluster.node, {}, bytearray()
         request = self.cluster.prepare(Request("GET", self.path, headers=self.headers), self.node, self.cluster.timeout)
         request.extensions["timeout"]["read"] = SILENCE_SECONDS
         return request
@@ -34,7 +34,10 @@ class Watch:
     def read(self, chunk: bytes) -> list[Change]:
         """Returns the changes that end in these bytes. Only a line feed ends a line; other line breaks can be in values."""
         self.failures_count = 0
-        *lines, self.rest = (self.rest + chunk).split(b"\n")
+        self.rest += chunk
+        if b"\n" not in chunk:
+            return []
+        *lines, self.rest = self.rest.split(b"\n")
         changes = []
         for line in lines:
             name, _, value = line.decode().partition(": ")

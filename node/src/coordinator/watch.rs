@@ -51,6 +51,8 @@ pub(crate) struct Watch {
     /// Approximate memory of all reports.
     reported_bytes: usize,
     reading: BTreeMap<Place, KeyRead>,
+    /// The first key that was read. The answer has it whatever its size, so that a mark advances.
+    first: Option<Place>,
     rows: Vec<Row>,
     /// The horizon when the request began.
     horizon: Day,
@@ -99,6 +101,12 @@ struct KeyRead {
 }
 
 impl KeyRead {
+    /// Returns about the size of the object, if a replica has shown or reported a long one; otherwise 0.
+    fn long_bytes(&self) -> usize {
+        let bytes = self.shown.iter().map(Bytes::len).fold(self.room_bytes as usize, usize::max);
+        if bytes > MEDIUM_BYTES as usize { bytes } else { 0 }
+    }
+
     fn ask(&self, cx: &mut StepContext<'_>, node: NodeId, place: Place) {
         let bytes_max = cx.limit_for(node, self.room_bytes);
         cx.ask(node, ReplicaRequest::Watch(WatchAsk::Show { place, bytes_max }));
@@ -138,6 +146,7 @@ impl Watch {
             oldest_first: BTreeSet::new(),
             reported_bytes: 0,
             reading: BTreeMap::new(),
+            first: None,
             rows: Vec::new(),
             horizon: around.calendar.horizon,
             bytes: 0,
@@ -184,10 +193,12 @@ impl Watch {
         }
         if let PeerResponse::TooLong { key, bytes, collection } = response {
             let place = self.place_of(collection, key);
-            if let Some(reading) = self.reading.get_mut(&place) {
-                reading.room_bytes = reading.room_bytes.max(room_for(bytes));
-                reading.ask(cx, from, place);
+            let Some(reading) = self.reading.get_mut(&place) else { return Step::Pending };
+            reading.room_bytes = reading.room_bytes.max(room_for(bytes));
+            if self.leave_out_if_too_long(cx, &place) {
+                return self.read(cx);
             }
+            self.show_again(cx, from, &place);
             return Step::Pending;
         }
         // If this node's view is the outdated one, `view_changed` will ask all replicas again.
@@ -243,7 +254,7 @@ impl Watch {
                 self.oldest_first.clear();
                 self.reading.clear();
                 self.rows.clear();
-                (self.bytes, self.reported_bytes) = (0, 0);
+                (self.bytes, self.reported_bytes, self.first) = (0, 0, None);
                 self.start(cx)
             }
         }
@@ -393,6 +404,7 @@ impl Watch {
             tally.also(Tally::new(vec![(reporters.keys().copied().collect(), saturating_u8(reporters.len()))]));
             let reading = KeyRead { reporters, tally, shown: BTreeSet::new(), room_bytes: MEDIUM_BYTES };
             owners.iter().for_each(|node| reading.ask(cx, *node, place.clone()));
+            self.first.get_or_insert_with(|| place.clone());
             self.reading.insert(place, reading);
         }
 
@@ -416,7 +428,11 @@ impl Watch {
 
         reading.tally.answer(from);
         reading.shown.insert(object);
-        if reading.tally.verdict() != QuorumVerdict::Reached {
+        let is_complete = reading.tally.verdict() == QuorumVerdict::Reached;
+        if self.leave_out_if_too_long(cx, &place) {
+            return self.read(cx);
+        }
+        if !is_complete {
             return Step::Pending;
         }
 
@@ -429,6 +445,18 @@ impl Watch {
         self.bytes += row.key.len() + row.object.len();
         self.rows.push(row);
         self.read(cx)
+    }
+
+    /// Leaves a key and all that are not read yet to the next request, if the answer has no room for its object. Returns whether it did.
+    fn leave_out_if_too_long(&mut self, cx: &StepContext<'_>, place: &Place) -> bool {
+        let is_too_long = self.reading.get(place).is_some_and(|reading| reading.long_bytes() > 0)
+            && self.first.as_ref() != Some(place)
+            && self.bytes + self.reading.values().map(KeyRead::long_bytes).sum::<usize>() > cx.answer_bytes_max;
+        if is_too_long {
+            self.changed.extend(self.reading.remove_entry(place).map(|(place, reading)| (place, reading.reporters)));
+            self.oldest_first.clear();
+        }
+        is_too_long
     }
 
     /// Answers with the rows read so far. The marks of the new cursor stay before all changes that were not
@@ -489,5 +517,5 @@ const GATHER: Duration = Duration::from_millis(5);
 const ANSWER_TRAVELS: Duration = Duration::from_millis(250);
 /// Memory of a reported change without its names, if three replicas report it.
 const CHANGE_BYTES: usize = 200;
-/// Keys read at the same time. That many objects of the largest size fit into one frame.
+/// Keys read at the same time.
 const READING_MAX: usize = 8;

@@ -206,6 +206,29 @@ fn a_long_object_is_asked_for_again_once_for_all_its_watches() {
 }
 
 #[test]
+fn an_answer_has_the_first_of_many_long_objects_and_leaves_the_others_to_the_next_request() {
+    let mut scene = Scene::new();
+    let cursor = scene.cursor();
+    scene.watch(cursor.clone());
+    (1..=3).for_each(|node| scene.answer(node, changed(&[("k", 11)], 11, false)));
+    (1..=3).for_each(|node| scene.answer(node, shown(&put(1), 11)));
+    let only_first = scene.changes();
+
+    scene.watch(cursor);
+    let keys = [("k", 11), ("l", 12), ("m", 13)];
+    (1..=3).for_each(|node| scene.answer(node, changed(&keys, 13, false)));
+    let asks = std::mem::take(&mut scene.asks);
+    for ((key, _), asks) in keys.into_iter().rev().zip(asks.rchunks(3)) {
+        scene.asks = asks.to_vec();
+        scene.answer(2, PeerResponse::TooLong { key: key.into(), bytes: 4_000_000, collection: Bytes::new() });
+    }
+    assert_eq!(scene.trace.matches("an object of up to 4500000 bytes").count(), 1, "{}", scene.trace);
+
+    (1..=3).for_each(|node| scene.answer(node, shown(&put(1), 13)));
+    assert_eq!(scene.changes(), only_first);
+}
+
+#[test]
 fn a_watch_asks_for_itself_if_the_principal_that_it_follows_is_refused_for_its_load() {
     let mut scene = Scene::new();
     scene.deadline = Duration::from_secs(20);

@@ -1,7 +1,7 @@
 //! Reports the changes of a whole keyspace as server-sent events.
 //!
 //! Shape: the events are those of a collection (`listing`). The position has marks for every partition, so it is
-//! compressed, and sent as an event with only an id: after `caught_up`, at most once in `CHECKPOINT_AFTER` while keys
+//! compressed, and sent as an event with only an id: after `caught_up` and after long events, at most once in `CHECKPOINT_AFTER` while keys
 //! change, and otherwise every `WAIT_MS`, which also shows that the stream is alive.
 //! Invariant: an id follows all events that its position has passed.
 
@@ -86,9 +86,12 @@ impl ChangeStream {
             let answer = timeout_at(self.checkpoint_at, poll_fn(|cx| self.watching.poll_events(cx))).await;
             let events = answer.unwrap_or(Ok(Vec::new()))?;
             if let Some(last) = events.last() {
-                let within = if *last == WatchEvent::CaughtUp { Duration::ZERO } else { CHECKPOINT_AFTER };
+                let is_caught_up = *last == WatchEvent::CaughtUp;
+                let text = write_events(&self.caller, self.conflict, None, events).await?;
+                let within =
+                    if is_caught_up || text.len() >= LONG_TEXT_BYTES { Duration::ZERO } else { CHECKPOINT_AFTER };
                 self.checkpoint_at = self.checkpoint_at.min(Instant::now() + within);
-                return write_events(&self.caller, self.conflict, None, events).await;
+                return Ok(text);
             }
         }
 
@@ -124,6 +127,8 @@ fn position_of(id: &[u8]) -> Option<KeyspacePosition> {
 
 /// Longest time from an event to an id. A client that continues gets the events of this time again.
 const CHECKPOINT_AFTER: Duration = Duration::from_secs(1);
+/// An id follows events of this length at once. The next ones may find no room and end the stream, which must not repeat these.
+const LONG_TEXT_BYTES: usize = 1 << 20;
 /// Memory of the open requests of a stream, one for each partition. Guess.
 const STREAM_BYTES: usize = 384 << 10;
 /// A position is in the stream, in its requests, and in its next id.
