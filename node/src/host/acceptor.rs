@@ -33,6 +33,7 @@ use super::limits::ServerLimits;
 use super::links::{GOODBYE_WITHIN, HELLO_WITHIN, serve_client, serve_peer};
 use super::mail::IncomingGossip;
 use super::outbox::LinkEnd;
+use super::packets::ConnectionTask;
 use super::slots::FairSlot;
 use super::time_shares::{Payer, step};
 use super::tls::{ALPN_CLIENT, ALPN_GOSSIP, ALPN_PEER, ALPN_WEB, PeerIdentity};
@@ -103,10 +104,18 @@ async fn admit(incoming: Incoming, turn: impl Future<Output = FairSlot>, accepto
     let Some(permit) = limit.enter(Some(address)) else { return incoming.refuse() };
 
     // This is most of the handshake's work.
-    let Ok(connecting) = slot.run_here(|| incoming.accept()).await else { return };
-    let served = pin!(serve(connecting, &acceptor, &permit));
-    // Dropping a connection ends it.
-    select(pin!(acceptor.sender.shares.charge(|| permit.payer(), served)), pin!(permit.lost())).await;
+    let Some((connecting, task)) = slot.run_here(|| ConnectionTask::accept(incoming)).await else { return };
+    {
+        let served = pin!(serve(connecting, &acceptor, &permit));
+        // Dropping a connection ends it.
+        select(pin!(acceptor.sender.shares.charge(|| permit.payer(), served)), pin!(permit.lost())).await;
+    }
+
+    // The connection of a node can go on in another loop.
+    if permit.payer() != Payer::Nodes {
+        drop(permit);
+        task.end().await;
+    }
 }
 
 async fn serve(connecting: Connecting, acceptor: &Acceptor, permit: &ConnectionPermit) {

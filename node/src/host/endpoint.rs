@@ -249,6 +249,29 @@ mod tests {
     use quinn_proto::ConnectionIdGenerator;
 
     use super::*;
+    use crate::host::packets::ConnectionTask;
+    use crate::host::secret::ClusterSecrets;
+    use crate::host::tls::{NODE_SERVER_NAME, NodeIdentity, provider};
+    use crate::host::web_certificate::WebCertificates;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_closed_connection_is_freed_before_its_timeouts_have_passed() {
+        let (secret, node, loopback) = (ClusterSecret::new([1; 32]), NodeId(1), "127.0.0.1:0".parse().unwrap());
+        let secrets = ClusterSecrets::one(secret.clone());
+        let web = Arc::new(WebCertificates::new(secrets.clone(), provider()));
+        let sides = sides(&NodeTls::new(&NodeIdentity { node, secrets, files: None }, web).unwrap(), WINDOW_BYTES_MIN);
+        let [server, client] =
+            [0, 1].map(|number| open(bind(loopback, false).unwrap(), Some(&sides), &secret, node, number).unwrap());
+
+        let dialing = client.connect_with(sides.dialer.peer, server.local_addr().unwrap(), NODE_SERVER_NAME).unwrap();
+        let (connecting, task) = ConnectionTask::accept(server.accept().await.unwrap()).unwrap();
+        let began = tokio::time::Instant::now();
+        drop(connecting);
+        task.end().await;
+        server.wait_idle().await;
+        assert!(began.elapsed() < INITIAL_RTT);
+        assert!(matches!(dialing.await, Err(quinn::ConnectionError::ConnectionClosed(_))));
+    }
 
     #[tokio::test]
     async fn no_loop_resets_the_connections_of_another_one() {

@@ -21,8 +21,8 @@ use quinn_proto::crypto::{
 use quinn_proto::transport_parameters::TransportParameters;
 use quinn_proto::{ConnectionId, Side, TransportError};
 
-pub(super) use self::runtime::FairRuntime;
-use self::waste::Waste;
+pub(super) use self::runtime::{ConnectionTask, FairRuntime};
+use self::waste::{Waste, replace_reset_tokens};
 use super::endpoint::MTU_BYTES_MAX;
 use super::tls::PeerIdentity;
 
@@ -68,6 +68,9 @@ impl PacketCheck {
             let is_admitted = packet.len() <= MTU_BYTES_MAX.into() && waste.admits(packet);
             // A packet is a slice of all that arrived with it, and would keep that in memory.
             *packet = if is_admitted { BytesMut::from(&packet[..]) } else { BytesMut::new() };
+            if replace_reset_tokens(packet).is_none() {
+                packet.clear();
+            }
         }
     }
 }

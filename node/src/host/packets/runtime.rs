@@ -5,17 +5,19 @@
 //! Source: docs/design/security.md#the-nodes-thread.
 //! Invariant: the task of a connection empties its channel whenever it runs, so the channels hold the datagrams of one round at most.
 
+use std::cell::Cell;
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use quinn::udp::{RecvMeta, Transmit};
-use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
+use quinn::{AsyncTimer, AsyncUdpSocket, Connecting, Incoming, Runtime, TokioRuntime, UdpPoller};
 use tokio::task::coop::unconstrained;
-use tokio::task::yield_now;
+use tokio::task::{AbortHandle, yield_now};
+use tokio::time::sleep;
 
 use super::fair_queue::{FairQueue, must_be_split, weight};
 
@@ -36,10 +38,33 @@ struct SocketIntake {
     queue: FairQueue,
 }
 
+/// The task in which QUIC runs one connection.
+pub(in crate::host) struct ConnectionTask(AbortHandle);
+
+thread_local! {
+    /// quinn starts the task of a connection itself, and does not return it.
+    static LAST_TASK: Cell<Option<AbortHandle>> = const { Cell::new(None) };
+}
+
+impl ConnectionTask {
+    /// Begins a handshake at an endpoint of `FairRuntime`. Returns `None` if its first packet is refused.
+    pub(in crate::host) fn accept(incoming: Incoming) -> Option<(Connecting, Self)> {
+        let connecting = incoming.accept().ok()?;
+        Some((connecting, Self(LAST_TASK.take().expect("quinn has started a task for the connection"))))
+    }
+
+    /// Frees a connection whose handles were dropped. QUIC would keep it with its buffers for three of its timeouts, and the client
+    /// can make these last for minutes. A client that has missed the close gets a stateless reset for its next packet.
+    pub(in crate::host) async fn end(self) {
+        sleep(CLOSE_WITHIN).await;
+        self.0.abort();
+    }
+}
+
 impl Runtime for FairRuntime {
     fn spawn(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
         // Otherwise a connection would take only 128 datagrams from its channel at a time.
-        tokio::spawn(unconstrained(task));
+        LAST_TASK.set(Some(tokio::spawn(unconstrained(task)).abort_handle()));
     }
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
@@ -148,6 +173,8 @@ impl AsyncUdpSocket for FairSocket {
     }
 }
 
+/// Time in which QUIC sends the packet that closes a connection.
+const CLOSE_WITHIN: Duration = Duration::from_millis(50);
 /// The weight of the datagrams of one round. Guess: QUIC takes about as long for them as a client's turn lasts.
 const ROUND_BYTES: usize = 512 << 10;
 /// Reads that fill the queue in one round. Each takes up to 32 batches of datagrams.

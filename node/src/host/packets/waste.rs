@@ -36,11 +36,9 @@ struct StreamWaste {
 
 enum QuicFrame {
     Piece(StreamPiece),
-    /// Announces or retires a connection id.
-    ConnectionId,
-    Ack {
-        largest: u64,
-    },
+    NewConnectionId,
+    RetireConnectionId,
+    Ack { largest: u64 },
     Padding,
     Other,
 }
@@ -61,7 +59,7 @@ impl Waste {
                 Some(QuicFrame::Piece(piece)) => {
                     self.streams.entry(piece.stream).or_default().add(&piece, packet.len() as u64)
                 }
-                Some(QuicFrame::ConnectionId) => self.id_frames_count += 1,
+                Some(QuicFrame::NewConnectionId | QuicFrame::RetireConnectionId) => self.id_frames_count += 1,
                 Some(QuicFrame::Ack { largest }) => self.unacked.acknowledged(largest),
                 Some(QuicFrame::Padding | QuicFrame::Other) => {}
                 None => return false,
@@ -91,6 +89,22 @@ impl StreamWaste {
         self.missing -= new;
         self.wasted = (self.wasted + packet_bytes).saturating_sub(NEW_BYTE_WORTH * new);
     }
+}
+
+/// Overwrites the tokens with which a client could reset its connection. Returns `None` if that fails.
+///
+/// quinn goes on with the packets of a connection that was reset, and can then free it twice. That ends the process.
+pub(super) fn replace_reset_tokens(packet: &mut [u8]) -> Option<()> {
+    let mut end = 0;
+    while end < packet.len() {
+        let mut frames = &packet[end..];
+        let frame = read_frame(&mut frames)?;
+        end = packet.len() - frames.len();
+        if matches!(frame, QuicFrame::NewConnectionId) {
+            getrandom::fill(&mut packet[end - RESET_TOKEN_BYTES..end]).ok()?;
+        }
+    }
+    Some(())
 }
 
 /// Reads a frame. Returns `None` for a frame that quinn refuses, too.
@@ -129,11 +143,11 @@ fn read_frame(frames: &mut &[u8]) -> Option<QuicFrame> {
         0x18 => {
             skip_numbers(frames, 2)?;
             let id_bytes = frames.try_get_u8().ok()?;
-            skip(frames, u64::from(id_bytes) + 16)?;
-            return Some(QuicFrame::ConnectionId);
+            skip(frames, u64::from(id_bytes) + RESET_TOKEN_BYTES as u64)?;
+            return Some(QuicFrame::NewConnectionId);
         }
         // RETIRE_CONNECTION_ID
-        0x19 => return skip_numbers(frames, 1).map(|()| QuicFrame::ConnectionId),
+        0x19 => return skip_numbers(frames, 1).map(|()| QuicFrame::RetireConnectionId),
         // PATH_CHALLENGE, PATH_RESPONSE
         0x1a | 0x1b => skip(frames, 8)?,
         // CONNECTION_CLOSE of QUIC, and of the application
@@ -178,6 +192,8 @@ const NEW_BYTE_WORTH: u64 = 3;
 const WASTED_BYTES_MAX: u64 = 1 << 20;
 /// Most streams in the life of a connection. A browser opens five or six.
 const STREAMS_COUNT_MAX: usize = 32;
+/// The end of a frame that announces a connection id.
+const RESET_TOKEN_BYTES: usize = 16;
 /// Most frames about connection ids in the life of a connection. It cannot move, so a client announces a few ids and keeps them.
 const ID_FRAMES_COUNT_MAX: usize = 128;
 
@@ -220,6 +236,17 @@ mod tests {
             assert!(waste.admits(&frame.repeat(16)));
             assert!(!(0..ID_FRAMES_COUNT_MAX).all(|_| waste.admits(&frame)));
         }
+    }
+
+    #[test]
+    fn quic_never_learns_the_reset_tokens_of_a_client() {
+        let (head, token) = ([0x18, 1, 0, 2, 7, 7], [9; RESET_TOKEN_BYTES]);
+        let parts = [&head[..], &token, &frame(0, 0, 30), &head, &token];
+        let mut packet = parts.concat();
+        replace_reset_tokens(&mut packet).unwrap();
+        let mut rest = &packet[..];
+        let is_kept = parts.map(|part| rest.split_off(..part.len()) == Some(part));
+        assert_eq!(is_kept, [true, false, true, true, false]);
     }
 
     #[test]
