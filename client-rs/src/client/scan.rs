@@ -23,6 +23,7 @@ use shoal_protocol::client::{
 };
 use shoal_protocol::codec;
 use shoal_protocol::conditional::{Condition, Version};
+use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Element, LeaseTerms, Operation, View};
 
 use super::engine::Ask;
@@ -246,11 +247,13 @@ impl Scan {
     /// content that is written after that read stays.
     ///
     /// # Errors
-    /// See docs/errors.md. Some rows may be deleted then; call it again to delete the rest.
+    /// See docs/errors.md. Some rows may be deleted then; call it again to delete the rest. If a key is refused for its size or its
+    /// cost, the keys after it are still deleted.
     pub async fn delete(self) -> Result<Count, Error> {
         let keyspace = Keyspace::new(self.client.clone(), Arc::clone(&self.info));
         let mut scan = self.keys_only();
         let mut count = Count { rows: 0, complete: true };
+        let mut refused = None;
         loop {
             let page = scan.page().await?;
             let key = |row: &Row| match row.collection.clone() {
@@ -266,13 +269,18 @@ impl Scan {
             } else {
                 let mut batch = scan.client.batch();
                 keys.iter().for_each(|key| batch.operate(key, Operation::Delete));
-                batch.send().await?.into_iter().try_for_each(|verdict| verdict.map(drop))?;
+                for error in batch.send().await?.into_iter().filter_map(Result::err) {
+                    if !concerns_one_key(&error) {
+                        return Err(error);
+                    }
+                    refused.get_or_insert(error);
+                }
             }
 
             count.rows += page.rows.len() as u64;
             count.complete &= page.complete;
             if !scan.advance(&page) {
-                return Ok(count);
+                return refused.map_or(Ok(count), Err);
             }
         }
     }
@@ -427,6 +435,11 @@ pub(super) fn read_hex<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
     let digits = (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16));
     let bytes = digits.collect::<Result<Vec<u8>, _>>().map_err(|_| wrong())?;
     codec::decode(&bytes).map_err(|_| wrong())
+}
+
+/// Returns whether the content of a key can have caused the error of its delete.
+const fn concerns_one_key(error: &Error) -> bool {
+    matches!(error, Error::Request(RequestError::Limit { .. } | RequestError::Overloaded { .. }))
 }
 
 /// Large enough to hide the round trip, small enough to show the first rows at once.

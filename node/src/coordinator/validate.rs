@@ -6,14 +6,13 @@
 //! replica, for `ReplicaRequest::Admit`.
 //! Source: docs/design/requests.md#any-node-coordinates.
 
-use bytes::Bytes;
 use shoal_protocol::access::Rights;
 use shoal_protocol::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, Place};
 use shoal_protocol::causality::{Context, ContextError, EncodedContext};
-use shoal_protocol::client::{DataRequest, KeyspaceInfo, KeyspaceLayout, QuorumMode, check_contexts};
+use shoal_protocol::client::{DataRequest, KeyspaceInfo, KeyspaceLayout, QuorumMode, Write, check_contexts};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, Partition};
-use shoal_protocol::object::{AuthorError, Conflict, Object};
+use shoal_protocol::object::{AuthorError, Conflict, DecodeError, Object};
 use shoal_protocol::time::Day;
 
 use super::ClusterView;
@@ -155,16 +154,19 @@ pub(crate) fn open_all(
 }
 
 /// Decodes a delta, and checks that `session` may write it.
-pub(crate) fn delta(
-    around: ClusterView<'_>,
-    session: Actor,
-    place: &Place,
-    bytes: &Bytes,
-    contexts: &[EncodedContext],
-) -> Result<Object, RequestError> {
-    let delta = Object::decode_delta(bytes)
-        .map_err(|error| RequestError::BadRequest { reason: format!("the delta does not decode: {error}") })?;
-    let presented = open_all(around, place, contexts)?;
+pub(crate) fn delta(around: ClusterView<'_>, session: Actor, write: &Write) -> Result<Object, RequestError> {
+    let delta = Object::decode_delta(&write.delta).map_err(|error| {
+        let reason = if error != DecodeError::TooMany {
+            format!("the delta does not decode: {error}")
+        } else if write.can_fall_back {
+            // A reset names each cell of its counters. A replica can bind one of any size.
+            return RequestError::Crowded;
+        } else {
+            "the delta has too many parts; send its operation without a session".into()
+        };
+        RequestError::BadRequest { reason }
+    })?;
+    let presented = open_all(around, &write.place, &write.contexts)?;
     let wall = around.now.wall;
     session_lives(session, around.calendar.day_at(wall))?;
     delta.authored_by(session, &presented).map_err(|error| {

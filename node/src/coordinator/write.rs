@@ -83,7 +83,7 @@ impl Write {
     pub(crate) fn bound(around: ClusterView<'_>, session: Actor, write: client::Write) -> Result<Self, RequestError> {
         let info = validate::keyspace(around, write.place.keyspace)?;
         check_contexts(&write.contexts)?;
-        let delta = validate::delta(around, session, &write.place, &write.delta, &write.contexts)?;
+        let delta = validate::delta(around, session, &write)?;
         info.spec.check_delta(&delta)?;
         let has_value = || delta.hlc_max() != Hlc::default();
         validate::time_known(around, info, || has_value().then(|| !delta.expiring().is_empty()))?;

@@ -68,3 +68,28 @@ async fn a_session_in_a_crowded_key_stays_exact_and_further_ones_write_at_least_
     assert!(late.delete().await.unwrap().at_least_once);
     assert!(early.read().await.unwrap().is_absent());
 }
+
+#[tokio::test]
+async fn a_map_with_more_counters_than_a_delta_can_name_is_deleted() {
+    let cluster = Cluster::start(1).await.unwrap();
+    let client = cluster.client().await.unwrap();
+    let (class, layout, conflict) = (Class { n: 1, r: 1, w: 1 }, KeyspaceLayout::Key, Conflict::Siblings);
+    let spec = KeyspaceSpec { class, layout, conflict, quorum: QuorumMode::Strict, ttl_s: None, ttl_max_s: None };
+    client.create_keyspace("app", spec).await.unwrap();
+    let app = client.keyspace("app").await.unwrap();
+    let keys = ["deleted", "cleared"].map(|name| app.key(name).unwrap());
+    for key in &keys {
+        for field in 0..600 {
+            let operation = Box::new(Operation::CounterAdd { by: 1 });
+            let mut batch = client.batch();
+            batch.operate(key, Operation::MapUpdate { field: field.to_string(), operation });
+            batch.send().await.unwrap().remove(0).unwrap();
+        }
+    }
+
+    assert!(keys[0].delete().await.unwrap().at_least_once);
+    assert_eq!(app.scan().delete().await.unwrap().rows, 1);
+    for key in &keys {
+        assert!(key.read().await.unwrap().is_absent());
+    }
+}

@@ -177,7 +177,9 @@ impl AddressedObject {
         if let Some(delta) = self.bind(caller, &got, &change, numbered).await? {
             let contexts = vec![got.context.clone()];
             // A session that the read has shown stays exact, even if the admitting replica does not know it yet.
-            let can_fall_back = got.context.claim().is_ok_and(|found| found.max(numbered.session.actor) == 0);
+            // A delta with too many parts must not fall back either: the key is not crowded, and would miss this number.
+            let can_fall_back = got.context.claim().is_ok_and(|found| found.max(numbered.session.actor) == 0)
+                && Object::decode_delta(&delta).is_ok();
             let write = client::Write { place: place.clone(), delta, contexts, w, quorum, can_fall_back };
             match send(caller, writing, DataRequest::Write(write)).await {
                 // The key became crowded after the read.
