@@ -2,16 +2,22 @@
 //!
 //! Invariant: an event is one line, even if it contains text from clients. The tracing library escapes string
 //! fields, but neither messages nor errors; so all text passes through `OneLine`. JSON escapes everything by
-//! itself.
+//! itself. A client can make libraries warn about each of its packets, so their lines are limited.
 
 use std::fmt;
 use std::io::IsTerminal;
+use std::num::NonZeroU32;
 
+use governor::{DefaultKeyedRateLimiter, Quota, RateLimiter};
 use shoal_protocol::access::is_formatting;
-use tracing_subscriber::EnvFilter;
+use tracing::callsite::Identifier;
+use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::fmt::{FormatFields, fmt};
+use tracing_subscriber::layer::{Context, SubscriberExt};
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, Layer};
 
 /// The format of log events.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -24,9 +30,29 @@ pub(super) enum LogFormat {
 pub(super) fn begin(filter: EnvFilter, format: LogFormat) {
     // The library would report a failed write to standard error, too, and panic when that fails.
     let log = fmt().with_env_filter(filter).with_writer(std::io::stderr).log_internal_errors(false);
+    let limit = LibraryLimit::new();
     match format {
-        LogFormat::Text => log.fmt_fields(OneLine).with_ansi(std::io::stderr().is_terminal()).init(),
-        LogFormat::Json => log.json().flatten_event(true).init(),
+        LogFormat::Text => {
+            log.fmt_fields(OneLine).with_ansi(std::io::stderr().is_terminal()).finish().with(limit).init()
+        }
+        LogFormat::Json => log.json().flatten_event(true).finish().with(limit).init(),
+    }
+}
+
+/// Limits the lines from each place in a library. Lines for debugging are not limited.
+struct LibraryLimit(DefaultKeyedRateLimiter<Identifier>);
+
+impl LibraryLimit {
+    fn new() -> Self {
+        Self(RateLimiter::keyed(Quota::per_minute(LIBRARY_LINES_PER_MINUTE)))
+    }
+}
+
+impl<S: Subscriber> Layer<S> for LibraryLimit {
+    fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
+        let place = event.metadata();
+        let is_ours = place.target().starts_with("shoal") || place.target() == "audit";
+        is_ours || *place.level() >= Level::DEBUG || self.0.check_key(&place.callsite()).is_ok()
     }
 }
 
@@ -50,6 +76,8 @@ pub(super) fn escaped(text: &str) -> String {
     shown
 }
 
+const LIBRARY_LINES_PER_MINUTE: NonZeroU32 = NonZeroU32::new(10).expect("ten is not zero");
+
 #[cfg(test)]
 mod tests {
     use std::io::{Read, Seek};
@@ -59,6 +87,24 @@ mod tests {
     use tracing::{info, info_span, warn};
 
     use super::*;
+
+    #[test]
+    fn a_library_cannot_flood_the_log() {
+        let file = tempfile::tempfile().unwrap();
+        let mut written = file.try_clone().unwrap();
+        let log = fmt().with_writer(Mutex::new(file)).finish().with(LibraryLimit::new());
+        with_default(log, || {
+            for _ in 0..1_000 {
+                info!(target: "audit", "ours");
+                warn!(target: "quinn_proto::connection", "illegal packet");
+            }
+        });
+        let mut text = String::new();
+        written.rewind().unwrap();
+        written.read_to_string(&mut text).unwrap();
+        assert_eq!(text.matches("ours").count(), 1_000);
+        assert!((1..100).contains(&text.matches("illegal packet").count()), "{text}");
+    }
 
     #[test]
     fn an_event_is_one_line_even_with_control_characters() {
