@@ -1,7 +1,8 @@
 //! Checks each packet of a client after it was decrypted, and before QUIC handles its frames.
 //!
 //! Shape: quinn has no hook for that, so these types wrap its TLS, and add the check to each key. Sent packets are only counted.
-//! Connections of nodes are checked only until their certificate is known. Before that, `runtime` limits how many packets reach QUIC at a time.
+//! Connections of nodes are checked only until their certificate is known.
+//! For all connections, `runtime` limits how many packets reach QUIC at a time.
 //! Source: docs/design/security.md#pieces-from-the-network.
 //! Invariant: a packet that fails the check is emptied. QUIC then closes the connection, as for any packet without frames.
 

@@ -2,6 +2,7 @@
 //!
 //! Shape: quinn reads the socket as fast as it can, and puts each datagram into a channel without a limit. So the socket gives it
 //! only `ROUND_BYTES` in each round through the node's tasks, and the rest waits in a `FairQueue`.
+//! The runtime also starts the task of each connection, so it can free a closed one early (`ConnectionTask`).
 //! Source: docs/design/security.md#the-nodes-thread.
 //! Invariant: the task of a connection empties its channel whenever it runs, so the channels hold the datagrams of one round at most.
 

@@ -4,7 +4,8 @@
 //! pieces into a new buffer, and keeps that buffer as long as one of them is unread. So a client with many short or repeated
 //! frames can make it copy without end, and keep hundreds of such buffers.
 //! Shape: each stream has a count. A frame adds the length of its packet, and each new byte takes `NEW_BYTE_WORTH` away.
-//! Frames about connection ids are counted, too, because quinn sends each through a channel without a limit.
+//! Frames about connection ids are counted, too, because quinn sends each through a channel without a limit. Their reset
+//! tokens are replaced. Acknowledgements go to `unacked`.
 //! Source: RFC 9000 §19 for the frames; `connection/assembler.rs` of quinn-proto 0.11.19. Units: bytes.
 //! Invariant: the count of a sender that fills its packets stays near 0, also if many of them are lost.
 
