@@ -137,7 +137,8 @@ fn a_node_that_is_never_idle_notices_when_another_program_fills_and_frees_its_di
 
 #[test]
 fn store_commands_count_the_records_of_a_stopped_node_and_name_damaged_files() {
-    let dev = Dev::start();
+    // With other replicas, repair could add a second record for a write that is under way.
+    let dev = Dev::start_one();
     for n in 0..20 {
         dev.run(&["put", &format!("app/users/{n:02}"), "\"something to look for\""]).ok();
     }
@@ -147,7 +148,7 @@ fn store_commands_count_the_records_of_a_stopped_node_and_name_damaged_files() {
     let (_, place, _ports) = dev.interrupt();
 
     let inspected: Value = serde_json::from_str(&place.run(&["store", "inspect", &data, "--json"]).ok()).unwrap();
-    // A comparison of replicas may have moved some records from the log to the rows.
+    // A flush may have moved some records from the log to the rows.
     let store = &inspected["stores"][0];
     let (records, rows) = (store["log"]["records"].as_u64().unwrap(), store["rows"].as_u64().unwrap());
     assert_eq!(records + rows, 20, "{inspected}");
