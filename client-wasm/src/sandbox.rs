@@ -223,7 +223,7 @@ impl Sandbox {
         for context in &write.contexts {
             presented.join(&context.open(&self.keys, &write.place).map_err(|error| wrong(error.to_string()))?);
         }
-        delta.authored_by(session.actor, &presented).map_err(|error| wrong(error.to_string()))?;
+        delta.authored_by(session.actor, &presented, Day::NONE).map_err(|error| wrong(error.to_string()))?;
         let held = self.objects.entry(write.place.clone()).or_default();
         if !floors_known(held, &delta, Day::NONE) {
             return Err(wrong("the delta resets additions that this node has never seen".into()));

@@ -13,7 +13,7 @@ use shoal_protocol::causality::{Context, Dot};
 use shoal_protocol::client::{KeyspaceSpec, SessionGrant};
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::Object;
-use shoal_protocol::time::{Hlc, WallTime};
+use shoal_protocol::time::{Day, Hlc, WallTime};
 
 use super::outbox::{Entry, EntryId, delta};
 use super::seen::Seen;
@@ -143,7 +143,7 @@ impl Minter {
         seen.object = observed.object;
         self.is_full |= bound == Err(BindError::SessionOver);
         let mut bound = bound?;
-        if delta(&bound).authored_by(bound.grant.actor, &Context::default()).is_ok() {
+        if delta(&bound).authored_by(bound.grant.actor, &Context::default(), Day::NONE).is_ok() {
             bound.contexts.clear();
         }
         Ok(bound)

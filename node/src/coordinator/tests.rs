@@ -30,6 +30,7 @@ mod nearest;
 mod scanning;
 mod shares;
 mod slow_admitters;
+mod sums;
 mod watching;
 mod words;
 

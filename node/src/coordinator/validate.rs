@@ -169,7 +169,7 @@ pub(crate) fn delta(around: ClusterView<'_>, session: Actor, write: &Write) -> R
     let presented = open_all(around, &write.place, &write.contexts)?;
     let wall = around.now.wall;
     session_lives(session, around.calendar.day_at(wall))?;
-    delta.authored_by(session, &presented).map_err(|error| {
+    delta.authored_by(session, &presented, around.calendar.horizon).map_err(|error| {
         if error == AuthorError::NoDot { RequestError::ForeignSession } else { RequestError::ForgedContext }
     })?;
     if delta.hlc_max().is_implausible(wall) {

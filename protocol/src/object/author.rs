@@ -26,6 +26,9 @@ pub enum AuthorError {
         /// The actor of these events.
         actor: Actor,
     },
+    /// The delta speaks of all actors that ended by some day, and nothing proves that day.
+    #[error("the delta covers ended actors that its contexts have not seen")]
+    UnseenDays,
     /// The delta holds content under another dot than its new one.
     #[error("the delta holds content that is not its own")]
     ForeignContent,
@@ -35,21 +38,24 @@ pub enum AuthorError {
 }
 
 impl Object {
-    /// Returns the new dot of this delta if `session` may send it after reading the context `presented`.
+    /// Returns the new dot of this delta if `session` may send it after reading the context `presented`, in a
+    /// cluster that has forgotten the actors that ended by `horizon`.
     ///
     /// # Errors
     /// See `AuthorError`.
-    pub fn authored_by(&self, session: Actor, presented: &Context) -> Result<Dot, AuthorError> {
+    pub fn authored_by(&self, session: Actor, presented: &Context, horizon: Day) -> Result<Dot, AuthorError> {
         let dot = Dot { actor: session, n: self.context.max(session) };
         if dot.n == 0 {
             return Err(AuthorError::NoDot);
         }
 
-        // A floor and a sum of counter cells speak of all actors that have ended by their day.
-        let mut floor = self.gone.iter().map(|(_, gone)| gone.floor()).fold(self.context.floor(), Day::max);
-        self.body.each_cell(&mut |actor, _| floor = floor.max(actor.summed_days().unwrap_or_default().1));
-        if floor > presented.floor() {
-            return Err(AuthorError::Unseen { actor: Actor::sum(Day::NONE, floor) });
+        // A floor and a sum of counter cells speak of all actors that have ended by their day. A reset can bring a sum
+        // to a replica that has no floor yet, so a reader cannot always prove a sum. The horizon does that.
+        let mut summed = Day::NONE;
+        self.body.each_cell(&mut |actor, _| summed = summed.max(actor.summed_days().unwrap_or_default().1));
+        let floor = self.gone.iter().map(|(_, gone)| gone.floor()).fold(self.context.floor(), Day::max);
+        if floor > presented.floor() || summed > presented.floor().max(horizon) {
+            return Err(AuthorError::UnseenDays);
         }
 
         if !self.has_regular_sums() {
@@ -116,9 +122,12 @@ mod tests {
     fn what_no_presented_context_saw_cannot_be_removed() {
         let theirs = made(OTHER, 3, &add(1), &Object::default());
         let removal = made(SESSION, 1, &Operation::SetClear, &theirs);
-        assert_eq!(removal.authored_by(SESSION, theirs.context()), Ok(Dot { actor: SESSION, n: 1 }));
-        assert_eq!(removal.authored_by(SESSION, &Context::default()), Err(AuthorError::Unseen { actor: OTHER }));
-        assert_eq!(theirs.authored_by(SESSION, theirs.context()), Err(AuthorError::NoDot));
+        assert_eq!(removal.authored_by(SESSION, theirs.context(), Day::NONE), Ok(Dot { actor: SESSION, n: 1 }));
+        assert_eq!(
+            removal.authored_by(SESSION, &Context::default(), Day::NONE),
+            Err(AuthorError::Unseen { actor: OTHER })
+        );
+        assert_eq!(theirs.authored_by(SESSION, theirs.context(), Day::NONE), Err(AuthorError::NoDot));
     }
 
     #[test]
@@ -126,17 +135,17 @@ mod tests {
         let own = made(SESSION, 1, &add(1), &Object::default());
         let next = made(SESSION, 2, &add(2), &own);
         let both = merge(&own, &next);
-        assert_eq!(both.authored_by(SESSION, &Context::default()), Err(AuthorError::ForeignContent));
+        assert_eq!(both.authored_by(SESSION, &Context::default(), Day::NONE), Err(AuthorError::ForeignContent));
         let totals = made(OTHER, 1, &Operation::CounterAdd { by: 5 }, &Object::default());
         let smuggled = merge(&own, &totals);
-        assert_eq!(smuggled.authored_by(SESSION, totals.context()), Err(AuthorError::ForeignTotals));
+        assert_eq!(smuggled.authored_by(SESSION, totals.context(), Day::NONE), Err(AuthorError::ForeignTotals));
     }
 
     #[test]
     fn a_reset_beyond_the_known_totals_is_noticed() {
         let counted = made(OTHER, 1, &Operation::CounterAdd { by: 5 }, &Object::default());
         let reset = made(SESSION, 1, &Operation::CounterReset, &counted);
-        assert!(reset.authored_by(SESSION, &Context::default()).is_ok());
+        assert!(reset.authored_by(SESSION, &Context::default(), Day::NONE).is_ok());
         assert!(floors_known(&counted, &reset, Day::NONE));
         assert!(!floors_known(&Object::default(), &reset, Day::NONE));
     }

@@ -270,7 +270,7 @@ mod tests {
                 .map(|(since, through)| (Actor::sum(Day(*since), Day(*through)), Cell { pr: 1, ..Cell::default() }));
             let body = Body { counter: Counter::from_cells(cells), ..Body::default() };
             let delta = Object::new([Dot { actor: session, n: 1 }].into_iter().collect(), body);
-            delta.authored_by(session, &Context::of_floor(Day(9))).is_ok()
+            delta.authored_by(session, &Context::of_floor(Day(9)), Day::NONE).is_ok()
         };
         assert_eq!([&[(2, 3), (5, 9)][..], &[(3, 2)], &[(2, 5), (5, 9)]].map(is_accepted), [true, false, false]);
     }

@@ -71,7 +71,7 @@ proptest! {
     #[test]
     fn a_session_may_have_made_every_delta_it_bound(history in history()) {
         for made in history.deltas.iter().filter(|made| made.dot.actor.is_session()) {
-            prop_assert_eq!(made.delta.authored_by(made.dot.actor, made.observed.context()), Ok(made.dot));
+            prop_assert_eq!(made.delta.authored_by(made.dot.actor, made.observed.context(), Day::NONE), Ok(made.dot));
             prop_assert!(floors_known(&made.observed, &made.delta, Day::NONE));
         }
     }

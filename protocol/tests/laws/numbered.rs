@@ -45,7 +45,9 @@ impl World {
         let number = u32::try_from(number).expect("histories are short");
         let write = Numbered { session: SESSION, number, operation, seen: None };
         let delta = write.bind(&found, WallTime(0)).expect("a quorum shows all that was acknowledged");
-        assert!(delta.authored_by(SESSION, found.context()).is_ok() && floors_known(&found, &delta, Day::NONE));
+        assert!(
+            delta.authored_by(SESSION, found.context(), Day::NONE).is_ok() && floors_known(&found, &delta, Day::NONE)
+        );
         assert_eq!(Object::decode(&delta.encode()).as_ref(), Ok(&delta));
         self.on_the_way.push((self.requests_count + request.delay, request.reached, delta));
         let due = self.on_the_way.extract_if(.., |(at, _, _)| *at <= self.requests_count);

@@ -270,7 +270,7 @@ impl FakeCluster {
                 for context in &write.contexts {
                     presented.join(&context.open(&keys(), &write.place).unwrap());
                 }
-                delta.authored_by(session, &presented).unwrap();
+                delta.authored_by(session, &presented, Day::NONE).unwrap();
                 world.objects.entry(write.place.clone()).or_default().merge_into(&delta);
                 Ok(written(&write.place, &delta))
             }

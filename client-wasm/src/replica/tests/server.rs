@@ -91,7 +91,7 @@ impl Server {
     fn check(&self, grant: SessionGrant, write: &Write) -> Result<Object, RequestError> {
         let delta = Object::decode(&write.delta).unwrap();
         let presented = self.open(&write.place, &write.contexts);
-        delta.authored_by(grant.actor, &presented).expect("a replica never claims more than it can prove");
+        delta.authored_by(grant.actor, &presented, Day::NONE).expect("a replica never claims more than it can prove");
         let is_crowded = write.can_fall_back && self.limits.crowds_out(&self.object(&write.place), grant.actor);
         if is_crowded { Err(RequestError::Crowded) } else { Ok(delta) }
     }
