@@ -134,12 +134,12 @@ impl Audit {
     /// Logs and counts a refusal. `request` is the id of the request, if it has one.
     pub(super) fn refused(&mut self, now: Instant, by: &str, request: Option<&str>, error: &RequestError) {
         self.refusals.get_or_create(&[("code", error.code())]).inc();
-        match self.take_line(now, by) {
-            None => {}
-            Some(0) => warn!(target: "audit", by, request, %error, "refused"),
-            Some(others) => {
-                warn!(target: "audit", by, request, %error, others, "refused; earlier ones were only counted")
-            }
+        let Some(others) = self.take_line(now, by) else { return };
+        let error = excerpt(error);
+        if others == 0 {
+            warn!(target: "audit", by, request, %error, "refused");
+        } else {
+            warn!(target: "audit", by, request, %error, others, "refused; earlier ones were only counted");
         }
     }
 
@@ -155,6 +155,13 @@ impl Audit {
         }
         Some(std::mem::take(&mut self.untold_count))
     }
+}
+
+/// Returns the beginning of an error's text, which can contain long names from the client.
+fn excerpt(error: &RequestError) -> String {
+    let text = error.to_string();
+    let end = text.floor_char_boundary(ERROR_BYTES_MAX);
+    if end < text.len() { format!("{}...", &text[..end]) } else { text }
 }
 
 fn logged_name(principal: &Principal) -> &str {
@@ -197,6 +204,8 @@ fn change(request: &ClientRequest) -> Option<String> {
 
 /// When there are this many buckets, those of idle principals are removed.
 const BUCKETS_COUNT_MAX: usize = 1_024;
+/// Most bytes of a refusal in a line; enough for every text without a long name.
+const ERROR_BYTES_MAX: usize = 200;
 /// Lines about refusals and failed changes of one principal per second, and as many at once; guess: enough to identify the principal.
 const LINES_PER_S: NonZeroU32 = NonZeroU32::new(10).expect("ten is not zero");
 
@@ -232,6 +241,17 @@ mod tests {
             audit.answered(of, &result, Instant(0));
         }
         assert_eq!(audit.untold_count, 100 - u64::from(LINES_PER_S.get()));
+    }
+
+    #[test]
+    fn a_long_name_in_a_refusal_does_not_make_a_long_line() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let log = tracing_subscriber::fmt().with_writer(file.reopen().unwrap()).finish();
+        let error = RequestError::Forbidden { grant: format!("write:app/{}", "ö".repeat(10_000)) };
+        let mut audit = Audit::new(Auth::On, &mut Registry::default());
+        tracing::subscriber::with_default(log, || audit.refused(Instant(0), "token ada", None, &error));
+        let line = std::fs::read_to_string(file).unwrap();
+        assert!(line.contains("write:app/ö") && line.len() < 1_000, "{line}");
     }
 
     #[test]

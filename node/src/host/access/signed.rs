@@ -65,16 +65,18 @@ pub(super) fn recognize<'a>(
 ) -> Result<Principal, String> {
     let (message, signature) = token.rsplit_once('.').ok_or("it is not a JSON Web Token")?;
     let (header, claims) = message.split_once('.').ok_or("it is not a JSON Web Token")?;
-    let header: TokenHeader = part("header", header)?;
+    // The reason is logged, so it quotes nothing that is not signed.
+    let header: TokenHeader = part("header", header).map_err(|_| "its header is not JSON with `alg` and `kid`")?;
     if header.alg != "EdDSA" {
         return Err("it is not signed with EdDSA".into());
     }
     if header.crit {
         return Err("its header has `crit`, and no extension is known here".into());
     }
-    let id = u64::from_str_radix(&header.kid, 16).map_err(|_| "`kid` is not the id of a signing key")?;
-    let unknown = || format!("the signing key {} is unknown here, or was revoked", header.kid);
-    let known = credential(CredentialId(id)).ok_or_else(unknown)?;
+    let id =
+        u64::from_str_radix(&header.kid, 16).map(CredentialId).map_err(|_| "`kid` is not the id of a signing key")?;
+    let unknown = || format!("the signing key {id} is unknown here, or was revoked");
+    let known = credential(id).ok_or_else(unknown)?;
     let Proof::SigningKey(key) = known.proof else { return Err(unknown()) };
     let signature = URL_SAFE_NO_PAD.decode(signature).map_err(|_| "its signature is not base64url")?;
     let key = UnparsedPublicKey::new(&ED25519, key);
@@ -104,7 +106,7 @@ pub(super) fn recognize<'a>(
         return Err("`sub` has no control characters".into());
     }
     if !Rights::of(&known.grants).cover(&claims.grants) {
-        return Err(format!("the signing key {} may not grant as much", header.kid));
+        return Err(format!("the signing key {id} may not grant as much"));
     }
     Ok(Principal {
         name: format!("user {} of {}", claims.sub, known.name),
@@ -214,6 +216,16 @@ mod tests {
         ] {
             let refused = ask(&token).unwrap_err();
             assert!(refused.contains(reason), "{refused} where {reason} was due");
+        }
+    }
+
+    #[test]
+    fn the_reason_for_a_refusal_does_not_quote_the_header() {
+        let long = "0".repeat(1_000);
+        for header in [json!(long), json!({ "alg": "EdDSA", "kid": long })] {
+            let token = format!("{}.e30.AA", URL_SAFE_NO_PAD.encode(header.to_string()));
+            let reason = recognize(&token, |_| None, None, WallTime(0)).unwrap_err();
+            assert!(reason.len() < 100, "{reason}");
         }
     }
 }
