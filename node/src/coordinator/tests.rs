@@ -24,6 +24,7 @@ use crate::ring::Rings;
 
 mod blind_writes;
 mod confirmed_rows;
+mod lasting_values;
 mod long_objects;
 mod missed_writes;
 mod nearest;

@@ -26,11 +26,23 @@ impl KeyspaceSpec {
         check(operation.value().filter(|_| !matches!(operation, Operation::MapUpdate { .. })), wall, ttl_max_s)
     }
 
+    /// Prepares an operation that a node will bind at `wall`, and checks all that `check_delta` would.
+    ///
+    /// # Errors
+    /// As for `check_delta`.
+    pub fn prepare_at_node(&self, operation: &mut Operation, wall: WallTime) -> Result<(), RequestError> {
+        self.prepare(operation, wall)?;
+        if operation.value().is_some_and(Value::outlasts_its_expiry) { Err(cannot_expire()) } else { Ok(()) }
+    }
+
     /// Checks that a bound delta may be written to this keyspace.
     ///
     /// # Errors
-    /// As for `prepare`.
+    /// As for `prepare`. In every keyspace, `BadRequest`: a value has an expiry, and a content type that cannot expire.
     pub fn check_delta(&self, delta: &Object) -> Result<(), RequestError> {
+        if delta.outlasts_an_expiry() {
+            return Err(cannot_expire());
+        }
         self.ttl_max_s.map_or(Ok(()), |ttl_max_s| check(delta.only_value(), delta.hlc_max().wall(), ttl_max_s))
     }
 }
@@ -44,6 +56,11 @@ pub fn row_end(object: &Object, ttl_max_s: u32) -> WallTime {
     let end = value.expires_at.map_or(u64::MAX, |at| at.max(hidden_expire_at).0);
     let slot_ms = u64::from(ttl_max_s / SLOTS_COUNT).max(1) * 1_000;
     WallTime(end.div_ceil(slot_ms).saturating_mul(slot_ms))
+}
+
+fn cannot_expire() -> RequestError {
+    let reason = "a value cannot expire if its content type begins with `~` or a later character".into();
+    RequestError::BadRequest { reason }
 }
 
 fn check(value: Option<&Value>, written_at: WallTime, ttl_max_s: u32) -> Result<(), RequestError> {

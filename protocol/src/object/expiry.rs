@@ -30,6 +30,12 @@ impl Value {
         let content_type = ContentType::new(EMPTIED).expect("the name has one byte");
         Self { content_type, bytes: Bytes::new(), expires_at: Some(WallTime(0)) }
     }
+
+    /// Returns whether reads will hide this value, but `Object::expire` cannot take its bytes. Nodes refuse such values,
+    /// because no listing would show them.
+    pub(crate) fn outlasts_its_expiry(&self) -> bool {
+        self.expires_at.is_some() && self.content_type.name() >= EMPTIED && *self != Self::emptied()
+    }
 }
 
 impl Object {
@@ -47,6 +53,11 @@ impl Object {
         let mut found = Vec::new();
         collect_expiring(&self.body, &mut found);
         found
+    }
+
+    /// Returns whether a value of this object, nested or not, outlasts its expiry.
+    pub(crate) fn outlasts_an_expiry(&self) -> bool {
+        outlasts_an_expiry(&self.body)
     }
 
     /// Takes the bytes of all values that have expired at `wall`.
@@ -67,6 +78,11 @@ fn collect_expiring(body: &Body, found: &mut Vec<Expiring>) {
     let expiring = |entry: &Entry| Some(Expiring { at: expiry(entry)?, weight: entry.weight() });
     found.extend(body.register.iter().filter_map(|(_, entry)| expiring(entry)));
     body.map.iter().for_each(|(_, field)| collect_expiring(field, found));
+}
+
+fn outlasts_an_expiry(body: &Body) -> bool {
+    body.register.iter().any(|(_, entry)| entry.value.outlasts_its_expiry())
+        || body.map.iter().any(|(_, field)| outlasts_an_expiry(field))
 }
 
 fn expire(body: &mut Body, join: &mut Join<'_>, conflict: Conflict, wall: WallTime) {

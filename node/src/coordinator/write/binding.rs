@@ -50,7 +50,7 @@ impl Write {
         observed: Option<Context>,
     ) -> Result<Self, RequestError> {
         // In an expiring keyspace this turns a delete into a put, which depends on the time.
-        info.spec.prepare(&mut operate.operation, around.now.wall)?;
+        info.spec.prepare_at_node(&mut operate.operation, around.now.wall)?;
         validate::time_known(around, info, || operate.operation.value().map(|value| value.expires_at.is_some()))?;
         let expires_at = operate.operation.value().and_then(|value| value.expires_at);
         let payload = Payload::Unbound {
