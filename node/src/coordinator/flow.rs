@@ -203,7 +203,10 @@ impl<T> Flow<T> {
                 let is_guess = is_reading(&ask.request) && (id.size != AskSize::Long || is_scan(&ask.request));
                 !is_guess || self.long_answers.get(&(ask.principal, id.size)).is_some_and(|until| *until > now)
             };
-            while let Some(ask) = lane.pop(|ask| self.is_shared && is_exact(ask)) {
+            let is_limited = |ask: &Ask<T>, under_way| {
+                self.is_shared && (is_exact(ask) || under_way + weight(&ask.request) > GUESSED_BYTES_MAX)
+            };
+            while let Some(ask) = lane.pop(is_limited) {
                 if ask.deadline >= now {
                     out.push_back(lane.begin(now, *id, ask, &mut self.open));
                 }
@@ -246,15 +249,16 @@ impl<T> PeerWindow<T> {
         ask
     }
 
-    /// Removes a waiting question that may be sent. `is_limited` selects the questions that must fit their client's share.
-    fn pop(&mut self, is_limited: impl Fn(&Ask<T>) -> bool) -> Option<Ask<T>> {
+    /// Removes a waiting question that may be sent. `is_limited` selects the questions that must fit their client's share,
+    /// given the bytes under way.
+    fn pop(&mut self, is_limited: impl Fn(&Ask<T>, usize) -> bool) -> Option<Ask<T>> {
         let fits = |ask: &Ask<T>, bytes_max| self.under_way + weight(&ask.request) <= bytes_max;
         let is_first_of_client =
             |ask: &Ask<T>| !self.shares.contains_key(&ask.principal) && fits(ask, WINDOW_BYTES + RESERVE_BYTES);
         let exceeds_share = |ask: &Ask<T>| {
             self.shares.get(&ask.principal).is_some_and(|share| share + weight(&ask.request) > SHARE_BYTES)
         };
-        let first = self.waiting.first_among(|ask| !(is_limited(ask) && exceeds_share(ask)))?;
+        let first = self.waiting.first_among(|ask| !(is_limited(ask, self.under_way) && exceeds_share(ask)))?;
         let next = if self.under_way == 0 || fits(first, WINDOW_BYTES) {
             first
         } else {
@@ -321,6 +325,9 @@ fn weight(request: &ReplicaRequest) -> usize {
 const WINDOW_BYTES: usize = 16 << 20;
 /// Bytes under way in one lane for one client, while others use the node. At a round trip of 50 ms, this is 60 MB a second.
 const SHARE_BYTES: usize = 3 << 20;
+/// Bytes under way from which reads count in their client's share even without a long answer. A replica can hold the reads of a
+/// costly client for seconds, so they must leave room for the shares of others.
+const GUESSED_BYTES_MAX: usize = WINDOW_BYTES - 2 * SHARE_BYTES;
 /// How long the reads of a client count in its share after a long answer. Guess: far longer than a link takes for a window.
 const LONG_ANSWERS_FOR: Duration = Duration::from_secs(30);
 /// Bytes beyond the window, for clients that have no other question under way.
@@ -498,10 +505,17 @@ mod tests {
             let mut out = VecDeque::new();
             let late = Instant(u64::MAX);
             flow.set_shared(true);
-            flow.send(Instant(0), scan(1, NODES[0], late), 0, &mut out);
+            let scan = |number| {
+                let mut ask = scan(number, NODES[0], late);
+                if let ReplicaRequest::Scan(scan) = &mut ask.request {
+                    scan.bytes_max = SHARE_BYTES as u32;
+                }
+                ask
+            };
+            flow.send(Instant(0), scan(1), 0, &mut out);
             let rows = vec![(Bytes::new(), Bytes::new(), vec![0; page_bytes].into())];
             flow.answered(Instant(0), RequestId(1), &PeerResponse::Rows { rows, finished: false }, &mut out);
-            (2..=3).for_each(|number| flow.send(Instant(0) + pause, scan(number, NODES[0], late), 0, &mut out));
+            (2..=3).for_each(|number| flow.send(Instant(0) + pause, scan(number), 0, &mut out));
             sent(&mut out)
         };
         assert_eq!(sent_after(1_000, Duration::ZERO), [1, 2, 3]);
@@ -510,8 +524,8 @@ mod tests {
     }
 
     #[test]
-    fn short_reads_stay_within_the_window_and_after_a_long_answer_within_the_share() {
-        for (answer_bytes, bytes_max) in [(100, WINDOW_BYTES), (15_000, SHARE_BYTES)] {
+    fn short_reads_leave_room_for_others_and_after_a_long_answer_stay_within_the_share() {
+        for (answer_bytes, bytes_max) in [(100, GUESSED_BYTES_MAX), (15_000, SHARE_BYTES)] {
             let mut flow = Flow::new();
             let mut out = VecDeque::new();
             flow.set_shared(true);
@@ -526,8 +540,8 @@ mod tests {
             (2..=2_000).for_each(|number| flow.send(Instant(0), read(number, 1), 0, &mut out));
             assert_eq!(sent(&mut out).len(), 1 + bytes_max / SHORT_BYTES as usize);
 
-            flow.send(Instant(0), read(3_000, 2), 0, &mut out);
-            assert_eq!(sent(&mut out), [3_000]);
+            (3_000..4_000).for_each(|number| flow.send(Instant(0), read(number, 2), 0, &mut out));
+            assert!(sent(&mut out).len() >= SHARE_BYTES / SHORT_BYTES as usize);
         }
     }
 }
