@@ -15,6 +15,8 @@ mod ledger;
 mod poll;
 mod queue;
 mod rounds;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -96,7 +98,7 @@ pub struct VoteQuestion {
     pub ask: RequestId,
     pub deadline: Instant,
     pub partition: Partition,
-    /// The client for which the replica may let the question wait.
+    /// The client whose shares at the replica the question counts for.
     pub principal: Option<PrincipalId>,
     pub request: ReplicaRequest,
 }
@@ -195,6 +197,9 @@ impl<T> Proposer<T> {
         let waiter =
             Waiter { from, deadline, principal, bytes, write, may_only_remove, was_proposed: false, outcome: None };
         let mut queue = self.queues.remove(&place).unwrap_or_else(|| Box::new(KeyQueue::new(place.clone(), partition)));
+        if queue.must_yield_to(principal) {
+            queue.end_turn(&mut self.shares);
+        }
         queue.push(waiter);
         self.put_back(place, queue);
     }

@@ -1,6 +1,8 @@
 //! The requests that wait for one key, and the shares of principals in the proposer's memory and rounds.
 //!
-//! Invariants: the requests for one key are decided in the order of their arrival. A key has one round at a time. The next free
+//! Shape: a round asks for votes in the name of one principal, its *sponsor*, whose limits at the replicas can make it fail. So
+//! after a failed round, the principals that wait get rounds of their own, one after the other, until one succeeds.
+//! Invariants: otherwise the requests for one key are decided in the order of their arrival. A key has one round at a time. The next free
 //! round goes to the principal that has the fewest. A key waits in the lines of all principals that want it, so the
 //! long line of one delays no other.
 
@@ -34,6 +36,10 @@ pub(super) struct KeyQueue<T> {
     pub(super) paused_until: Option<Instant>,
     /// Failed rounds in a row.
     pub(super) failures_count: u32,
+    /// The sponsor of the last round, if that has failed.
+    pub(super) failed_sponsor: Option<PrincipalId>,
+    /// The principal that has this round to itself.
+    only: Option<PrincipalId>,
     /// The latest epoch that a replica has named.
     pub(super) promised: Epoch,
     /// The votes that the last failed poll got, and those that it needed.
@@ -106,6 +112,8 @@ impl<T> KeyQueue<T> {
             poll: None,
             paused_until: None,
             failures_count: 0,
+            failed_sponsor: None,
+            only: None,
             promised: Epoch(0),
             reach: (0, 1),
             timer: None,
@@ -117,14 +125,55 @@ impl<T> KeyQueue<T> {
         self.waiting.push_back(waiter);
     }
 
+    /// Chooses the requests of a new round.
+    pub(super) fn begin_batch(&mut self) {
+        self.only = self.failed_sponsor.and_then(|failed| {
+            let others = self.batch.iter().chain(&self.waiting).map(|waiter| waiter.principal);
+            others.filter(|other| *other != failed).min_by_key(|other| other.0.wrapping_sub(failed.0))
+        });
+        if self.only.is_some() {
+            self.batch.drain(..).rev().for_each(|waiter| self.waiting.push_front(waiter));
+        }
+        self.fill_batch();
+    }
+
     /// Moves waiting requests into the batch, as far as it has room.
     pub(super) fn fill_batch(&mut self) {
-        let count = BATCH_COUNT_MAX.saturating_sub(self.batch.len()).min(self.waiting.len());
-        self.batch.extend(self.waiting.drain(..count));
+        let Some(only) = self.only else {
+            let count = BATCH_COUNT_MAX.saturating_sub(self.batch.len()).min(self.waiting.len());
+            return self.batch.extend(self.waiting.drain(..count));
+        };
+        for waiter in std::mem::take(&mut self.waiting) {
+            let is_taken = waiter.principal == only && self.batch.len() < BATCH_COUNT_MAX;
+            if is_taken { self.batch.push(waiter) } else { self.waiting.push_back(waiter) }
+        }
+    }
+
+    /// Returns the principal of the first write of the round.
+    pub(super) fn writer(&self) -> Option<PrincipalId> {
+        self.batch.iter().find(|waiter| waiter.write.is_some()).map(|writer| writer.principal)
+    }
+
+    /// Returns the principal in whose name the round asks for votes.
+    pub(super) fn sponsor(&self) -> PrincipalId {
+        self.writer().or(self.only).unwrap_or_else(|| self.payer())
+    }
+
+    /// Returns the principal whose share the round counts for.
+    pub(super) const fn payer(&self) -> PrincipalId {
+        match self.turn {
+            QueueTurn::Running(principal) => principal,
+            QueueTurn::Awaited | QueueTurn::None => PrincipalId(0),
+        }
+    }
+
+    /// Returns whether the running round only repeats the failed one of another principal. Such a round can take seconds.
+    pub(super) fn must_yield_to(&self, principal: PrincipalId) -> bool {
+        self.poll.is_some() && self.only.is_none() && self.failed_sponsor.is_some_and(|failed| failed != principal)
     }
 
     pub(super) fn has_writes(&self) -> bool {
-        self.batch.iter().any(|waiter| waiter.write.is_some())
+        self.writer().is_some()
     }
 
     /// Removes the requests that are at their deadline.

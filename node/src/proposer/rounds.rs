@@ -2,7 +2,7 @@
 //!
 //! Shape: a round with writes is `Peek`, `Prepare`, `Accept`, or only `Accept` if this proposer still has the key's epoch. A round
 //! of reads is `Read`. If that finds no majority for one state, or a lease that has ended, it goes on with `Prepare`.
-//! A failed round pauses, and begins again with the same requests.
+//! A failed round pauses, and begins again; `queue` chooses its requests.
 //! Source: docs/design/conditional-writes.md#rounds.
 //! Invariant: an epoch is kept only after a majority has accepted a state in it, and only as long as the view stays.
 
@@ -22,7 +22,7 @@ use super::fair_cache::{ENTRY_BYTES, FairCache};
 use super::lease_ages::LeaseAges;
 use super::ledger::{Draft, Unapplied};
 use super::poll::{Poll, RoundPhase};
-use super::queue::{BATCH_COUNT_MAX, KeyQueue, QueueTurn};
+use super::queue::{BATCH_COUNT_MAX, KeyQueue, Waiter};
 use super::{Moment, Proposer, ProposerEffect, VoteQuestion};
 use crate::coordinator::{MissedWrite, VIEW_RETRY};
 
@@ -51,7 +51,7 @@ impl<T> Proposer<T> {
         if !queue.take_turn(principal, &mut self.shares) {
             return;
         }
-        queue.fill_batch();
+        queue.begin_batch();
 
         if queue.batch.is_empty() {
             queue.end_turn(&mut self.shares);
@@ -144,14 +144,14 @@ impl<T> Proposer<T> {
             let newest = poll.newest.clone();
             self.prepare(at, queue, newest);
         } else if poll.is_full {
-            self.fail(at, queue, &RequestError::DiskFull);
+            self.fail_for_space(at, queue);
         } else {
             self.retry(at, queue, VIEW_RETRY);
         }
     }
 
     fn won(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, poll: Poll) {
-        let (now, principal) = (at.around.now.instant, principal_of(queue));
+        let (now, principal) = (at.around.now.instant, queue.payer());
         match poll.phase {
             RoundPhase::Peek => self.peeked(at, queue, poll.newest),
             RoundPhase::Read if self.remembered.has_lease_ended(now, queue, &poll.newest) => {
@@ -178,7 +178,7 @@ impl<T> Proposer<T> {
             }
         }
         // If the values are longer than expected, the key waits for another turn.
-        let may_go_on = self.shares.note_value(principal_of(queue), value_bytes(&newest));
+        let may_go_on = self.shares.note_value(queue.payer(), value_bytes(&newest));
         if queue.has_writes() && may_go_on { self.prepare(at, queue, newest) } else { queue.end_turn(&mut self.shares) }
     }
 
@@ -194,7 +194,7 @@ impl<T> Proposer<T> {
 
     /// Applies the batch to `state`, and asks the replicas to accept the result under a ballot after `after`.
     fn propose(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, after: Ballot, state: Versioned) {
-        let (now, principal) = (at.around.now, principal_of(queue));
+        let (now, principal) = (at.around.now, queue.payer());
         let has_lease_ended = self.remembered.has_lease_ended(now.instant, queue, &state);
         let mut draft = Draft::new(state, after, now.wall, self.limits);
         if has_lease_ended {
@@ -227,12 +227,11 @@ impl<T> Proposer<T> {
     }
 
     fn ask(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, is_hedge: bool) {
-        let writer = queue.batch.iter().find(|waiter| waiter.write.is_some()).map(|writer| writer.principal);
-        let reader = principal_of(queue);
+        let (writer, sponsor) = (queue.writer(), queue.sponsor());
         let KeyQueue { poll: Some(poll), place, partition, .. } = queue else { return };
         let principal = match poll.phase {
-            RoundPhase::Peek | RoundPhase::Read => writer.or(Some(reader)),
-            // These votes wait while their client pauses. A client that only reads the key must not delay its writers so.
+            RoundPhase::Peek | RoundPhase::Read => Some(sponsor),
+            // These votes count as writes of their client. A client that only reads the key must not be stopped for them.
             RoundPhase::Prepare(_) | RoundPhase::Accept => writer,
         };
 
@@ -246,7 +245,7 @@ impl<T> Proposer<T> {
             let request = ReplicaRequest::Vote { place: place.clone(), ask: ask.clone() };
 
             let bytes = request.written_bytes().unwrap_or(0);
-            let voter = VoterShare { to, principal: writer.unwrap_or(reader) };
+            let voter = VoterShare { to, principal: sponsor };
             if let Some((ask, deadline)) = self.votes.begin(at.around.now.instant, voter, place, bytes) {
                 poll.waiting.insert(to, ask);
                 at.out.push(ProposerEffect::Ask(VoteQuestion {
@@ -272,7 +271,7 @@ impl<T> Proposer<T> {
         }
 
         self.figures.rounds += 1;
-        queue.failures_count = 0;
+        (queue.failures_count, queue.failed_sponsor) = (0, None);
         queue.end_turn(&mut self.shares);
     }
 
@@ -313,8 +312,21 @@ impl<T> Proposer<T> {
 
         self.figures.retries += 1;
         queue.failures_count += 1;
+        queue.failed_sponsor = Some(queue.sponsor());
         queue.reach = poll.reach(at.around);
         queue.paused_until = Some(now + pause_min.max(usual * (50 + share) / 100));
+        queue.end_turn(&mut self.shares);
+    }
+
+    /// Ends the writes of the sponsor, because replicas may have refused only that principal. Without writes, ends the batch.
+    fn fail_for_space(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>) {
+        let writer = queue.writer();
+        let is_refused =
+            |waiter: &mut Waiter<T>| writer.is_none_or(|of| waiter.principal == of && waiter.write.is_some());
+        for waiter in queue.batch.extract_if(.., is_refused) {
+            self.give_up(at, waiter, RequestError::DiskFull);
+        }
+        queue.failed_sponsor = writer;
         queue.end_turn(&mut self.shares);
     }
 
@@ -324,14 +336,6 @@ impl<T> Proposer<T> {
             self.give_up(at, waiter, why.clone());
         }
         queue.end_turn(&mut self.shares);
-    }
-}
-
-/// Returns the principal whose share the round counts for.
-const fn principal_of<T>(queue: &KeyQueue<T>) -> PrincipalId {
-    match queue.turn {
-        QueueTurn::Running(principal) => principal,
-        QueueTurn::Awaited | QueueTurn::None => PrincipalId(0),
     }
 }
 

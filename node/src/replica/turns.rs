@@ -9,7 +9,6 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use shoal_protocol::conditional::VoteAsk;
 use shoal_protocol::id::{Lsn, PrincipalId};
 use shoal_protocol::peer::ReplicaRequest;
 use shoal_protocol::time::Instant;
@@ -56,7 +55,7 @@ struct Queued<T> {
 #[derive(Debug)]
 pub(super) enum Need {
     Object(RowKey),
-    /// An object for a watch or for a round of reads. Other principals can share the answer, so it does not wait for a pause.
+    /// An object for a watch or for a vote. Other principals can share the answer, so it does not wait for a pause.
     Shown(RowKey),
     Scan,
 }
@@ -83,14 +82,12 @@ impl Need {
     /// A delta that was admitted elsewhere must not wait across a change of the view.
     pub(super) fn of<T>(question: &Question<T>) -> Option<Self> {
         match &question.request {
-            ReplicaRequest::Watch(WatchAsk::Show { place, .. })
-            | ReplicaRequest::Vote { place, ask: VoteAsk::Read { .. } } => {
+            ReplicaRequest::Watch(WatchAsk::Show { place, .. }) | ReplicaRequest::Vote { place, .. } => {
                 Some(Self::Shown(RowKey::new(question.partition, place)))
             }
             ReplicaRequest::Get { place, .. }
             | ReplicaRequest::Admit { place, .. }
             | ReplicaRequest::Mint { place, .. }
-            | ReplicaRequest::Vote { place, .. }
             | ReplicaRequest::Bind { place, .. } => Some(Self::Object(RowKey::new(question.partition, place))),
             ReplicaRequest::Scan(_) => Some(Self::Scan),
             ReplicaRequest::Apply { .. }

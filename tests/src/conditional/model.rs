@@ -130,7 +130,7 @@ impl Model {
         match event {
             Event::Propose { node, attempt, proposal } => {
                 let (deadline, partition) = (self.now + DEADLINE, proposal.place.partition(USUAL.class));
-                let (principal, may_only_remove) = (PrincipalId(0), self.dice.percent(3));
+                let (principal, may_only_remove) = (PrincipalId(attempt % 3), self.dice.percent(3));
                 let request =
                     ProposalRequest { from: attempt, deadline, partition, principal, may_only_remove, proposal };
                 self.feed(node, ProposerInput::Proposed(request));

@@ -60,10 +60,14 @@ impl WorkerRun<'_> {
 
 /// Returns whether only the request's own client waits for it.
 const fn may_wait(request: &PeerRequest) -> bool {
-    // Watches share their answers, and an unused delta keeps an author from other clients.
+    // Watches and rounds share their answers, and an unused delta keeps an author from other clients.
     !matches!(
         request,
-        PeerRequest::Replica(ReplicaRequest::Watch(_) | ReplicaRequest::Apply { cause: ApplyCause::Unused, .. })
+        PeerRequest::Replica(
+            ReplicaRequest::Watch(_)
+                | ReplicaRequest::Vote { .. }
+                | ReplicaRequest::Apply { cause: ApplyCause::Unused, .. }
+        )
     )
 }
 
@@ -79,6 +83,7 @@ const RETRY_AFTER_MS: u32 = 1_000;
 
 #[cfg(test)]
 mod tests {
+    use shoal_protocol::conditional::{Ballot, Epoch, VoteAsk};
     use shoal_protocol::id::PrincipalId;
 
     use super::*;
@@ -105,5 +110,21 @@ mod tests {
         let end = Now { instant: rig.node.workers.get(WorkerId::FIRST).pauses.next_deadline().unwrap(), ..now() };
         rig.node.handle(end, Input::Tick, &mut Vec::new());
         assert_eq!((rig.node.cells.waiting_count(), rig.refusals), (4, vec![]));
+    }
+
+    #[test]
+    fn the_vote_of_a_pausing_client_reaches_the_replica() {
+        let mut rig = Rig::start(1);
+        let place = place_in(rig.consistent_keyspace(), 0, 1);
+        let ask = |rig: &mut Rig, principal| {
+            let ask = VoteAsk::Prepare { epoch: Epoch(1), have: Ballot(0) };
+            let vote = PeerRequest::Replica(ReplicaRequest::Vote { place: place.clone(), ask });
+            let call = PeerCall::new(Duration::from_secs(1), Some(rig.node.hello().view), vote);
+            rig.called(PeerCall { principal: Some(PrincipalId(principal)), ..call });
+            rig.node.took(WorkerId::FIRST, now(), Duration::from_millis(20));
+            rig.node.cells.waiting_count()
+        };
+        assert_eq!([1, 2, 2].map(|principal| ask(&mut rig, principal)), [1, 2, 3]);
+        assert!(rig.node.workers.get(WorkerId::FIRST).pauses.is_pausing(now().instant, PrincipalId(2)));
     }
 }

@@ -62,27 +62,17 @@ impl WorkerRun<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::{BTreeMap, BTreeSet};
-
     use shoal_protocol::address::Place;
-    use shoal_protocol::causality::{ContextKey, ContextKeys};
     use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest};
     use shoal_protocol::conditional::{
-        Ballot, Change, Condition, ConditionalWrite, Epoch, Outcome, Stamp, Standing, Ticket, VERSIONED_BYTES_MAX,
-        Vote, VoteAsk, Voted,
+        Change, Condition, ConditionalWrite, Outcome, Stamp, Ticket, VERSIONED_BYTES_MAX,
     };
     use shoal_protocol::error::RequestError;
-    use shoal_protocol::id::{Actor, Class, KeyspaceId, Lsn, NodeId, Partition, PrincipalId, RefillCount, ViewId};
-    use shoal_protocol::layout::{Intent, Layout, NodeRole, StoreMark};
-    use shoal_protocol::object::{DigestKey, Value, Versioned};
-    use shoal_protocol::peer::{Applied, PeerResponse, ReplicaRequest, StoreGeneration};
-    use shoal_protocol::time::{Calendar, Instant, Now, WallTime};
+    use shoal_protocol::id::KeyspaceId;
+    use shoal_protocol::object::Value;
 
     use super::*;
-    use crate::coordinator::ClusterView;
     use crate::node::rig::{Rig, now};
-    use crate::proposer::{Proposer, ReceiptLimits};
-    use crate::ring::Rings;
     use crate::storage::{DiskSpace, StoreDone};
 
     fn decide(rig: &mut Rig, keyspace: KeyspaceId, key: &'static str, change: Change) -> Result<Outcome, RequestError> {
@@ -117,62 +107,5 @@ mod tests {
         }
         assert_eq!(rig.appended_count, appended_count);
         decide(&mut rig, core, "long", delete(Condition::Always)).unwrap().unwrap();
-    }
-
-    /// Returns the answer of a replica that has promised a later epoch than that of its state. A read cannot rely on it.
-    fn outdated_vote() -> PeerResponse {
-        let state = Versioned { ballot: Ballot(Epoch(1).start().0 + 1), ..Versioned::default() };
-        let standing = Standing { accepted: state.ballot, promised: Epoch(2) };
-        let vote = Vote { is_granted: true, standing, object: Some(state.object().encode()) };
-        let store =
-            StoreGeneration { generation: 0, incarnation: Actor::incarnation(1), refill: RefillCount::default() };
-        let applied = Applied { store, cell: 0, lsn: Lsn(1), known: Vec::new() };
-        PeerResponse::Voted(Box::new(Voted { vote, applied }))
-    }
-
-    #[test]
-    fn a_read_counts_for_its_client_except_for_the_votes_that_would_wait_for_a_pause() {
-        let nodes = (1..=3).map(|n| (NodeId(n), NodeRole::active("z"))).collect();
-        let stores = (1..=3).map(|n| (NodeId(n), StoreMark::first(Actor::incarnation(n)))).collect();
-        let around = ClusterView {
-            now: Now { instant: Instant(0), wall: WallTime(1_000_000) },
-            clocks_differ: false,
-            clock_dispute_ms: None,
-            calendar: Calendar::default(),
-            me: NodeId(1),
-            rings: &Rings::new(&[Layout::new(Intent { nodes }, stores)], None).unwrap(),
-            view: ViewId(0),
-            alive: &(1..=3).map(NodeId).collect(),
-            suspects: &BTreeSet::new(),
-            far: &BTreeMap::new(),
-            in_other_zones: &BTreeSet::new(),
-            replaced: &BTreeMap::new(),
-            keyspaces: &BTreeMap::new(),
-            context_keys: &ContextKeys(vec![ContextKey { id: 1, key: [1; 32] }]),
-            digest_key: &DigestKey([2; 32]),
-        };
-        let place = Place { keyspace: KeyspaceId(7), collection: "c".into(), key: "k".into() };
-        let request = ProposalRequest {
-            from: (),
-            deadline: Instant(1_000_000),
-            partition: Partition { class: Class { n: 3, r: 2, w: 2 }, index: 0 },
-            principal: PrincipalId(5),
-            may_only_remove: false,
-            proposal: Proposal { place, write: None, is_failover: false },
-        };
-
-        let (mut proposer, mut effects) = (Proposer::new(0, ReceiptLimits::default(), [0; 32]), Vec::new());
-        proposer.handle(around, ProposerInput::Proposed(request), &mut effects);
-
-        let mut principals = Vec::new();
-        while let Some(ProposerEffect::Ask(question)) = effects.pop() {
-            principals.push(question.principal);
-            if matches!(question.request, ReplicaRequest::Vote { ask: VoteAsk::Read { .. }, .. }) {
-                let response = outdated_vote();
-                proposer.handle(around, ProposerInput::Answered { ask: question.ask, response }, &mut effects);
-            }
-        }
-        principals.dedup();
-        assert_eq!(principals, [Some(PrincipalId(5)), None]);
     }
 }

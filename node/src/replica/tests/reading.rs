@@ -1,6 +1,6 @@
 //! Reads of rows and pages: what they cost their principal, and how long others wait behind them.
 
-use shoal_protocol::conditional::{Ballot, VoteAsk};
+use shoal_protocol::conditional::{Ballot, Epoch, VoteAsk};
 
 use super::*;
 
@@ -112,4 +112,16 @@ fn the_vote_of_a_read_waits_for_its_own_row_and_for_no_pause() {
     assert_eq!(bench.replica.parked.len(), 128);
     bench.ask(HOG, read(0));
     assert!(matches!(bench.out.last(), Some(ReplicaEffect::Voted { to: HOG, .. })));
+}
+
+#[test]
+fn a_vote_does_not_wait_for_a_pause() {
+    let mut bench = Bench::new();
+    bench.get(OTHER, 0);
+    bench.complete(&Object::default());
+    bench.replica.pause(bench.now.instant, PrincipalId(HOG), bench.now.instant + Duration::from_secs(9));
+
+    let ask = VoteAsk::Prepare { epoch: Epoch(1), have: Ballot(0) };
+    bench.ask(HOG, ReplicaRequest::Vote { place: place(0), ask });
+    assert_eq!(bench.replica.turns.len(), 0);
 }
