@@ -15,8 +15,6 @@ mod ledger;
 mod poll;
 mod queue;
 mod rounds;
-#[cfg(test)]
-mod tests;
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -62,6 +62,8 @@ impl WorkerRun<'_> {
 
 #[cfg(test)]
 mod tests {
+    mod sponsors;
+
     use shoal_protocol::address::Place;
     use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest};
     use shoal_protocol::conditional::{

@@ -1,18 +1,22 @@
 //! In whose name a proposer asks for votes, and what that means for the other clients of a key.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use shoal_protocol::address::Place;
 use shoal_protocol::causality::{ContextKey, ContextKeys};
 use shoal_protocol::conditional::{
-    Ballot, Change, Condition, ConditionalWrite, Epoch, Stamp, Standing, Ticket, Vote, VoteAsk, Voted,
+    Ballot, Change, Condition, ConditionalWrite, Epoch, Proposal, Stamp, Standing, Ticket, Vote, VoteAsk, Voted,
 };
-use shoal_protocol::id::{Actor, Class, KeyspaceId, Lsn, RefillCount, ViewId};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::{Actor, Class, KeyspaceId, Lsn, NodeId, Partition, PrincipalId, RefillCount, ViewId};
 use shoal_protocol::layout::{Intent, Layout, NodeRole, StoreMark};
 use shoal_protocol::object::{DigestKey, Value, Versioned};
-use shoal_protocol::peer::{Applied, StoreGeneration};
-use shoal_protocol::time::{Calendar, Now, WallTime};
+use shoal_protocol::peer::{Applied, PeerResponse, Refusal, ReplicaRequest, StoreGeneration};
+use shoal_protocol::time::{Calendar, Instant, Now, WallTime};
 
-use super::*;
+use crate::coordinator::ClusterView;
+use crate::proposer::{ProposalRequest, Proposer, ProposerEffect, ProposerInput, ReceiptLimits, VoteQuestion};
 use crate::ring::Rings;
 
 const WRITER: PrincipalId = PrincipalId(1);
@@ -149,5 +153,5 @@ fn a_writer_that_is_refused_for_space_does_not_fail_a_reader() {
         |question| Some(if is_read(question) { granted(Epoch(1)) } else { PeerResponse::Refused(Refusal::Full) });
     scene.pass(Duration::from_secs(1));
     assert!(scene.has_read(), "{:?}", scene.answers);
-    assert_eq!(scene.answers[&WRITER], refused(RequestError::DiskFull));
+    assert_eq!(scene.answers[&WRITER], PeerResponse::Refused(Refusal::Request(RequestError::DiskFull)));
 }
