@@ -97,7 +97,7 @@ pub struct VoteQuestion {
     pub deadline: Instant,
     pub partition: Partition,
     /// The client whose shares at the replica the question counts for.
-    pub principal: Option<PrincipalId>,
+    pub principal: PrincipalId,
     pub request: ReplicaRequest,
 }
 

@@ -36,6 +36,9 @@ pub(super) struct KeyQueue<T> {
     pub(super) paused_until: Option<Instant>,
     /// Failed rounds in a row.
     pub(super) failures_count: u32,
+    /// The principal in whose name the round asks for votes: its first writer, or else its first reader. The principal stays if
+    /// its requests end early, because the round still writes the state.
+    pub(super) sponsor: PrincipalId,
     /// The sponsor of the last round, if that has failed.
     pub(super) failed_sponsor: Option<PrincipalId>,
     /// The principal that has this round to itself.
@@ -112,6 +115,7 @@ impl<T> KeyQueue<T> {
             poll: None,
             paused_until: None,
             failures_count: 0,
+            sponsor: PrincipalId(0),
             failed_sponsor: None,
             only: None,
             promised: Epoch(0),
@@ -135,28 +139,26 @@ impl<T> KeyQueue<T> {
             self.batch.drain(..).rev().for_each(|waiter| self.waiting.push_front(waiter));
         }
         self.fill_batch();
+        self.sponsor = self.writer().or(self.batch.first().map(|first| first.principal)).unwrap_or(self.sponsor);
     }
 
     /// Moves waiting requests into the batch, as far as it has room.
     pub(super) fn fill_batch(&mut self) {
-        let Some(only) = self.only else {
+        if let Some(only) = self.only {
+            for waiter in std::mem::take(&mut self.waiting) {
+                let is_taken = waiter.principal == only && self.batch.len() < BATCH_COUNT_MAX;
+                if is_taken { self.batch.push(waiter) } else { self.waiting.push_back(waiter) }
+            }
+        } else {
             let count = BATCH_COUNT_MAX.saturating_sub(self.batch.len()).min(self.waiting.len());
-            return self.batch.extend(self.waiting.drain(..count));
-        };
-        for waiter in std::mem::take(&mut self.waiting) {
-            let is_taken = waiter.principal == only && self.batch.len() < BATCH_COUNT_MAX;
-            if is_taken { self.batch.push(waiter) } else { self.waiting.push_back(waiter) }
+            self.batch.extend(self.waiting.drain(..count));
         }
+        self.sponsor = self.writer().unwrap_or(self.sponsor);
     }
 
     /// Returns the principal of the first write of the round.
     pub(super) fn writer(&self) -> Option<PrincipalId> {
         self.batch.iter().find(|waiter| waiter.write.is_some()).map(|writer| writer.principal)
-    }
-
-    /// Returns the principal in whose name the round asks for votes.
-    pub(super) fn sponsor(&self) -> PrincipalId {
-        self.writer().or(self.only).unwrap_or_else(|| self.payer())
     }
 
     /// Returns the principal whose share the round counts for.

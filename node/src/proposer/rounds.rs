@@ -227,13 +227,8 @@ impl<T> Proposer<T> {
     }
 
     fn ask(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, is_hedge: bool) {
-        let (writer, sponsor) = (queue.writer(), queue.sponsor());
-        let KeyQueue { poll: Some(poll), place, partition, .. } = queue else { return };
-        let principal = match poll.phase {
-            RoundPhase::Peek | RoundPhase::Read => Some(sponsor),
-            // These votes count as writes of their client. A client that only reads the key must not be stopped for them.
-            RoundPhase::Prepare(_) | RoundPhase::Accept => writer,
-        };
+        let KeyQueue { poll: Some(poll), place, partition, sponsor, .. } = queue else { return };
+        let principal = *sponsor;
 
         let mut question = None;
         while let Some(to) = poll.next_to_ask(at.around, is_hedge) {
@@ -245,7 +240,7 @@ impl<T> Proposer<T> {
             let request = ReplicaRequest::Vote { place: place.clone(), ask: ask.clone() };
 
             let bytes = request.written_bytes().unwrap_or(0);
-            let voter = VoterShare { to, principal: sponsor };
+            let voter = VoterShare { to, principal };
             if let Some((ask, deadline)) = self.votes.begin(at.around.now.instant, voter, place, bytes) {
                 poll.waiting.insert(to, ask);
                 at.out.push(ProposerEffect::Ask(VoteQuestion {
@@ -312,7 +307,7 @@ impl<T> Proposer<T> {
 
         self.figures.retries += 1;
         queue.failures_count += 1;
-        queue.failed_sponsor = Some(queue.sponsor());
+        queue.failed_sponsor = Some(queue.sponsor);
         queue.reach = poll.reach(at.around);
         queue.paused_until = Some(now + pause_min.max(usual * (50 + share) / 100));
         queue.end_turn(&mut self.shares);

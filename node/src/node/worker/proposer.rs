@@ -34,6 +34,7 @@ impl WorkerRun<'_> {
 
     fn ask_for_vote(&mut self, turn: &mut Turn<'_>, question: VoteQuestion) {
         let VoteQuestion { to, ask, deadline, partition, principal, request } = question;
+        let principal = Some(principal);
         if to == self.node.config.node {
             self.count_own_write(principal, &request);
             let from = Asker::Proposer { ask, principal };

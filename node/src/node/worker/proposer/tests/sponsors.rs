@@ -28,21 +28,23 @@ struct Scene {
     proposer: Proposer<PrincipalId>,
     now: Instant,
     vote: fn(&VoteQuestion) -> Option<PeerResponse>,
-    /// The principals in whose names votes were asked for.
-    sponsors: Vec<Option<PrincipalId>>,
+    /// The stamp of the writer's ticket.
+    stamp: Stamp,
+    /// The principals in whose names replicas were asked to accept a state.
+    accepts: Vec<PrincipalId>,
     answers: BTreeMap<PrincipalId, PeerResponse>,
 }
 
 impl Scene {
     fn new(vote: fn(&VoteQuestion) -> Option<PeerResponse>) -> Self {
         let proposer = Proposer::new(0, ReceiptLimits::default(), [0; 32]);
-        Self { proposer, now: Instant(0), vote, sponsors: Vec::new(), answers: BTreeMap::new() }
+        Self { proposer, now: Instant(0), vote, stamp: Stamp::of(WALL), accepts: Vec::new(), answers: BTreeMap::new() }
     }
 
     /// Sends a put of `WRITER`, or a read of another principal.
     fn request(&mut self, principal: PrincipalId) {
         let change = Change::Put { value: Value::json("1"), condition: Condition::Always };
-        let ticket = Ticket { lane: 1, stamp: Stamp::of(WALL) };
+        let ticket = Ticket { lane: 1, stamp: self.stamp };
         let write = (principal == WRITER).then(|| Box::new(ConditionalWrite { change, fence: None, ticket }));
         let place = Place { keyspace: KeyspaceId(7), collection: "c".into(), key: "k".into() };
         self.handle(ProposerInput::Proposed(ProposalRequest {
@@ -91,7 +93,9 @@ impl Scene {
             if let ProposerEffect::Answer { to, response } = effect {
                 self.answers.insert(to, response);
             } else if let ProposerEffect::Ask(question) = effect {
-                self.sponsors.push(question.principal);
+                if matches!(question.request, ReplicaRequest::Vote { ask: VoteAsk::Accept { .. }, .. }) {
+                    self.accepts.push(question.principal);
+                }
                 if let Some(response) = (self.vote)(&question) {
                     self.proposer.handle(around, ProposerInput::Answered { ask: question.ask, response }, &mut effects);
                 }
@@ -119,18 +123,31 @@ const fn is_read(question: &VoteQuestion) -> bool {
 }
 
 #[test]
-fn a_read_counts_for_its_client_except_for_the_votes_that_write() {
+fn a_read_that_writes_the_state_again_counts_for_its_client() {
     // A read cannot rely on replicas that have promised a later epoch than that of their state.
-    let mut scene = Scene::new(|question| is_read(question).then(|| granted(Epoch(2))));
+    let mut scene = Scene::new(|_| Some(granted(Epoch(2))));
     scene.request(READER);
-    scene.sponsors.dedup();
-    assert_eq!(scene.sponsors, [Some(READER), None]);
+    assert!(scene.has_read());
+    assert_eq!(scene.accepts, [READER; 3]);
+}
+
+#[test]
+fn a_round_counts_for_a_writer_whose_ticket_was_refused() {
+    let mut scene = Scene::new(|_| Some(granted(Epoch(1))));
+    scene.stamp = Stamp(0);
+    scene.request(WRITER);
+    let refusal = &scene.answers[&WRITER];
+    assert!(
+        matches!(refusal, PeerResponse::Refused(Refusal::Request(RequestError::TicketRefused { .. }))),
+        "{refusal:?}"
+    );
+    assert_eq!(scene.accepts, [WRITER; 3]);
 }
 
 #[test]
 fn a_writer_whose_votes_wait_delays_a_reader_by_one_poll_at_most() {
     for reader_after_ms in (0..20_000).step_by(130) {
-        let mut scene = Scene::new(|question| (question.principal != Some(WRITER)).then(|| granted(Epoch(1))));
+        let mut scene = Scene::new(|question| (question.principal != WRITER).then(|| granted(Epoch(1))));
         scene.request(WRITER);
         scene.pass(Duration::from_millis(reader_after_ms));
         scene.request(READER);
