@@ -303,7 +303,7 @@ impl Store {
     /// from peers.
     #[must_use]
     pub fn pressure(&self) -> f32 {
-        self.memtables.pressure()
+        self.memtables.pressure(self.room())
     }
 
     /// Returns the memory of the log's records that wait for the disk.

@@ -276,17 +276,26 @@ impl Memtables {
 
     /// Returns 0 while the memtables together hold less than the size at which one is frozen and at most half
     /// of the log is used, 1 when memtables or log are full, and more beyond that. Unsynced records count like memtables.
-    pub(super) fn pressure(&self) -> f32 {
+    /// While space is short, a far shorter log counts as full, but only for large writers.
+    pub(super) fn pressure(&self, room: DiskSpace) -> f32 {
         let log_from = self.frozen.as_ref().map_or(self.active_from, |frozen| frozen.log_from);
         let log = (self.log_end - log_from) as f32 / self.budget.log_bytes as f32;
         let begin = self.budget.memtable_bytes_max();
         let full = self.budget.memtables_bytes_max();
         let written: usize = self.tables().iter().flatten().map(|memtable| memtable.written_bytes()).sum();
         let memory = written.max(self.unsynced_bytes).saturating_sub(begin) as f32 / (full - begin) as f32;
-        (2.0 * log - 1.0).max(memory).max(0.0)
+        let short_log = match room {
+            DiskSpace::Enough | DiskSpace::None => 0.0,
+            DiskSpace::Scarce | DiskSpace::Low => (2.0 * log * SHORT_LOG_PART - 1.0).min(SHORT_LOG_PRESSURE_MAX),
+        };
+        (2.0 * log - 1.0).max(short_log).max(memory).max(0.0)
     }
 }
 
+/// While space is short, the log is full at its size divided by this: by default a quarter of the disk's reserve.
+const SHORT_LOG_PART: f32 = 8.0;
+/// The log can be long already when space becomes short. This pressure stops all large writers, and no others.
+const SHORT_LOG_PRESSURE_MAX: f32 = 1.75;
 /// Memory of a record beside its key and its delta.
 const RECORD_BYTES: usize = size_of::<LogRecord>();
 /// Rows of a piece: one chunk of the rows file. Source: docs/design/storage.md#rows.
@@ -319,8 +328,12 @@ mod tests {
         fill(&mut memtables, &mut (1..), 1);
         memtables.freeze(Lsn(0));
         memtables.log_ends(2 * BUDGET.log_bytes as u64);
-        assert!(memtables.pressure() > 1.0 && memtables.next_piece(Lsn(1)).is_some() && memtables.flushed().is_some());
-        assert!(memtables.pressure() <= 0.0);
+        assert!(
+            memtables.pressure(DiskSpace::Enough) > 1.0
+                && memtables.next_piece(Lsn(1)).is_some()
+                && memtables.flushed().is_some()
+        );
+        assert!(memtables.pressure(DiskSpace::Enough) <= 0.0);
     }
 
     #[test]
@@ -332,18 +345,18 @@ mod tests {
         (1..=8).for_each(|lsn| {
             memtables.appended(&LogRecord { lsn: Lsn(lsn), key: key.clone(), delta: delta.clone(), heals: false })
         });
-        assert!(memtables.pressure() > 1.0);
+        assert!(memtables.pressure(DiskSpace::Enough) > 1.0);
         memtables.synced(Lsn(4));
-        assert!(memtables.pressure() <= 0.0 && memtables.unsynced_bytes() > 4 * delta.len());
+        assert!(memtables.pressure(DiskSpace::Enough) <= 0.0 && memtables.unsynced_bytes() > 4 * delta.len());
     }
 
     #[test]
     fn a_reader_of_the_feed_does_not_raise_the_pressure() {
         let mut memtables = Memtables::new(BUDGET, Memtable::default());
         fill(&mut memtables, &mut (1..), BUDGET.memtables_bytes_max());
-        let (bytes, pressure) = (memtables.bytes(), memtables.pressure());
+        let (bytes, pressure) = (memtables.bytes(), memtables.pressure(DiskSpace::Enough));
         memtables.put_in_order(Partition { class: Class { n: 3, r: 2, w: 2 }, index: 1 });
-        assert!(memtables.bytes() > bytes && memtables.pressure() <= pressure);
+        assert!(memtables.bytes() > bytes && memtables.pressure(DiskSpace::Enough) <= pressure);
     }
 
     #[test]
@@ -352,6 +365,16 @@ mod tests {
         fill(&mut memtables, &mut (1..), 1);
         memtables.log_ends(BUDGET.log_bytes as u64 / 32);
         assert!(memtables.is_big(DiskSpace::Low) && !memtables.is_big(DiskSpace::Enough));
+    }
+
+    #[test]
+    fn while_disk_space_is_short_a_short_log_stops_large_writers_only() {
+        let mut memtables = Memtables::new(BUDGET, Memtable::default());
+        for part in [4, 2] {
+            memtables.log_ends(BUDGET.log_bytes as u64 / part);
+            assert!(memtables.pressure(DiskSpace::Enough) <= 0.0);
+            assert!((1.6..2.0).contains(&memtables.pressure(DiskSpace::Scarce)));
+        }
     }
 
     #[test]
@@ -378,14 +401,14 @@ mod tests {
         let mut memtables = Memtables::new(BUDGET, Memtable::default());
         let mut lsns = 1..;
         fill(&mut memtables, &mut lsns, BUDGET.memtable_bytes_max());
-        assert!(memtables.is_big(DiskSpace::Enough) && memtables.pressure() <= 0.01);
+        assert!(memtables.is_big(DiskSpace::Enough) && memtables.pressure(DiskSpace::Enough) <= 0.01);
 
         memtables.freeze(Lsn(0));
         let last = memtables.last().unwrap();
         assert!(memtables.next_piece(Lsn(last.0 - 1)).is_none(), "a part of it is not synced");
 
         fill(&mut memtables, &mut lsns, BUDGET.memtables_bytes_max());
-        assert!(memtables.pressure() > 1.0, "the last delta went beyond the limit");
+        assert!(memtables.pressure(DiskSpace::Enough) > 1.0, "the last delta went beyond the limit");
 
         let (mut rows_count, mut pieces_count) = (0, 0);
         while let Some(piece) = memtables.next_piece(last) {
@@ -403,6 +426,6 @@ mod tests {
         }
 
         assert!((pieces_count, rows_count) >= (5, last.0), "{pieces_count} pieces of {rows_count} rows");
-        assert!(memtables.last() > Some(last) && memtables.pressure() < 0.01);
+        assert!(memtables.last() > Some(last) && memtables.pressure(DiskSpace::Enough) < 0.01);
     }
 }
