@@ -137,7 +137,7 @@ impl StorageThreads {
         match effect {
             StoreEffect::Log(effect) => self.added.log.push(effect),
             StoreEffect::Rows(effect) => self.added.rows.push(effect),
-            StoreEffect::Reads(effect @ (ReadEffect::Keys(_) | ReadEffect::Weigh { .. })) => {
+            StoreEffect::Reads(effect @ (ReadEffect::Keys(_) | ReadEffect::Partitions | ReadEffect::Weigh { .. })) => {
                 self.added.lists.push(effect)
             }
             StoreEffect::Reads(effect) => self.added.reads.push(effect),
@@ -343,13 +343,14 @@ mod tests {
     use crate::storage::{KeysId, KeysRequest};
 
     #[test]
-    fn a_list_of_keys_does_not_use_the_thread_for_reads() {
+    fn a_list_of_keys_or_partitions_does_not_use_the_thread_for_reads() {
         let mut threads = StorageThreads { inboxes: Arc::default(), threads: Vec::new(), added: Added::default() };
         let (partition, paging) = (Partition { class: Class { n: 3, r: 0, w: 0 }, index: 0 }, KeyPaging::FirstPage);
         let list = KeysRequest { id: KeysId(1), partition, buckets: [0].into(), after: None, paging, bytes_max: 1 };
         threads.add(StoreEffect::Reads(ReadEffect::Keys(list)));
+        threads.add(StoreEffect::Reads(ReadEffect::Partitions));
         threads.add(StoreEffect::Reads(ReadEffect::Load { keys: Vec::new() }));
         assert!(matches!(threads.added.reads[..], [ReadEffect::Load { .. }]));
-        assert!(matches!(threads.added.lists[..], [ReadEffect::Keys(_)]));
+        assert!(matches!(threads.added.lists[..], [ReadEffect::Keys(_), ReadEffect::Partitions]));
     }
 }

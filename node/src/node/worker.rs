@@ -85,7 +85,7 @@ pub(super) struct WorkerState {
     pauses: Pauses<(PeerTag, PeerCall)>,
     accounts: Accounts,
     quick_answers: QuickAnswers,
-    keyspace_changes: LeakyBuckets,
+    cluster_work: LeakyBuckets,
     writers: Writers,
     pub(super) old_clients: OldClients,
     /// The load of the other workers, a moment ago.
@@ -209,7 +209,7 @@ impl WorkerState {
             pauses: Pauses::new(),
             accounts: Accounts::default(),
             quick_answers: QuickAnswers::default(),
-            keyspace_changes: LeakyBuckets::new(clients::KEYSPACE_CHANGES_BURST),
+            cluster_work: LeakyBuckets::new(clients::CLUSTER_WORK_BURST),
             writers: Writers::new(),
             old_clients: OldClients::default(),
             others: WorkerLoad::default(),

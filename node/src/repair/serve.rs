@@ -90,8 +90,8 @@ struct Cell {
     changed_at: BTreeMap<Partition, u64>,
     filled: Option<Filled>,
     roots: BTreeMap<Partition, Root>,
-    /// Questions that wait for the list of partitions, in order, each with the number of changes when it was
-    /// requested.
+    /// Questions that wait for the list of partitions, in order, each with the number of changes when it began to wait. The
+    /// store makes one list at a time, for the first question and all others with its number.
     listing: VecDeque<(QuestionId, u64)>,
     /// Questions that wait for digests, in order, each with the number of changes when they were requested.
     reading: BTreeMap<Partition, VecDeque<(QuestionId, u64)>>,
@@ -227,8 +227,8 @@ impl<T: Clone> RowServer<T> {
                 self.look(id, cell, &filled, out);
                 self.cells.entry(cell).or_default().filled = Some(filled);
             } else {
+                out.extend(state.listing.is_empty().then_some(ServeEffect::List(cell)));
                 state.listing.push_back((id, state.changes));
-                out.push(ServeEffect::List(cell));
             }
         }
         self.finish(id, out);
@@ -237,13 +237,20 @@ impl<T: Clone> RowServer<T> {
     /// Handles the list of a cell's partitions that have rows.
     pub fn listed(&mut self, cell: CellId, partitions: BTreeMap<Partition, Amount>, out: &mut Vec<ServeEffect<T>>) {
         let Some(state) = self.cells.get_mut(&cell) else { return };
-        let Some((id, changes)) = state.listing.pop_front() else { return };
+        let Some(&(_, changes)) = state.listing.front() else { return };
         let is_current = changes == state.changes;
-        self.look(id, cell, &partitions, out);
+        let served: Vec<_> = std::iter::from_fn(|| state.listing.pop_front_if(|(_, at)| *at == changes)).collect();
+        // The next list shows all changes so far.
+        state.listing.iter_mut().for_each(|(_, at)| *at = state.changes);
+        out.extend((!state.listing.is_empty()).then_some(ServeEffect::List(cell)));
+
+        for (id, _) in served {
+            self.look(id, cell, &partitions, out);
+            self.finish(id, out);
+        }
         if is_current {
             self.cells.entry(cell).or_default().filled = Some(partitions);
         }
-        self.finish(id, out);
     }
 
     /// Handles the digests of a partition.
@@ -522,6 +529,28 @@ mod tests {
 
         server.changed(CellId::HOME, None);
         assert!(matches!(&ask(&mut server, 3)[..], [ServeEffect::List(CellId::HOME)]));
+    }
+
+    #[test]
+    fn questions_share_a_list_unless_the_rows_have_changed_since_it_was_requested() {
+        let mut server: RowServer<u8> = RowServer::new(1);
+        let mut out = Vec::new();
+        for question in 1..=10 {
+            server.ask(1, RepairAsk::Sizes, shown(1..=2), &mut Vec::new());
+            server.flushed(question, &mut out);
+            if question >= 3 {
+                server.changed(CellId::HOME, None);
+            }
+        }
+        assert!(matches!(out[..], [ServeEffect::List(_)]));
+
+        let mut listed = || {
+            let mut out = Vec::new();
+            server.listed(CellId::HOME, BTreeMap::new(), &mut out);
+            let lists_count = out.iter().filter(|effect| matches!(effect, ServeEffect::List(_))).count();
+            (out.len() - lists_count, lists_count)
+        };
+        assert_eq!([listed(), listed()], [(3, 1), (7, 0)]);
     }
 
     #[test]

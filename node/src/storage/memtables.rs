@@ -370,6 +370,7 @@ mod tests {
     #[test]
     fn while_disk_space_is_short_a_short_log_stops_large_writers_only() {
         let mut memtables = Memtables::new(BUDGET, Memtable::default());
+        fill(&mut memtables, &mut (1..), 1);
         for part in [4, 2] {
             memtables.log_ends(BUDGET.log_bytes as u64 / part);
             assert!(memtables.pressure(DiskSpace::Enough) <= 0.0);

@@ -103,8 +103,10 @@ impl WorkerRun<'_> {
         if let Err(error) = self.check_requests_count(account) {
             return Some(error);
         }
-        if changes_keyspace(request) && rights.check_everywhere(Right::Admin).is_err() {
-            return self.state.keyspace_changes.add(now.instant, Some(account.id()), KEYSPACE_CHANGE_INTERVAL).err();
+        if let Some(interval) = interval_of(request)
+            && rights.check_everywhere(Right::Admin).is_err()
+        {
+            return self.state.cluster_work.add(now.instant, Some(account.id()), interval).err();
         }
         let left = self.write_space();
         writes.then(|| self.state.writers.admit(now.instant, account.id(), request, left).err()).flatten()
@@ -123,9 +125,16 @@ impl WorkerRun<'_> {
     }
 }
 
-const fn changes_keyspace(request: &ClientRequest) -> bool {
+/// Returns the least time between two such requests of a client that is no operator, if the request makes all nodes use their disks.
+const fn interval_of(request: &ClientRequest) -> Option<Duration> {
     use KeyspaceRequest::{Create, Drop, Set};
-    matches!(request, ClientRequest::Keyspace(Create { .. } | Set { .. } | Drop { .. }))
+    if matches!(request, ClientRequest::Keyspace(Create { .. } | Set { .. } | Drop { .. })) {
+        Some(KEYSPACE_CHANGE_INTERVAL)
+    } else if matches!(request, ClientRequest::Cluster(ClusterRequest::WeighLayouts)) {
+        Some(WEIGHING_INTERVAL)
+    } else {
+        None
+    }
 }
 
 /// The accounts that a worker has used lately. The budget finds one only behind a lock, which all workers share.
@@ -171,8 +180,10 @@ impl QuickAnswers {
 const QUICK_ANSWERS_MAX: usize = 128;
 /// Time between two changes of keyspaces by a client that is no operator. Each one makes all nodes store the system state.
 const KEYSPACE_CHANGE_INTERVAL: Duration = Duration::from_millis(500);
-/// Such a client can make the changes of this time at once.
-pub(super) const KEYSPACE_CHANGES_BURST: Duration = Duration::from_secs(10);
+/// Time between two of its questions for the sizes of partitions. Each one makes all nodes flush their memtables.
+const WEIGHING_INTERVAL: Duration = Duration::from_secs(5);
+/// Such a client can make the requests of this time at once.
+pub(super) const CLUSTER_WORK_BURST: Duration = Duration::from_secs(10);
 /// Longest time that a request may take; longer deadlines are shortened to it.
 const DEADLINE_MS_MAX: u32 = 120_000;
 /// Most accounts that a worker keeps. Guess: more than the clients that are busy at the same time.
@@ -220,6 +231,19 @@ mod tests {
         };
         assert!(is_slowed("hog", "admin:mine", 30));
         assert!(!is_slowed("other", "admin:mine", 10) && !is_slowed("operator", "admin:*", 30));
+    }
+
+    #[test]
+    fn a_reader_can_ask_for_the_sizes_of_partitions_only_now_and_then() {
+        let mut rig = Rig::start(1);
+        let rights = Rights::of(&["read:*".parse().unwrap()]);
+        let principal = Arc::new(Principal { name: "monitor".into(), rights, ..Principal::operator() });
+        for request in (1..=10).map(RequestId) {
+            let caller = Caller { principal: Arc::clone(&principal), ..Caller::operator(Actor::session(30_000, 1)) };
+            let call = ClientCall { deadline_ms: 100, request: ClientRequest::Cluster(ClusterRequest::WeighLayouts) };
+            rig.handle(Input::ClientCall { connection: ConnectionId(1), request, caller, call });
+        }
+        assert_eq!(format!("{:?}", rig.answers).matches("Overloaded").count(), 7);
     }
 
     #[test]
