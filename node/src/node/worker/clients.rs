@@ -125,13 +125,16 @@ impl WorkerRun<'_> {
     }
 }
 
-/// Returns the least time between two such requests of a client that is no operator, if the request makes all nodes use their disks.
+/// Returns the least time between two such requests of a client that is no operator, if the request is costly.
 const fn interval_of(request: &ClientRequest) -> Option<Duration> {
+    use ClusterRequest::{Layouts, MemberViews, Repair, WeighLayouts};
     use KeyspaceRequest::{Create, Drop, Set};
     if matches!(request, ClientRequest::Keyspace(Create { .. } | Set { .. } | Drop { .. })) {
         Some(KEYSPACE_CHANGE_INTERVAL)
-    } else if matches!(request, ClientRequest::Cluster(ClusterRequest::WeighLayouts)) {
+    } else if matches!(request, ClientRequest::Cluster(WeighLayouts)) {
         Some(WEIGHING_INTERVAL)
+    } else if matches!(request, ClientRequest::Cluster(Layouts | MemberViews | Repair)) {
+        Some(REPORT_INTERVAL)
     } else {
         None
     }
@@ -182,6 +185,8 @@ const QUICK_ANSWERS_MAX: usize = 128;
 const KEYSPACE_CHANGE_INTERVAL: Duration = Duration::from_millis(500);
 /// Time between two of its questions for the sizes of partitions. Each one makes all nodes flush their memtables.
 const WEIGHING_INTERVAL: Duration = Duration::from_secs(5);
+/// Time between two of its questions for a report about all partitions or members. Guess: enough for ten consoles.
+const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 /// Such a client can make the requests of this time at once.
 pub(super) const CLUSTER_WORK_BURST: Duration = Duration::from_secs(10);
 /// Longest time that a request may take; longer deadlines are shortened to it.
@@ -197,8 +202,8 @@ mod tests {
     use shoal_protocol::id::{Actor, RequestId};
 
     use super::*;
-    use crate::node::rig::{Rig, config, place_in};
-    use crate::node::{Input, NodeConfig, NodeLimits, Principal};
+    use crate::node::rig::{Rig, config, now, place_in};
+    use crate::node::{Effect, Input, NodeConfig, NodeLimits, Principal};
 
     #[test]
     fn a_client_far_above_the_limit_of_requests_does_not_keep_another_one_out() {
@@ -234,16 +239,27 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_can_ask_for_the_sizes_of_partitions_only_now_and_then() {
-        let mut rig = Rig::start(1);
+    fn a_reader_can_ask_for_costly_reports_only_now_and_then() {
+        use ClusterRequest::{Layouts, MemberViews, Repair, WeighLayouts};
         let rights = Rights::of(&["read:*".parse().unwrap()]);
         let principal = Arc::new(Principal { name: "monitor".into(), rights, ..Principal::operator() });
-        for request in (1..=10).map(RequestId) {
-            let caller = Caller { principal: Arc::clone(&principal), ..Caller::operator(Actor::session(30_000, 1)) };
-            let call = ClientCall { deadline_ms: 100, request: ClientRequest::Cluster(ClusterRequest::WeighLayouts) };
-            rig.handle(Input::ClientCall { connection: ConnectionId(1), request, caller, call });
+        for (question, admitted_count) in [(WeighLayouts, 3), (Repair, 201), (MemberViews, 201), (Layouts, 201)] {
+            let mut rig = Rig::start(1);
+            for number in 1..=300 {
+                let caller =
+                    Caller { principal: Arc::clone(&principal), ..Caller::operator(Actor::session(30_000, 1)) };
+                let call = ClientCall { deadline_ms: 100, request: ClientRequest::Cluster(question.clone()) };
+                let input = Input::ClientCall { connection: ConnectionId(1), request: RequestId(number), caller, call };
+                let mut out = Vec::new();
+                rig.node.handle(
+                    Now { instant: now().instant + Duration::from_micros(number), ..now() },
+                    input,
+                    &mut out,
+                );
+                let is_refused = matches!(out[..], [Effect::AnswerClient { result: Err(_), .. }]);
+                assert_eq!(is_refused, number > admitted_count, "{question:?} {number}");
+            }
         }
-        assert_eq!(format!("{:?}", rig.answers).matches("Overloaded").count(), 7);
     }
 
     #[test]
