@@ -241,8 +241,8 @@ impl Node {
 
         // Read the node's own data from the home store.
         let home = recovered.first().expect("a node has a home store");
-        let stored = home.blobs.get(SYSTEM_BLOB).cloned();
-        let system = System::open(system_config(&config, home.leases.incarnation, &mut rng), stored.as_deref())?;
+        let [state, spreading] = [SYSTEM_BLOB, SPREADING_BLOB].map(|name| home.blobs.get(name).map(AsRef::as_ref));
+        let system = System::open(system_config(&config, home.leases.incarnation, &mut rng), state, spreading)?;
         let refills = home.blobs.get(REFILLS_BLOB).cloned();
         let leases = Leases::open(home.blobs.get(LEASES_BLOB).map(AsRef::as_ref), config.boot_nonce)?;
         let flushed: Vec<_> = recovered.iter().map(|recovered| recovered.rows.replay_from).collect();
@@ -482,3 +482,5 @@ fn role(zone: String, weight: u32) -> NodeRole {
 
 /// The name of the blob that holds the system state.
 pub(crate) const SYSTEM_BLOB: &str = "system";
+/// The name of the blob for `SystemEffect::NoteSpreading`.
+const SPREADING_BLOB: &str = "spreading";

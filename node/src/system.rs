@@ -38,6 +38,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::KeyspaceInfo;
+use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Actor, KeyspaceId, NodeId, RequestId, ViewId};
 use shoal_protocol::layout::{Layout, NodeRole};
@@ -84,6 +85,8 @@ pub struct System {
     joining: Joining,
     intents: Intents,
     changes: Changes,
+    /// The keyspaces in the last `NoteSpreading`.
+    noted_spreading: Vec<KeyspaceId>,
     peers: SystemPeers,
     /// Whether this store once was its node's newest, and so may have acknowledged changes.
     was_newest: bool,
@@ -98,14 +101,19 @@ pub struct System {
 }
 
 impl System {
-    /// Opens the system state of a node from the bytes that its store holds; `None` for a new store.
+    /// Opens the system state of a node from the bytes of the last `Persist` and of the last `NoteSpreading`, if there were any.
     ///
     /// # Errors
-    /// `stored` is damaged, or of a newer version.
-    pub fn open(config: SystemConfig, stored: Option<&[u8]>) -> Result<Self, StateError> {
+    /// These bytes are damaged, or of a newer version.
+    pub fn open(config: SystemConfig, stored: Option<&[u8]>, note: Option<&[u8]>) -> Result<Self, StateError> {
         let state = stored.map_or(Ok(SystemState::default()), SystemState::decode)?;
+        let noted_spreading: Vec<KeyspaceId> = note
+            .map_or(Ok(Vec::new()), codec::decode)
+            .map_err(|error| StateError::Malformed { reason: format!("list of new keyspaces: {error}") })?;
         let node = config.node;
         let incarnation = config.incarnation;
+        let mut changes = Changes::new(node, incarnation);
+        changes.resume(&noted_spreading, &state);
         Ok(Self {
             was_newest: state.has_counted(node, incarnation),
             node,
@@ -113,7 +121,8 @@ impl System {
             intents: Intents::default(),
             joining: Joining::new(node, config.role.clone(), config.join),
             formation: Formation::new(node, config.role, incarnation, config.formation),
-            changes: Changes::new(node, incarnation),
+            changes,
+            noted_spreading,
             peers: SystemPeers::default(),
             met: BTreeMap::new(),
             rng: ChaCha8Rng::from_seed(config.seed),
@@ -280,7 +289,13 @@ impl System {
     /// Until then, the keyspace can be lost with this node.
     #[must_use]
     pub fn is_spreading(&self, id: KeyspaceId) -> bool {
-        self.changes.is_spreading(id)
+        self.changes.spreading().any(|spreading| spreading == id)
+    }
+
+    /// Returns the bytes of the last `NoteSpreading`.
+    #[must_use]
+    pub fn spreading_note(&self) -> Bytes {
+        codec::encode(&self.noted_spreading).into()
     }
 
     /// Returns the progress of forming the cluster, for `status` and for refusals.
@@ -451,6 +466,10 @@ impl System {
         out.extend(verdicts.into_iter().map(|(request, verdict)| SystemEffect::Verdict { request, verdict }));
         out.extend(intended.into_iter().map(|(request, result)| SystemEffect::Intended { request, result }));
 
+        if !self.changes.spreading().eq(self.noted_spreading.iter().copied()) {
+            self.noted_spreading = self.changes.spreading().collect();
+            out.push(SystemEffect::NoteSpreading(self.spreading_note()));
+        }
         if !self.copies.is_settled() && self.copies.persisting.is_none() {
             let version = self.copies.version;
             let state = self.copies.working.clone();

@@ -17,7 +17,7 @@ use shoal_protocol::time::Now;
 
 use super::calls::{Owner, PeerAnswer};
 use super::work::Turn;
-use super::{ClientTag, Effect, Node, PeerTag, SYSTEM_BLOB, clients};
+use super::{ClientTag, Effect, Node, PeerTag, SPREADING_BLOB, SYSTEM_BLOB, clients};
 use crate::departure;
 use crate::forgetting;
 use crate::leases;
@@ -82,6 +82,7 @@ impl Node {
         for effect in effects {
             match effect {
                 SystemEffect::Persist { version, state } => self.persist(version, state, out),
+                SystemEffect::NoteSpreading(note) => _ = self.cells.persist(SPREADING_BLOB, note, out),
                 SystemEffect::Ask { to, round, ask } => {
                     let id = self.routing.calls.fresh(Owner::System);
                     self.routing.system_calls.asked.insert(id, (to, round));
@@ -126,8 +127,9 @@ impl Node {
         self.routing.system_calls.persisting = Some((ticket, version, state));
     }
 
-    /// Repeats the pending write after the home store was reopened, because the write may be lost.
+    /// Repeats the latest writes after the home store was reopened, because they may be lost.
     pub(super) fn persist_again(&mut self, out: &mut Vec<Effect>) {
+        self.cells.persist(SPREADING_BLOB, self.cluster.system.spreading_note(), out);
         if let Some((_, version, state)) = self.routing.system_calls.persisting.take() {
             self.persist(version, state, out);
         }

@@ -255,9 +255,22 @@ impl Changes {
         self.pending.iter().filter(|pending| !pending.is_answered).map(|pending| pending.deadline).min()
     }
 
-    /// Returns whether this store established the keyspace and no majority is known to hold it yet.
-    pub(super) fn is_spreading(&self, id: KeyspaceId) -> bool {
-        self.pending.iter().any(|pending| pending.info.id == id && matches!(pending.step, ChangeStage::Establish))
+    /// Returns the keyspaces that this store has established, and that no majority is known to hold yet.
+    pub(super) fn spreading(&self) -> impl Iterator<Item = KeyspaceId> {
+        self.pending.iter().filter(|pending| matches!(pending.step, ChangeStage::Establish)).map(|one| one.info.id)
+    }
+
+    /// Follows the keyspaces that were `spreading` before a restart, until a majority holds them. `state` is durable.
+    pub(super) fn resume(&mut self, spreading: &[KeyspaceId], state: &SystemState) {
+        let established = state.keyspaces().into_values().filter(|info| spreading.contains(&info.id));
+        self.pending.extend(established.map(|info| PendingChange {
+            request: RequestId(0),
+            deadline: Instant(0),
+            info,
+            step: ChangeStage::Establish,
+            stored: BTreeMap::from([(self.node, self.store)]),
+            is_answered: true,
+        }));
     }
 
     /// Fails while this store waits for a majority to hold a new keyspace of this name. The keyspace can still be lost,

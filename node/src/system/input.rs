@@ -102,6 +102,9 @@ pub enum SystemEffect {
         /// The bytes for `System::open`.
         state: Bytes,
     },
+    /// Store these bytes for `System::open`, before any later `Persist`. They list the keyspaces that this store has
+    /// established and that may still be lost with it.
+    NoteSpreading(Bytes),
     /// Ask a peer.
     Ask {
         to: NodeId,

@@ -37,6 +37,7 @@ struct Machine {
     system: Option<System>,
     boot: u32,
     disk: Option<Bytes>,
+    spreading: Option<Bytes>,
     writing: Option<Bytes>,
     wipes: u64,
 }
@@ -203,7 +204,7 @@ impl World {
             formation: FormationConfig { expect: self.setup.expect, seeds: vec![SEED.into()], found_alone: false },
             seed,
         };
-        machine.system = Some(System::open(config, machine.disk.as_deref()).unwrap());
+        machine.system = Some(System::open(config, machine.disk.as_deref(), machine.spreading.as_deref()).unwrap());
 
         self.handle(node, SystemInput::Tick);
         self.prove(node);
@@ -279,6 +280,7 @@ impl World {
                 let boot = self.machines[node].boot;
                 self.at(when, SimEvent::Synced { node, boot, version, state });
             }
+            SystemEffect::NoteSpreading(note) => self.machines[node].spreading = Some(note),
             SystemEffect::Ask { to, round, ask } => {
                 // The request id contains the asking node, so that the answer can be delivered.
                 let request = RequestId(round << 8 | node as u64);

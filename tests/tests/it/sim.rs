@@ -52,16 +52,12 @@ macro_rules! histories {
     ($($name:ident: $seeds:expr;)*) => { $( #[test] fn $name() { play($seeds, MIX); } )* };
 }
 
-/// This history shows a fault that is not mended: a keyspace whose creation was never acknowledged is shown, and then
-/// lost with its creator's disk. Source: docs/design/layouts.md.
-const LOST_CREATION: u64 = 610;
-
 // There is a test for each range, so that they run in parallel.
 histories! {
     a_changing_cluster_keeps_its_promises_in_the_second_125_histories: 125..250;
     a_changing_cluster_keeps_its_promises_in_the_third_125_histories: 250..375;
     a_changing_cluster_keeps_its_promises_in_the_fourth_125_histories: 375..500;
-    a_changing_cluster_keeps_its_promises_in_the_fifth_125_histories: (500..625).filter(|seed| *seed != LOST_CREATION);
+    a_changing_cluster_keeps_its_promises_in_the_fifth_125_histories: 500..625;
     a_changing_cluster_keeps_its_promises_in_the_sixth_125_histories: 625..750;
     a_changing_cluster_keeps_its_promises_in_the_seventh_125_histories: 750..875;
     a_changing_cluster_keeps_its_promises_in_the_eighth_125_histories: 875..1000;

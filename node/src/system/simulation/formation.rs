@@ -76,7 +76,7 @@ fn a_node_forms_a_cluster_alone_only_if_configured_to() {
         seed: [0; 32],
     };
     let run = |config| {
-        let mut system = System::open(config, None).unwrap();
+        let mut system = System::open(config, None, None).unwrap();
         let mut out = Vec::new();
         system.handle(Now::default(), SystemInput::Tick, &mut out);
         while let Some(SystemEffect::Persist { version, .. }) =

@@ -96,6 +96,30 @@ fn a_name_that_a_pending_creation_has_taken_is_not_reported_as_unknown() {
 }
 
 #[test]
+fn a_restarted_creator_shows_a_keyspace_only_if_a_majority_has_held_it() {
+    let mut world = formed_world(1, 3);
+    world.change(0, create("old"));
+    world.run_for(SETTLE);
+    world.change(0, create("new"));
+    while !world.system(0).changes.spreading().any(|_| true) {
+        world.run_for(Duration::from_micros(100));
+    }
+    world.link(0, 1, false);
+    world.link(0, 2, false);
+    world.run_for(SETTLE);
+
+    world.crash(0);
+    world.start(0);
+    world.run_for(SETTLE);
+    assert!(world.system(0).show_keyspace(name("old")).is_ok());
+    assert_eq!(world.system(0).show_keyspace(name("new")), Err(RequestError::Unavailable { replied: 1, needed: 2 }));
+
+    world.link(0, 1, true);
+    world.run_for(SETTLE);
+    assert!(world.system(0).show_keyspace(name("new")).is_ok());
+}
+
+#[test]
 fn without_a_majority_no_change_is_acknowledged_and_a_creation_is_withdrawn() {
     let mut world = formed_world(1, 3);
     let made = world.change(0, create("app"));
