@@ -16,6 +16,7 @@ mod topic;
 mod view;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use shoal_protocol::client::ClientResponse;
 use shoal_protocol::id::{NodeId, PrincipalId};
@@ -28,13 +29,14 @@ pub(crate) use self::status::formation_progress;
 use self::topic::{Answers, Respondent};
 pub(crate) use self::topic::{NodeQuery, Topic};
 pub(crate) use self::view::{NodeHealth, OperatorView, OwnSettings, OwnState, ReportView, StoreFigures};
-use crate::budget::Hold;
+use crate::budget::{Hold, LeakyBuckets};
 
 /// Requests that wait for the answers of nodes. `T` is the caller's name for a request.
 #[derive(Debug)]
 pub(crate) struct Gatherings<T> {
     open: Vec<Gathering<T>>,
     key_reads: KeyReads,
+    confirmations: LeakyBuckets,
     /// The number of the last question to a node.
     asks_count: u64,
 }
@@ -81,7 +83,12 @@ struct Gathering<T> {
 
 impl<T> Gatherings<T> {
     pub(crate) const fn new() -> Self {
-        Self { open: Vec::new(), key_reads: KeyReads::new(), asks_count: 0 }
+        Self {
+            open: Vec::new(),
+            key_reads: KeyReads::new(),
+            confirmations: LeakyBuckets::new(CONFIRMATIONS_BURST),
+            asks_count: 0,
+        }
     }
 
     /// Handles one input, and appends the effects to `out` in order.
@@ -111,6 +118,12 @@ impl<T> Gatherings<T> {
     /// Returns whether a principal may have another key explained now.
     pub(crate) fn admits_key(&self, now: Instant, principal: &str) -> bool {
         self.key_reads.admits(now, principal)
+    }
+
+    /// Counts a status that all members are to confirm, unless its principal asks for that too often. The number of open
+    /// requests does not limit this, because a client can hang up.
+    pub(crate) fn admit_status(&mut self, now: Instant, principal: PrincipalId) -> bool {
+        self.confirmations.add(now, Some(principal), CONFIRMATION_INTERVAL).is_ok()
     }
 
     /// Drops the requests of clients that have gone.
@@ -160,3 +173,8 @@ impl<T> Gatherings<T> {
         }
     }
 }
+
+/// Time between two confirmed statuses for one principal. Guess: enough for the consoles and monitors of a team.
+const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(10);
+/// A principal gets the confirmations of this time at once.
+const CONFIRMATIONS_BURST: Duration = Duration::from_secs(2);

@@ -133,7 +133,8 @@ impl Node {
             // never refused for load, so a busy node answers with its own view.
             ClusterRequest::Status
                 if client.rights.check_everywhere(Right::Read).is_ok()
-                    && self.gatherings.len() < STATUS_GATHERINGS_MAX =>
+                    && self.gatherings.len() < STATUS_GATHERINGS_MAX
+                    && self.gatherings.admit_status(now.instant, client.account.id()) =>
             {
                 let topic = Topic::Status(Box::new(self.status(now.instant)));
                 let deadline = client.deadline.min(now.instant + STATUS_DEADLINE);
@@ -203,6 +204,32 @@ mod tests {
     use super::super::rig::{Rig, now};
     use super::super::{Caller, ConnectionId, Input};
     use super::*;
+
+    #[test]
+    fn a_client_that_hangs_up_cannot_make_the_members_confirm_a_flood_of_statuses() {
+        let mut rig = Rig::start(1);
+        let mut hello = rig.node.hello();
+        hello.member.node = NodeId(2);
+        hello.member.name = "b".into();
+        rig.handle(Input::PeerUp { hello });
+
+        let mut is_confirmed = |connection| {
+            let caller = Caller::operator(Actor::session(30_000, 1));
+            let client = Call {
+                session: caller.session,
+                rights: caller.principal.rights.clone(),
+                account: rig.node.budget.account("reader"),
+                deadline: now().instant + STATUS_DEADLINE,
+                request: ClientRequest::Cluster(ClusterRequest::Status),
+            };
+            rig.node.begin(now(), ClientTag { connection, request: RequestId(1) }, client, &mut Vec::new());
+            let is_open = rig.node.gatherings.len() > 0;
+            rig.node.gatherings.forget(|_| true);
+            is_open
+        };
+        let confirmed_count = (0..1_000).filter(|number| is_confirmed(ConnectionId(*number))).count();
+        assert!((100..500).contains(&confirmed_count), "{confirmed_count}");
+    }
 
     #[test]
     fn a_status_does_not_call_a_silent_member_linked_though_its_connection_is_open() {
