@@ -11,9 +11,9 @@
 mod buckets;
 mod pauses;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use shoal_protocol::id::PrincipalId;
 
@@ -30,6 +30,8 @@ struct BudgetCounters {
     held: AtomicUsize,
     /// The bytes by which accounts are above the whole limit. Answers to writes are never refused, so that can happen.
     excess: AtomicUsize,
+    /// The accounts in which one hold has an overdraft.
+    overdrawn: Mutex<BTreeSet<PrincipalId>>,
     accounts: Mutex<BTreeMap<Arc<str>, Weak<Balance>>>,
 }
 
@@ -52,6 +54,8 @@ struct Balance {
 pub struct Hold {
     account: Account,
     bytes: usize,
+    /// The bytes up to which this hold may grow without room; 0 unless it has its account's overdraft.
+    overdraft_bytes: usize,
 }
 
 /// A request that counts for its account until this value is dropped.
@@ -92,8 +96,8 @@ pub const fn is_small(pool_max: usize, own: usize) -> bool {
 impl Budget {
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
-        let (held, excess, accounts) = Default::default();
-        Self(Arc::new(BudgetCounters { bytes_max, held, excess, accounts }))
+        let (held, excess, overdrawn, accounts) = Default::default();
+        Self(Arc::new(BudgetCounters { bytes_max, held, excess, overdrawn, accounts }))
     }
 
     /// Returns the account of a principal by name.
@@ -182,6 +186,12 @@ impl Account {
         admits(*bytes_max, taken, own, more)
     }
 
+    /// Returns whether this principal may reserve `merged_answer_bytes`.
+    #[must_use]
+    pub fn has_room_for_answer(&self) -> bool {
+        self.has_room(Budget(Arc::clone(&self.0.budget)).merged_answer_bytes())
+    }
+
     /// Returns whether this principal holds so much more than the limit that its unread answers must be dropped.
     #[must_use]
     pub fn is_far_above_limit(&self) -> bool {
@@ -192,7 +202,7 @@ impl Account {
     /// Creates an empty hold.
     #[must_use]
     pub fn hold(&self) -> Hold {
-        Hold { account: self.clone(), bytes: 0 }
+        Hold { account: self.clone(), bytes: 0, overdraft_bytes: 0 }
     }
 
     /// Holds `bytes`, or returns `None` if there is no room.
@@ -210,6 +220,17 @@ impl Account {
     /// Ends the count of a request or watch.
     pub(crate) fn ended(&self, watches: bool) {
         self.count(watches).fetch_sub(1, Relaxed);
+    }
+
+    /// Notes an overdraft of this account, unless it has one already or too many others have one.
+    fn begin_overdraft(&self) -> bool {
+        let mut overdrawn = self.overdrawn();
+        let count_max = (self.0.budget.bytes_max / 2 / OVERDRAFT_BYTES).max(OVERDRAFTS_COUNT_MIN);
+        overdrawn.len() < count_max && overdrawn.insert(self.id())
+    }
+
+    fn overdrawn(&self) -> MutexGuard<'_, BTreeSet<PrincipalId>> {
+        self.0.budget.overdrawn.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn count(&self, watches: bool) -> &AtomicUsize {
@@ -241,6 +262,23 @@ impl Hold {
         has_room
     }
 
+    /// Like `grow_to`, but one hold of each account at a time may exceed the room by `OVERDRAFT_BYTES`. This is for the
+    /// text of an answer that was admitted: without it, a client that holds little could never read some objects.
+    #[must_use]
+    pub fn overdraw_to(&mut self, bytes: usize) -> bool {
+        if self.grow_to(bytes) {
+            return true;
+        }
+        if self.overdraft_bytes == 0 && self.account.begin_overdraft() {
+            self.overdraft_bytes = self.bytes + OVERDRAFT_BYTES;
+        }
+        let is_allowed = bytes <= self.overdraft_bytes;
+        if is_allowed {
+            self.set(bytes);
+        }
+        is_allowed
+    }
+
     /// Sets the hold to exactly `bytes`, even if there is no room.
     pub fn set(&mut self, bytes: usize) {
         let Balance { held: own, budget, .. } = &*self.account.0;
@@ -259,6 +297,9 @@ impl Hold {
 impl Drop for Hold {
     fn drop(&mut self) {
         self.set(0);
+        if self.overdraft_bytes > 0 {
+            self.account.overdrawn().remove(&self.account.id());
+        }
     }
 }
 
@@ -268,6 +309,10 @@ const RESERVE_PART: usize = 4;
 const SMALL_PART: usize = 8;
 /// An excess that is allowed however small the limit is: two of the longest answers.
 const EXCESS_BYTES_MIN: usize = 32 << 20;
+/// The JSON of the longest answer: a control character takes six bytes there.
+const OVERDRAFT_BYTES: usize = 6 * ANSWER_BYTES_MAX;
+/// Overdrafts that can exist however small the limit is, so that one client cannot take all.
+const OVERDRAFTS_COUNT_MIN: usize = 2;
 /// Ended accounts are removed only above this number.
 const ACCOUNTS_COUNT_MIN: usize = 1_024;
 /// Limits for one answer on nodes with little and with enough memory; estimates.
@@ -304,6 +349,19 @@ mod tests {
         assert!(!hog.has_room(0) && other.has_room(100) && !other.has_room(101));
         answers.set(3_000);
         assert!(other.has_room(200) && !other.has_room(201));
+    }
+
+    #[test]
+    fn a_few_clients_can_each_overdraw_one_hold() {
+        let budget = Budget::new(1_000);
+        let _all = budget.account("hog").reserve(1_000).unwrap();
+        let [mut first, mut again, mut second, mut third] =
+            ["a", "a", "b", "c"].map(|name| budget.account(name).hold());
+        assert!(first.overdraw_to(2_000) && first.overdraw_to(OVERDRAFT_BYTES));
+        assert!(!first.overdraw_to(OVERDRAFT_BYTES + 1) && !again.overdraw_to(2_000));
+        assert!(second.overdraw_to(2_000) && !third.overdraw_to(2_000));
+        drop(first);
+        assert!(again.overdraw_to(2_000));
     }
 
     #[test]

@@ -16,6 +16,13 @@ impl RequestMemory {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(hold);
     }
 
+    /// Whether a further scan would find no room in the client's share. It would then wait for memory that this
+    /// request holds itself.
+    pub(super) fn is_full(&self) -> bool {
+        let holds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        holds.last().is_some_and(|hold| !hold.account().has_room_for_answer())
+    }
+
     /// Counts a text that is being written, and has `bytes` so far.
     ///
     /// # Errors
@@ -23,7 +30,7 @@ impl RequestMemory {
     pub(super) fn count_text(&self, bytes: usize) -> Result<(), RequestError> {
         let mut holds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let more = bytes.saturating_sub(holds.iter().map(Hold::bytes).sum());
-        let has_room = holds.last_mut().is_none_or(|hold| hold.grow_to(hold.bytes() + more));
+        let has_room = holds.last_mut().is_none_or(|hold| hold.overdraw_to(hold.bytes() + more));
         if has_room { Ok(()) } else { Err(NO_ROOM) }
     }
 
@@ -38,13 +45,13 @@ impl RequestMemory {
     /// memory that was needed to create it.
     ///
     /// # Errors
-    /// `Overloaded` if the share has no room for `text`. JSON can be several times as long as the data in it.
+    /// `Overloaded` if the share has no room for `text`, even with an overdraft. JSON can be several times as long as the data in it.
     pub(super) fn keep(&self, text: Bytes) -> Result<Bytes, RequestError> {
         let mut holds = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
         let Some(mut hold) = holds.pop() else { return Ok(text) };
         hold.set(holds.iter().map(Hold::bytes).sum::<usize>() + hold.bytes());
         drop(holds);
-        if !hold.grow_to(text.len()) {
+        if !hold.overdraw_to(text.len()) {
             return Err(NO_ROOM);
         }
         hold.set(text.len());
@@ -87,9 +94,22 @@ mod tests {
         assert_eq!(held.keep(Bytes::from_static(b"ok")).unwrap(), "ok");
 
         let _others = budget.account("a").reserve(600);
-        held.add(budget.account("a").reserve(300));
-        assert!(held.keep(Bytes::from(vec![b'x'; 500])).is_err());
-        assert_eq!(budget.held(), 600);
+        let answers = [(); 2].map(|()| {
+            held.add(Some(budget.account("a").hold()));
+            held.keep(Bytes::from(vec![b'x'; 500]))
+        });
+        assert!(answers[0].is_ok() && answers[1].is_err(), "only one answer has an overdraft");
+        assert_eq!(budget.held(), 1_100);
+    }
+
+    #[test]
+    fn a_long_text_can_be_sent_while_another_client_holds_the_budget() {
+        let budget = Budget::new(256 << 20);
+        let _hog = budget.account("hog").reserve(256 << 20).unwrap();
+        let held = RequestMemory::default();
+        held.add(Some(budget.account("service").reserve(2 << 20).unwrap()));
+        held.count_text(12 << 20).unwrap();
+        held.keep(Bytes::from(vec![b'x'; 12 << 20])).unwrap();
     }
 
     #[test]
@@ -97,7 +117,7 @@ mod tests {
         let budget = Budget::new(1_000);
         let held = RequestMemory::default();
         held.add(budget.account("a").reserve(300));
-        assert_eq!([200, 900, 1_001].map(|bytes| held.count_text(bytes).is_ok()), [true, true, false]);
+        assert_eq!([200, 900, 1 << 30].map(|bytes| held.count_text(bytes).is_ok()), [true, true, false]);
         assert_eq!(budget.held(), 900);
     }
 }

@@ -268,6 +268,30 @@ async fn the_items_of_a_batch_count_in_the_memory_for_clients_however_short_its_
 }
 
 #[tokio::test]
+async fn a_listing_of_a_whole_keyspace_has_short_pages_if_its_client_has_little_room() {
+    let data = tempfile::tempdir().unwrap();
+    let mut config = config(data.path(), "a");
+    config.limits.node.client_bytes_max = 512 << 10;
+    let server = serving(config).await;
+    let address = server.facts().local_address;
+    assert_eq!(send_to(address, "PUT /v1/keyspaces/app", &[], r#"{"conflict": "lww"}"#).await.status, 201);
+    for collection in 0..40 {
+        let line = format!("PUT /v1/data/app/{collection}/a");
+        assert_eq!(send_to(address, &line, &[("content-type", "text/plain")], [b'x'; 40_000]).await.status, 200);
+    }
+
+    for (path, member) in [("data/app/", "rows"), ("keyspaces/app/collections", "collections")] {
+        let (mut query, mut count) = (Some(String::new()), 0);
+        while let Some(asked) = query {
+            let page = document(&send_to(address, &format!("GET /v1/{path}{asked}"), &[], "").await);
+            count += page[member].as_array().unwrap_or_else(|| panic!("{page}")).len();
+            query = page["cursor"].as_str().map(|cursor| format!("?cursor={cursor}"));
+        }
+        assert_eq!(count, 40, "{path}");
+    }
+}
+
+#[tokio::test]
 async fn the_streams_of_a_whole_keyspace_are_limited() {
     let cluster = Cluster::start(1).await.unwrap();
     let address = cluster.address(0);

@@ -2,7 +2,7 @@
 //!
 //! Shape: a page is `{"collections": [{"collection", "keys", "bytes"}], "cursor"?, "complete"}`. The cursor is a
 //! `CollectionListing`, so a collection is counted across as many requests as it needs, and appears once.
-//! Bound: a request begins no further scan after `READ_BYTES_MAX` or `WORK_WITHIN`.
+//! Bound: a request begins no further scan after `READ_BYTES_MAX` or `WORK_WITHIN`, or when its client's share is full.
 
 use std::time::Duration;
 
@@ -52,7 +52,8 @@ pub(super) async fn list(caller: HttpCaller, Path(name): Path<String>, uri: Uri)
     let (until, mut read_bytes) = (Instant::now() + WORK_WITHIN, 0);
     while let Some((partition, cursor)) = listing.next_scan() {
         let left = limit as usize - all.collections.len();
-        if left == 0 || read_bytes >= READ_BYTES_MAX || Instant::now() >= until {
+        let is_full = read_bytes >= READ_BYTES_MAX || (read_bytes > 0 && caller.held.is_full());
+        if left == 0 || is_full || Instant::now() >= until {
             all.cursor = Some(URL_SAFE_NO_PAD.encode(codec::encode(&listing)));
             break;
         }

@@ -93,7 +93,7 @@ async fn list_all(caller: &HttpCaller, info: &KeyspaceInfo, listing: &ListParame
     while partition < PARTITIONS_COUNT {
         let left = limit.saturating_sub(u32::try_from(all.rows.len()).unwrap_or(limit));
         // A limit of 0 is left to the scan, which treats it as it does for a collection.
-        if (left == 0 && !all.rows.is_empty()) || bytes_count >= PAGE_BYTES_MAX {
+        if ((left == 0 || caller.held.is_full()) && !all.rows.is_empty()) || bytes_count >= PAGE_BYTES_MAX {
             all.cursor = Some([&partition.to_be_bytes(), inner.as_deref().unwrap_or_default()].concat().into());
             break;
         }
