@@ -340,7 +340,7 @@ impl Handoff {
             return;
         };
         self.hints.given(target, held);
-        self.plan(now);
+        self.plan_after_job(now, target);
     }
 
     /// Ends a job whose request to a store or a node has failed.
@@ -358,7 +358,7 @@ impl Handoff {
             let source = JobSource::Feed(FeedStretch::after(from));
             self.jobs.insert(id, HandoffJob { target, partition, source, stage: JobStage::Reading, since: now });
             out.push(HandoffEffect::ReadFeed { job: id, partition, after: from });
-        } else if let Some(partition) = self.hints.first(target)
+        } else if let Some((_, partition)) = self.hints.first(target)
             && let Some(held) = self.hints.take((target, partition))
         {
             let source = JobSource::Hints { held, through: None, next: None };
@@ -405,13 +405,14 @@ impl Handoff {
                 if progress == FeedProgress::GivenUp {
                     out.push(HandoffEffect::Lost { peer: target, partition });
                 }
-                let next = if progress == FeedProgress::Unfinished { self.missed_writes.begin(target) } else { None };
+                let goes_on = progress == FeedProgress::Unfinished && !are_due(&self.hints, now, target);
+                let next = if goes_on { self.missed_writes.begin(target) } else { None };
                 if let Some((partition, after)) = next {
                     (job.partition, *stretch, job.stage) = (partition, FeedStretch::after(after), JobStage::Reading);
                     out.push(HandoffEffect::ReadFeed { job: id, partition, after });
                 } else {
                     self.jobs.remove(&id);
-                    self.plan(now);
+                    self.plan_after_job(now, target);
                 }
             }
             JobSource::Hints { through, next: None, .. } => {
@@ -429,7 +430,7 @@ impl Handoff {
     fn fail(&mut self, now: Instant, id: JobId) {
         let Some(HandoffJob { target, partition, source, .. }) = self.jobs.remove(&id) else { return };
         if let JobSource::Hints { held, .. } = source {
-            self.hints.put_back((target, partition), held);
+            self.hints.put_back(now, (target, partition), held);
         }
         self.rest.insert(target, now + RETRY);
     }
@@ -442,6 +443,14 @@ impl Handoff {
         let hints = self.hints.targets().into_iter().filter(can_have);
         let all: BTreeSet<NodeId> = missed_writes.chain(hints).collect();
         all.into_iter().filter(|target| !self.rest.contains_key(target) && !is_busy(target)).collect()
+    }
+
+    /// Plans the next job after a successful one. New writes for the target must not delay hints that are due.
+    fn plan_after_job(&mut self, now: Instant, target: NodeId) {
+        if are_due(&self.hints, now, target) {
+            self.rest.remove(&target);
+        }
+        self.plan(now);
     }
 
     /// Computes when `tick` must be called next.
@@ -480,6 +489,11 @@ const GATHER: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(2);
 /// A job without progress for this long is dropped. It is longer than any answer takes.
 const STUCK: Duration = Duration::from_secs(15);
+
+/// Returns whether hints for `target` have waited for `GATHER`.
+fn are_due(hints: &Hints, now: Instant, target: NodeId) -> bool {
+    hints.first(target).is_some_and(|(queued_at, _)| queued_at + GATHER <= now)
+}
 
 /// Returns whether a hint fits into a frame. Version 0.2.0 could store a longer one, which would hold up all others for ever.
 fn can_be_sent(row: &HandoffRow) -> bool {
@@ -559,6 +573,36 @@ mod tests {
         };
         handoff.feed_read(now, job, page, &mut Vec::new());
         assert!(matches!(later(&mut handoff, &mut now)[..], [HandoffEffect::ReadHints { .. }]));
+    }
+
+    #[test]
+    fn hints_get_their_turn_at_once_beside_new_hints_and_a_feed_that_never_ends() {
+        let mut handoff = Handoff::new(HandoffLimits::default());
+        let mut now = Instant(1_000_000);
+        let (target, partition) = (NodeId(5), |index| Partition { class: Class { n: 3, r: 0, w: 0 }, index });
+        handoff.reach(now, BTreeSet::from([target]));
+        (0..4).for_each(|index| assert!(handoff.admit(now, (target, partition(index)), None, 100)));
+        handoff.note_missed_write(now, target, partition(0), Lsn(0));
+
+        let (mut effects, mut delivered) = (later(&mut handoff, &mut now), Vec::new());
+        for _ in 0..12 {
+            assert!(handoff.admit(now, (target, partition(0)), None, 100));
+            handoff.note_missed_write(now, target, partition(0), Lsn(0));
+            match effects.pop() {
+                Some(HandoffEffect::ReadFeed { job, .. }) => {
+                    let (changes, damaged, end) = (Vec::new(), Vec::new(), Lsn(1));
+                    let page = FeedPage { changes, damaged, next: end, limit: end, finished: true, floor: Lsn(0) };
+                    handoff.feed_read(now, job, page, &mut effects);
+                }
+                Some(HandoffEffect::ReadHints { job, partition, .. }) => {
+                    delivered.push(partition.index);
+                    handoff.dropped(now, job);
+                }
+                _ => {}
+            }
+            handoff.tick(now, &mut effects);
+        }
+        assert_eq!(delivered, [0, 1, 2, 3]);
     }
 
     #[test]

@@ -34,6 +34,8 @@ pub(super) struct HeldHints {
     count: u64,
     bytes: u64,
     oldest: Instant,
+    /// Since when they wait for their turn. A failed delivery puts them behind the others.
+    queued_at: Instant,
 }
 
 impl Hints {
@@ -65,7 +67,7 @@ impl Hints {
         let fits = has_room(self.limits.hint_bytes_per_target_max, of_target, self.shares.get(&to.0).map_or(0, own))
             && has_room(self.limits.hint_bytes_max, self.bytes, self.shares.values().map(own).sum());
         if fits {
-            self.count(to, HeldHints { count: 1, bytes: bytes as u64, oldest: now });
+            self.count(to, HeldHints::one(now, bytes));
             *self.shares.entry(to.0).or_default().entry(of).or_default() += bytes as u64;
         }
         fits
@@ -83,12 +85,13 @@ impl Hints {
 
     /// Counts a hint that was stored before this process started.
     pub(super) fn found(&mut self, now: Instant, to: (NodeId, Partition), bytes: usize) {
-        self.count(to, HeldHints { count: 1, bytes: bytes as u64, oldest: now });
+        self.count(to, HeldHints::one(now, bytes));
     }
 
-    /// Returns a hint partition with hints for `target`.
-    pub(super) fn first(&self, target: NodeId) -> Option<Partition> {
-        self.held.keys().find(|(of, _)| *of == target).map(|(_, partition)| *partition)
+    /// Returns the hint partition whose hints for `target` have waited longest for their turn, and since when.
+    pub(super) fn first(&self, target: NodeId) -> Option<(Instant, Partition)> {
+        let of_target = self.held.iter().filter(|((of, _), _)| *of == target);
+        of_target.map(|((_, partition), held)| (held.queued_at, *partition)).min()
     }
 
     /// Removes and returns the count of the hints whose delivery begins. Their bytes still count towards the
@@ -98,9 +101,9 @@ impl Hints {
     }
 
     /// Returns a count after a failed delivery.
-    pub(super) fn put_back(&mut self, to: (NodeId, Partition), held: HeldHints) {
+    pub(super) fn put_back(&mut self, now: Instant, to: (NodeId, Partition), held: HeldHints) {
         self.uncount(to.0, held);
-        self.count(to, held);
+        self.count(to, HeldHints { queued_at: now, ..held });
     }
 
     /// Releases the bytes of hints that were delivered and deleted.
@@ -141,7 +144,7 @@ impl Hints {
     }
 
     fn count(&mut self, to: (NodeId, Partition), more: HeldHints) {
-        let held = self.held.entry(to).or_insert(HeldHints { count: 0, bytes: 0, oldest: more.oldest });
+        let held = self.held.entry(to).or_insert(HeldHints { count: 0, bytes: 0, ..more });
         held.count += more.count;
         held.bytes += more.bytes;
         held.oldest = held.oldest.min(more.oldest);
@@ -159,6 +162,10 @@ impl Hints {
 }
 
 impl HeldHints {
+    const fn one(now: Instant, bytes: usize) -> Self {
+        Self { count: 1, bytes: bytes as u64, oldest: now, queued_at: now }
+    }
+
     pub(super) fn count(&self) -> u64 {
         self.count
     }
@@ -195,7 +202,7 @@ mod tests {
         assert!(!hints.admit(now, at(2), None, 60) && hints.admit(now, at(2), None, 50), "in total");
         let held = hints.take(at(1)).unwrap();
         assert!(!hints.admit(now, at(1), None, 10), "it is still here");
-        hints.put_back(at(1), held);
+        hints.put_back(now, at(1), held);
         assert_eq!((hints.bytes(), hints.pending().0), (150, 3));
         let held = hints.take(at(1)).unwrap();
         hints.given(NodeId(1), held);
