@@ -63,6 +63,8 @@ pub(super) struct RowsWriter {
     compactor: Option<Compactor>,
     /// Partitions that a sweep has counted again since the file was opened.
     recounted: BTreeSet<Partition>,
+    /// The lap through the expiries that the next sweep continues.
+    lap: Option<sweep::ExpiryLap>,
 }
 
 /// Reads the rows file as of the last commit. It keeps the file open: drop it before opening the file again.
@@ -125,7 +127,7 @@ impl RowsWriter {
         }
         let current = Arc::new(Mutex::new(Arc::new(snapshot)));
         let bounds = Bounds::within(cache_bytes);
-        Ok(Self { current, database, bounds, compactor: None, recounted: BTreeSet::new() })
+        Ok(Self { current, database, bounds, compactor: None, recounted: BTreeSet::new(), lap: None })
     }
 
     /// Returns a reader that works in parallel to this writer.

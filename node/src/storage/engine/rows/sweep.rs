@@ -8,8 +8,8 @@
 
 use std::collections::BTreeMap;
 
-use redb::ReadableTable;
-use shoal_protocol::id::{KeyspaceId, Partition};
+use redb::{AccessGuard, ReadableTable};
+use shoal_protocol::id::{KeyspaceId, Lsn, Partition};
 use shoal_protocol::object::{Conflict, Object};
 use shoal_protocol::time::WallTime;
 
@@ -43,6 +43,28 @@ struct Survey {
 struct DueRow {
     object: Object,
     ends_at: Option<WallTime>,
+}
+
+impl DueRow {
+    /// Decodes a row of `row_bytes`; `None` if its object is unreadable, or the row is not due at this time.
+    fn of(key: &RowKey, row: &Row<'_>, row_bytes: usize, at: WallTime) -> Option<Self> {
+        let (object, ends_at) = (Object::decode(row.object).ok()?, row.ends_at);
+        let expiry = RowFacts::of(key, row_bytes, Some(&object), ends_at).expiry;
+        // Version 0.2.0 lists some rows only at their end.
+        (expiry == Some(at) || ends_at == Some(at)).then_some(Self { object, ends_at })
+    }
+}
+
+/// A pass through the expiries that takes several sweeps. A writer chooses the times of its rows, so it could keep them
+/// first for ever. A lap therefore leaves out the rows that were written after it began.
+#[derive(Debug)]
+pub(super) struct ExpiryLap {
+    /// The entry at which the next sweep begins.
+    next: Vec<u8>,
+    /// The time at which the lap ends.
+    by: WallTime,
+    /// The highest lsn in the rows when the lap began.
+    newest: Lsn,
 }
 
 impl RowsWriter {
@@ -128,24 +150,40 @@ impl RowsWriter {
     }
 
     /// Adds the rows that are due to `swept`: as ended, or without their expired values. Removes stale expiries.
-    fn collect_expired(&self, work: &Sweep, by: WallTime, swept: &mut Swept) -> Result<(), StoreFailure> {
+    fn collect_expired(&mut self, work: &Sweep, by: WallTime, swept: &mut Swept) -> Result<(), StoreFailure> {
         let snapshot = self.reader().snapshot();
-        let (mut stale, mut bytes, meter) = (Vec::new(), 0, FetchMeter::start());
-        for entry in snapshot.expiries.iter().map_err(failed)? {
+        let lap = self.lap.take();
+        // The next lap takes what this one leaves out.
+        swept.is_unfinished |= lap.is_some();
+        let newest = lap.as_ref().map(|lap| lap.newest);
+        let (next, by) = lap.map_or((Vec::new(), by), |lap| (lap.next, lap.by.min(by)));
+
+        let (mut stale, mut bytes, mut skipped_bytes, meter) = (Vec::new(), 0, 0, FetchMeter::start());
+        for entry in snapshot.expiries.range(next.as_slice()..).map_err(failed)? {
             let entry = entry.map_err(failed)?.0.value().to_vec();
             let (at, key) = expiries::decode(&entry);
             if at > by {
                 break;
             }
             if swept.expired.len() + swept.ended.len() + stale.len() >= self.bounds.rows_max
-                || bytes >= self.bounds.bytes_max
-                || meter.is_spent(bytes)
+                || bytes + skipped_bytes / SKIP_FACTOR >= self.bounds.bytes_max
+                || meter.is_spent(bytes + skipped_bytes)
             {
+                let newest = newest.unwrap_or(snapshot.at.replay_from.max(snapshot.at.ingested));
+                self.lap = Some(ExpiryLap { next: entry, by, newest });
                 swept.is_unfinished = true;
                 break;
             }
 
-            let due = key.as_ref().map(|key| snapshot.row_due_at(key, at)).transpose()?.flatten();
+            let value =
+                key.as_ref().map(|key| snapshot.rows.get(key.as_bytes())).transpose().map_err(failed)?.flatten();
+            let value = value.as_ref().map_or(&[][..], AccessGuard::value);
+            let row = key.as_ref().and_then(|key| Row::decode(key.as_bytes(), value));
+            if row.as_ref().zip(newest).is_some_and(|(row, newest)| row.lsn > newest) {
+                skipped_bytes += value.len();
+                continue;
+            }
+            let due = key.as_ref().zip(row).and_then(|(key, row)| DueRow::of(key, &row, value.len(), at));
             let Some((key, DueRow { mut object, ends_at })) = key.zip(due) else {
                 stale.push(entry);
                 continue;
@@ -185,16 +223,6 @@ impl Snapshot {
         survey.stock.next_expiry = first.map(|(entry, _)| expiries::decode(entry.value()).0);
         Ok(survey)
     }
-
-    /// Reads a row; `None` if the row is missing or unreadable, or is not due at this time.
-    fn row_due_at(&self, key: &RowKey, at: WallTime) -> Result<Option<DueRow>, StoreFailure> {
-        let Some(value) = self.rows.get(key.as_bytes()).map_err(failed)? else { return Ok(None) };
-        let row = Row::decode(key.as_bytes(), value.value());
-        let due = row.and_then(|row| Some(DueRow { object: Object::decode(row.object).ok()?, ends_at: row.ends_at }));
-        let expiry = |due: &DueRow| RowFacts::of(key, value.value().len(), Some(&due.object), due.ends_at).expiry;
-        // Version 0.2.0 lists some rows only at their end.
-        Ok(due.filter(|due| expiry(due) == Some(at) || due.ends_at == Some(at)))
-    }
 }
 
 /// Removes rows of dropped keyspaces, partition by partition, until the work of one chunk is done.
@@ -233,3 +261,5 @@ fn purge(
 
 /// Feed entries after which a chunk ends. Guess: examining them takes as long as writing a chunk of rows.
 const EXAMINED_ENTRIES_MAX: u64 = 1 << 16;
+/// A sweep skips this many times as many bytes as it handles. Guess: reading a row is that much quicker than rewriting it.
+const SKIP_FACTOR: usize = 16;

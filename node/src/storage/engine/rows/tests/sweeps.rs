@@ -79,6 +79,24 @@ fn values_lose_their_bytes_at_their_expiry_and_not_before() {
 }
 
 #[test]
+fn rows_that_keep_getting_early_expiries_do_not_hold_up_the_others() {
+    let mut world = expiring();
+    let lww = Arc::clone(&world.lww);
+    let work = Sweep { dropped: Arc::default(), expired_by: Some(WallTime(204)), lww, may_compact: false, pass: None };
+    let last = (0..KEYS_COUNT).max_by_key(|row| row_key(*row)).unwrap();
+
+    // Nothing is ingested, so the first rows stay due. The last row is written again during the lap.
+    let mut found = Vec::new();
+    while found.is_empty() || (world.writer.lap.is_some() && found.len() <= KEYS_COUNT) {
+        found.extend(world.writer.sweep(&work, &mut |_| ()).unwrap().expired.into_iter().map(|(key, _)| key));
+        world.step(Step::Flush(vec![(last, 204)]));
+    }
+    let others: BTreeSet<_> = (0..KEYS_COUNT).filter(|row| *row != last).map(row_key).collect();
+    assert_eq!(found, Vec::from_iter(others));
+    assert_eq!(world.sweep(204, None).next_expiry, None);
+}
+
+#[test]
 fn a_row_of_an_expiring_keyspace_ends_with_everything_that_describes_it() {
     let mut world = World::new();
     world.lww = Arc::new(LwwKeyspaces([(LWW, Some(1))].into()));
