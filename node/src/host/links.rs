@@ -337,6 +337,10 @@ impl<R: AsyncRead + Unpin> Frames<R> {
             {
                 // The request is counted again when it is admitted.
                 let (frame, _room) = take_long(&account, bytes, self.next()).await.map_err(LinkEnd::Refused)?;
+                // The next frames would keep the memory of this one, for as long as the connection is not read.
+                if bytes as usize > READ_BYTES {
+                    *self.frames.buffer() = self.frames.buffer()[..].into();
+                }
                 return frame;
             }
             self.read().await?;
@@ -422,7 +426,25 @@ const RETRY_AFTER_MS: u32 = 50;
 mod tests {
     use std::collections::BTreeMap;
 
+    use shoal_protocol::frame::write_frame;
+
     use super::*;
+    use crate::budget::Budget;
+    use crate::host::limits::{LinkLimits, LoadLimits};
+    use crate::host::load::Load;
+
+    #[tokio::test]
+    async fn a_connection_that_is_not_read_does_not_keep_the_memory_of_its_last_long_frame() {
+        let outbox = Outbox::new(LinkLimits::default(), Load::new(LoadLimits::default()).into(), RemoteKind::Client);
+        outbox.bill(&Budget::new(16 << 20).account("ada"));
+        let mut sent = bytes::BytesMut::new();
+        write_frame(&mut sent, FrameKind::Request, RequestId(1), |body| body.resize(1 << 20, 0));
+        write_frame(&mut sent, FrameKind::Request, RequestId(2), |_| ());
+
+        let mut frames = Frames::new(&sent[..], CLIENT_FRAME_BYTES_MAX);
+        assert!(frames.next_within(&outbox).await.unwrap().body.is_unique());
+        assert_eq!(frames.next_within(&outbox).await.unwrap().request, RequestId(2));
+    }
 
     #[test]
     fn a_goodbye_with_very_many_values_is_not_decoded() {

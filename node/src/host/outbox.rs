@@ -302,6 +302,11 @@ impl Outbox {
 
         let waiting_bytes = waiting_bytes + inner.buffer.len() - start;
         inner.waits(waiting_bytes);
+        // Only the data counts in the client's share. So room that was made in vain must not wait with it.
+        if self.side == RemoteKind::Client && inner.buffer.capacity() > 2 * inner.buffer.len() + CLIENT_SPARE_BYTES_MAX
+        {
+            inner.buffer = BytesMut::from(&inner.buffer[..]);
+        }
         if inner.buffer.len() >= SPARE_BYTES_MAX {
             let full = std::mem::take(&mut inner.buffer);
             inner.full.push_back(full);
@@ -468,6 +473,14 @@ mod tests {
         let admitted = (0..1_000).filter(|request| node.admit(hog, RequestId(*request), 1) == Admission::Admitted);
         assert_eq!(admitted.count(), 64 * PEER_PLACES);
         assert_eq!(node.admit(other, RequestId(1_000), 1), Admission::Admitted);
+    }
+
+    #[test]
+    fn a_short_answer_does_not_keep_the_room_that_was_made_for_a_long_one() {
+        let outbox = outbox();
+        outbox.make_room(7 << 20);
+        outbox.queue(FrameKind::Response, RequestId(1), &"short").unwrap();
+        assert!(outbox.inner.borrow().buffer.capacity() <= CLIENT_SPARE_BYTES_MAX);
     }
 
     #[test]
