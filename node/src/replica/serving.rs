@@ -315,6 +315,9 @@ impl<T: Clone> Replica<T> {
         bytes: &mut Bytes,
         visitor: Option<Actor>,
     ) -> Result<(), Unserved> {
+        if self.store.awaits_flush(key) {
+            return Err(Refusal::Overloaded.into());
+        }
         let write = RowWrite::new(cx.now.instant, cx.principal, key, &self.store);
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let object = visible.object();
@@ -344,6 +347,9 @@ impl<T: Clone> Replica<T> {
         bytes: &mut Bytes,
         cause: ApplyCause,
     ) -> Result<(), Unserved> {
+        if self.store.awaits_flush(key) {
+            return Err(Refusal::Overloaded.into());
+        }
         let RequestContext { now, partition, principal, .. } = cx;
         let delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
         let is_write = cause == ApplyCause::Write;

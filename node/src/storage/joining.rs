@@ -27,6 +27,12 @@ impl Store {
         self.join(key, delta, Logged { bytes, heals: false }, out)
     }
 
+    /// Returns whether `key` has so many deltas that it must take no more until the running flush has ended.
+    #[must_use]
+    pub fn awaits_flush(&self, key: &RowKey) -> bool {
+        self.memtables.is_swollen(key)
+    }
+
     /// Repairs a damaged row. `whole` must be joined from enough other replicas to contain every write
     /// acknowledged so far. Afterwards the object can be shown again.
     pub fn heal(&mut self, key: &RowKey, whole: &Object, bytes: Bytes, out: &mut Vec<StoreEffect>) -> Lsn {

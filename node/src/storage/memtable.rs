@@ -28,6 +28,8 @@ pub struct Memtable {
     orders: Orders,
     bytes: usize,
     last: Lsn,
+    /// Whether an entry has become swollen.
+    has_swollen_entry: bool,
 }
 
 /// A delta to be joined.
@@ -127,6 +129,7 @@ impl Memtable {
                 entry.lsn = lsn;
                 entry.heals |= delta.heals;
                 self.bytes += entry.bytes();
+                self.has_swollen_entry |= entry.is_swollen();
             }
         }
     }
@@ -139,7 +142,7 @@ impl Memtable {
         if !self.orders.is_empty() {
             self.orders.forget(entries.range((Bound::Unbounded, Bound::Unbounded)));
         }
-        Self { entries, bytes, last: self.last, orders: Orders::default() }
+        Self { entries, bytes, last: self.last, ..Self::default() }
     }
 
     /// Removes the entries between two bounds whose newest delta is at or below `through`.
@@ -189,6 +192,11 @@ impl Memtable {
         self.bytes + self.orders.noted_bytes()
     }
 
+    /// Returns whether an entry has become swollen.
+    pub(super) const fn has_swollen_entry(&self) -> bool {
+        self.has_swollen_entry
+    }
+
     /// Returns the highest lsn joined or passed.
     #[must_use]
     pub fn last(&self) -> Lsn {
@@ -221,6 +229,12 @@ impl MemtableEntry {
             EntryForm::Encoded(bytes) => Cow::Borrowed(bytes),
             EntryForm::Decoded(object) => Cow::Owned(object.encode().into()),
         }
+    }
+
+    /// Returns whether the deltas weigh more than an object may. Deltas that the row covers can do this, because they change
+    /// nothing and so meet no limit. Each read merges them with the row again, and they become the object if the row ends.
+    pub(super) fn is_swollen(&self) -> bool {
+        !self.is_whole && self.bytes() > JOINED_BYTES_MAX
     }
 
     /// Returns whether the entry is too large to be encoded without its row.
@@ -286,6 +300,8 @@ fn decoded(bytes: &[u8]) -> Object {
 /// An object that took more deltas than this is kept decoded, because it will probably take others. Guess: it
 /// saves work for the few busy objects, and memory for all others.
 const ENCODED_JOINS_MAX: u8 = 4;
+/// Memory of the deltas of one key above which its entry is swollen: an object and its removals at their default limits.
+const JOINED_BYTES_MAX: usize = 6 << 20;
 /// Flat cost of an entry in bytes: a slot of 88 in a map that is two thirds full, and the allocator's
 /// overhead, less the length of short keys, which is counted separately although they are in the slot.
 const ENTRY_BYTES: usize = 128;

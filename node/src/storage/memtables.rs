@@ -214,7 +214,13 @@ impl Memtables {
         };
         self.active.bytes() >= self.budget.memtable_bytes_max()
             || self.has_most_work()
+            || self.active.has_swollen_entry()
             || (self.log_end - self.active_from >= log_bytes_max as u64 && !self.active.is_empty())
+    }
+
+    /// Returns whether the active memtable's entry of `key` is swollen.
+    pub(super) fn is_swollen(&self, key: &RowKey) -> bool {
+        self.active.has_swollen_entry() && self.active.get(key).is_some_and(|entry| entry.is_swollen())
     }
 
     /// Freezes the active memtable, unless another one is frozen or it has had no delta after `flushed`. One that a drop has

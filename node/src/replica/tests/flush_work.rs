@@ -30,6 +30,19 @@ fn a_principal_cannot_queue_more_flush_work_than_two_memtables_hold() {
 }
 
 #[test]
+fn the_deltas_of_one_key_cannot_fill_a_memtable() {
+    let mut bench = Bench::new();
+    let mut is_taken = |principal, key, n| {
+        let delta = field(n, 1 << 20).encode();
+        bench.ask(principal, ReplicaRequest::Apply { place: place(key), delta, cause: ApplyCause::Handoff });
+        bench.refusals_count(principal) == 0
+    };
+    // The first six deltas begin a flush, which does not end here.
+    assert_eq!((1..100).take_while(|n| is_taken(HOG, 1, *n)).count(), 12);
+    assert!(is_taken(OTHER, 2, 1));
+}
+
+#[test]
 fn an_object_counts_once_however_often_it_is_written() {
     let (mut bench, large) = (Bench::new(), large());
     (0..1_000).for_each(|_| bench.touch(HOG, 1, &large));
