@@ -241,7 +241,7 @@ impl Cache {
             self.bytes -= old.size(&key);
         }
         self.clock.push_back((key, number));
-        self.sweep();
+        self.sweep(1);
     }
 
     /// Joins `delta` into the object of `key`, if it is cached.
@@ -280,14 +280,16 @@ impl Cache {
 
     /// Removes `keys`, which changed in the rows.
     pub(super) fn forget<'a>(&mut self, keys: impl Iterator<Item = &'a RowKey>) {
+        let count_before = self.slots.len();
         keys.for_each(|key| self.remove(key));
-        self.sweep();
+        self.sweep(count_before - self.slots.len());
     }
 
     /// Removes everything of `extent`.
     pub(super) fn forget_extent(&mut self, extent: &Extent) {
+        let count_before = self.slots.len();
         self.bytes -= self.slots.remove_range(&extent.bounds(), |_| true, |key, slot| slot.size(key));
-        self.sweep();
+        self.sweep(count_before - self.slots.len());
     }
 
     pub(super) fn forget_keyspaces(&mut self, keyspaces: &BTreeSet<KeyspaceId>) {
@@ -296,12 +298,20 @@ impl Cache {
         self.forget(keys.iter());
     }
 
-    /// Removes outdated entries from the clock when most of it is outdated.
-    fn sweep(&mut self) {
-        if self.clock.len() > 2 * self.slots.len() + SWEPT_MIN {
-            let slots = &self.slots;
-            self.clock.retain(|(key, number)| slots.get(key).is_some_and(|slot| slot.number == *number));
-            self.clock.shrink_to(2 * self.clock.len() + SWEPT_MIN);
+    /// Removes outdated entries from the clock while most of it is outdated. Looks at a few entries for each changed slot,
+    /// because a pass through a large clock would stall the node.
+    fn sweep(&mut self, changed_count: usize) {
+        for _ in 0..SWEPT_PER_CHANGE * changed_count {
+            if self.clock.len() <= 2 * self.slots.len() + SWEPT_MIN {
+                break;
+            }
+            let is_current =
+                |(key, number): &(RowKey, u64)| self.slots.get(key).is_some_and(|slot| slot.number == *number);
+            let current = self.clock.pop_front().filter(is_current);
+            self.clock.extend(current);
+        }
+        if self.clock.capacity() > 4 * self.clock.len().max(SWEPT_MIN) {
+            self.clock.shrink_to(2 * self.clock.len());
         }
     }
 
@@ -315,11 +325,12 @@ impl Cache {
 
     /// Evicts objects, least used first, until the cache fits `bytes_max`.
     pub(super) fn shrink_to(&mut self, bytes_max: usize) {
+        let mut chances = 0..CHANCES_MAX;
         while self.bytes > bytes_max
             && let Some((key, number)) = self.clock.pop_front()
         {
             let Some(slot) = self.slots.get_mut(&key).filter(|slot| slot.number == number) else { continue };
-            if std::mem::take(&mut slot.touched) {
+            if std::mem::take(&mut slot.touched) && chances.next().is_some() {
                 self.clock.push_back((key, number));
             } else {
                 self.bytes -= slot.size(&key);
@@ -331,6 +342,10 @@ impl Cache {
 
 /// Outdated clock entries that are not worth a sweep.
 const SWEPT_MIN: usize = 1_000;
+/// Clock entries that a sweep looks at for each changed slot. At least two of them are outdated on average.
+const SWEPT_PER_CHANGE: usize = 4;
+/// Used objects that one eviction passes over. If all objects of a large cache were used, a whole round takes seconds.
+const CHANCES_MAX: usize = 256;
 /// Flat cost of a slot in bytes: its place in a map that is two thirds full, its clock entry, and the
 /// allocator's overhead.
 const SLOT_BYTES: usize = (size_of::<RowKey>() + size_of::<CacheSlot>()) * 3 / 2 + size_of::<(RowKey, u64)>() + 96;
@@ -402,6 +417,18 @@ mod tests {
     }
 
     #[test]
+    fn an_eviction_does_not_pass_through_a_whole_cache_of_used_objects() {
+        let mut cache = Cache::default();
+        for number in 0..10 * CHANCES_MAX {
+            let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: number.to_string().into() };
+            cache.insert(RowKey::new(place.partition(Class { n: 3, r: 0, w: 0 }), &place), Cached::Damaged);
+        }
+        cache.shrink_to(cache.bytes() - 1);
+        let is_touched = |(key, _): &&(RowKey, u64)| cache.slots.get(key).unwrap().touched;
+        assert_eq!(cache.clock.iter().filter(is_touched).count(), 9 * CHANCES_MAX - 1);
+    }
+
+    #[test]
     fn a_cache_whose_rows_have_ended_frees_its_clock() {
         let key = |number: usize| {
             let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: number.to_string().into() };
@@ -411,6 +438,6 @@ mod tests {
         let mut cache = Cache::default();
         keys.iter().for_each(|key| cache.insert(key.clone(), Cached::Damaged));
         cache.forget(keys.iter());
-        assert!(cache.clock.capacity() <= SWEPT_MIN, "{}", cache.clock.capacity());
+        assert!(cache.clock.capacity() <= 2 * SWEPT_MIN, "{}", cache.clock.capacity());
     }
 }

@@ -92,8 +92,7 @@ impl Memtable {
             before.is_whole
         } else {
             self.bytes += key_bytes(key);
-            self.entries.insert(key.clone(), entry);
-            self.orders.note(key, None, lsn);
+            self.insert(key, entry);
             false
         }
     }
@@ -118,8 +117,7 @@ impl Memtable {
                     heals: delta.heals,
                 };
                 self.bytes += key_bytes(key) + entry.bytes();
-                self.entries.insert(key.clone(), entry);
-                self.orders.note(key, None, delta.lsn);
+                self.insert(key, entry);
             }
             Some(entry) => {
                 self.bytes -= entry.bytes();

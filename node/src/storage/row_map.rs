@@ -43,6 +43,11 @@ impl<V> RowMap<V> {
         self.partitions.contains_key(&partition)
     }
 
+    /// Returns the number of values in a partition.
+    pub(super) fn len_of(&self, partition: Partition) -> usize {
+        self.partitions.get(&partition).map_or(0, PartitionMap::len)
+    }
+
     pub(super) fn get(&self, key: &RowKey) -> Option<&V> {
         self.entry(key).map(|(_, value)| value)
     }

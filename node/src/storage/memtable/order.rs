@@ -1,7 +1,7 @@
 //! The order of changes in a memtable, which a reader of the change feed follows.
 //!
 //! Shape: for each partition whose feed was read, the keys by the lsns of their entries. So a page costs what it shows,
-//! and a partition without readers costs nothing.
+//! and a small partition without readers costs nothing. A large one is kept in order, because sorting it at once would stall the node.
 //! Invariant: the order of a partition has exactly one pair for each of its entries.
 
 use std::collections::BTreeMap;
@@ -57,6 +57,15 @@ impl Orders {
 }
 
 impl Memtable {
+    /// Adds the entry of a new key.
+    pub(super) fn insert(&mut self, key: &RowKey, entry: MemtableEntry) {
+        self.orders.note(key, None, entry.lsn);
+        self.entries.insert(key.clone(), entry);
+        if self.entries.len() > UNORDERED_COUNT_MAX && self.entries.len_of(key.partition()) > UNORDERED_COUNT_MAX {
+            self.put_in_order(key.partition());
+        }
+    }
+
     /// Prepares `changes` for a partition.
     pub(in crate::storage) fn put_in_order(&mut self, partition: Partition) {
         if self.orders.by_partition.contains_key(&partition) {
@@ -89,6 +98,8 @@ impl Memtable {
     }
 }
 
+/// Most entries of a partition without an order. Guess: sorting them takes some ten milliseconds.
+const UNORDERED_COUNT_MAX: usize = 1 << 14;
 /// Memory of a pair in a tree whose nodes are half full.
 const PAIR_BYTES: usize = 2 * size_of::<(Lsn, RowKey)>();
 
@@ -96,6 +107,16 @@ const PAIR_BYTES: usize = 2 * size_of::<(Lsn, RowKey)>();
 mod tests {
     use super::super::tests::{join, key};
     use super::*;
+
+    #[test]
+    fn a_large_partition_is_in_order_before_its_feed_is_read() {
+        let mut memtable = Memtable::default();
+        let count = UNORDERED_COUNT_MAX as u64;
+        (1..=count).for_each(|lsn| join(&mut memtable, lsn, lsn));
+        assert!(memtable.orders.is_empty());
+        (count + 1..=count + 9).for_each(|lsn| join(&mut memtable, lsn, lsn));
+        assert_eq!(memtable.orders.by_partition[&key(0).partition()].len(), UNORDERED_COUNT_MAX + 9);
+    }
 
     /// A pair that outlived its change would cost each reader of the feed a lookup.
     #[test]
