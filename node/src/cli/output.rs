@@ -85,10 +85,10 @@ fn harmless(text: &str) -> String {
         .collect()
 }
 
-/// Prints a note on standard error.
+/// Prints a note on standard error. Control characters are escaped, because a note can quote what a client has stored.
 pub(super) fn note(remark: impl fmt::Display) {
     // If standard error is closed, the note is dropped.
-    let _ = writeln!(io::stderr(), "{remark}");
+    let _ = writeln!(io::stderr(), "{}", harmless(&remark.to_string()));
 }
 
 /// Formats a number with a noun whose plural ends in `s`: `1 key`, `2 keys`.

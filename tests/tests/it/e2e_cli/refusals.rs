@@ -159,3 +159,9 @@ fn the_data_directory_of_another_node_is_refused() {
     refused.fails("data_dir", 1);
     assert!(refused.err.contains("belongs to node"), "{refused:?}");
 }
+
+#[test]
+fn an_error_prints_no_control_characters_of_what_it_quotes() {
+    let printed = Place::new().command(&["backup", "verify", "\x1b[2J"]).output().unwrap().stderr;
+    assert!(String::from_utf8(printed).unwrap().contains(r"\u{1b}[2J"));
+}
