@@ -196,7 +196,8 @@ impl CacheSlot {
             Cached::Object(visible) => visible.held.size(),
             Cached::Damaged => 0,
         };
-        held + key.as_bytes().len() + SLOT_BYTES
+        // The clock has a second copy of a long key.
+        held + key.as_bytes().len() + key.heap_bytes() + SLOT_BYTES
     }
 }
 
