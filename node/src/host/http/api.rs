@@ -159,7 +159,7 @@ async fn read(caller: HttpCaller, uri: Uri, headers: HeaderMap) -> Result<Respon
     // The context is returned for an absent key, too, because the next write needs it.
     let headers = if is_consistent { conditional::etag(version) } else { context::headers(&context) };
     Ok(match record {
-        Ok(record) => (headers, [(CONTENT_TYPE, JSON)], record.get().to_owned()).into_response(),
+        Ok(record) => (headers, [(CONTENT_TYPE, JSON)], Box::<str>::from(record)).into_response(),
         Err(problem) => (headers, problem).into_response(),
     })
 }

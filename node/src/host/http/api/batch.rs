@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use axum::Json;
 use axum::body::Bytes;
 use axum::http::{StatusCode, Uri};
+use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt as _;
 use futures_util::stream::iter;
 use serde::Serialize;
@@ -37,10 +38,25 @@ struct JsonItem {
     write: Option<(Terms, RequestedChange)>,
 }
 
+/// The answer to one item.
 #[derive(Serialize)]
-struct ReadResult {
-    status: u16,
-    record: Box<RawValue>,
+#[serde(untagged)]
+enum ItemAnswer {
+    /// A record can have tens of megabytes, so it is not copied on the node's thread.
+    Read {
+        status: u16,
+        record: Box<RawValue>,
+    },
+    Other(Box<RawValue>),
+}
+
+impl ItemAnswer {
+    fn text_bytes(&self) -> usize {
+        match self {
+            Self::Read { record, .. } => r#"{"status":200,"record":}"#.len() + record.get().len(),
+            Self::Other(text) => text.get().len(),
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -60,7 +76,7 @@ struct DoneResult {
 
 /// Performs the operations of a batch, up to `AT_ONCE` at the same time. Without a valid token the whole
 /// batch is refused.
-pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Json<Vec<Box<RawValue>>>, Problem> {
+pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Response, Problem> {
     let account = caller.authorize(None).await?;
     let writing: WriteParameters = parameters::read(&uri)?;
     // An item takes two bytes of the body at least.
@@ -76,11 +92,12 @@ pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Jso
     let answers = items.into_iter().map(async |item| {
         let item = item.and_then(|item| if account.has_room(1) { Ok(item) } else { Err(NO_ROOM.into()) });
         let answer = one(&caller, &writing, item, &read_bytes).await.unwrap_or_else(|problem| raw(&problem.document()));
-        let bytes = answer.get().len() + ",".len();
+        let bytes = answer.text_bytes() + ",".len();
         caller.held.force_text(text_bytes.fetch_add(bytes, Relaxed) + bytes);
         answer
     });
-    Ok(Json(iter(answers).buffered(AT_ONCE).collect().await))
+    let answers: Vec<ItemAnswer> = iter(answers).buffered(AT_ONCE).collect().await;
+    caller.beside(text_bytes.into_inner(), move || Json(answers).into_response()).await
 }
 
 /// Reads the body. An invalid item gets an error of its own.
@@ -118,7 +135,7 @@ async fn one(
     writing: &WriteParameters,
     item: Result<JsonItem, Problem>,
     bytes_count: &AtomicUsize,
-) -> Result<Box<RawValue>, Problem> {
+) -> Result<ItemAnswer, Problem> {
     let JsonItem { at, seen, numbered, write } = item?;
     let target = AddressedObject::find(caller, &at).await?;
 
@@ -126,13 +143,13 @@ async fn one(
         check_room(bytes_count.load(Relaxed))?;
         let reading = ReadParameters { r: None, timeout_ms: writing.timeout_ms };
         let record = target.read(caller, &reading, seen.into()).await?.record?;
-        let answer = raw(&ReadResult { status: OK, record });
+        let answer = ItemAnswer::Read { status: OK, record };
         // Other items may have been read at the same time, so the size is checked again.
-        let before = bytes_count.fetch_add(answer.get().len(), Relaxed);
+        let before = bytes_count.fetch_add(answer.text_bytes(), Relaxed);
         if before > 0 {
-            check_room(before + answer.get().len())?;
+            check_room(before + answer.text_bytes())?;
         }
-        caller.held.count_text(before + answer.get().len())?;
+        caller.held.count_text(before + answer.text_bytes())?;
         return Ok(answer);
     };
 
@@ -153,8 +170,8 @@ fn check_room(bytes: usize) -> Result<(), Problem> {
     Err(RequestError::Limit { limit: "batch_answer".into(), actual, max }.into())
 }
 
-fn raw(answer: &impl Serialize) -> Box<RawValue> {
-    to_raw_value(answer).expect("answers have nothing that JSON has not")
+fn raw(answer: &impl Serialize) -> ItemAnswer {
+    ItemAnswer::Other(to_raw_value(answer).expect("answers have nothing that JSON has not"))
 }
 
 const OK: u16 = StatusCode::OK.as_u16();
@@ -166,3 +183,14 @@ const ITEM_BYTES: usize = size_of::<Result<JsonItem, Problem>>() + 256;
 const RUNNING_BYTES: usize = 10 << 10;
 /// After this many bytes of answers, the remaining reads are refused, and the client must repeat them.
 const BYTES_MAX: usize = 16 << 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_length_of_an_answer_is_known_before_its_record_is_copied() {
+        let answer = ItemAnswer::Read { status: OK, record: to_raw_value(&["a", "\u{1}"]).unwrap() };
+        assert_eq!(answer.text_bytes(), serde_json::to_string(&answer).unwrap().len());
+    }
+}

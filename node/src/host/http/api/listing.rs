@@ -31,6 +31,7 @@ use super::{CONTEXT, HttpCaller, changes, keyspaces, path};
 use super::{JSON, Problem};
 use crate::documents::{Versioning, is_weak};
 use crate::host::record::{self, Whole};
+use crate::host::time_shares::step;
 
 /// Answers a request whose path ends with `/`: the path names a collection or a keyspace.
 pub(super) async fn show(caller: HttpCaller, uri: &Uri, headers: &HeaderMap) -> Result<Response, Problem> {
@@ -148,10 +149,13 @@ async fn answer(caller: &HttpCaller, conflict: Conflict, page: Page) -> Result<R
         let write = move || {
             rows.iter().map(|row| record_of(conflict, row, &view(conflict, now, row)?)).collect::<Result<Vec<_>, _>>()
         };
-        for record in caller.beside(bytes, write).await?? {
+        let records = caller.beside(bytes, write).await??;
+        caller.held.count_text(text.len() + records.iter().map(String::len).sum::<usize>())?;
+        // Copying a long record takes more than a client's turn.
+        step().await;
+        for record in records {
             text.extend([std::mem::replace(&mut separator, ","), &record]);
         }
-        caller.held.count_text(text.len())?;
     }
     let cursor = page.cursor.map(|cursor| format!(r#""cursor":"{}","#, URL_SAFE_NO_PAD.encode(cursor)));
     text += &format!(r#"],{}"complete":{}}}"#, cursor.unwrap_or_default(), page.complete);
@@ -270,8 +274,10 @@ pub(super) async fn write_events(
         let bytes = events.iter().map(bytes_of).sum();
         let id = id.clone().filter(|_| pieces.peek().is_none());
         let now = caller.now();
-        text += &caller.beside(bytes, move || format_events(conflict, now, id.as_deref(), events)).await?;
-        caller.held.count_text(text.len())?;
+        let piece = caller.beside(bytes, move || format_events(conflict, now, id.as_deref(), events)).await?;
+        caller.held.count_text(text.len() + piece.len())?;
+        step().await;
+        text += &piece;
     }
     Ok(text)
 }
