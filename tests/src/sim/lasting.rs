@@ -106,7 +106,9 @@ impl Sim {
         let create = ClientRequest::Keyspace(KeyspaceRequest::Create { name: name.clone(), spec });
         let made = match self.insist(node, &create) {
             Some(Err(RequestError::KeyspaceExists { .. })) => {
-                self.demand(node, &ClientRequest::Keyspace(KeyspaceRequest::Show { name: name.clone() }))
+                // An open question to a peer can delay the first creation by two seconds. That is longer than a client insists.
+                let show = ClientRequest::Keyspace(KeyspaceRequest::Show { name: name.clone() });
+                self.insist(node, &show).and_then(Result::ok).or_else(|| self.demand(node, &show))
             }
             answer => self.judge_demand(node, &create, answer),
         };
