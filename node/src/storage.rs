@@ -372,6 +372,7 @@ impl Store {
                 self.memtables.add_work(weight);
                 self.flush_when_big(out);
             }
+            StoreDone::PartlyVerified { partition } => self.verify(partition, out),
             StoreDone::Repair(event) => self.pass_on(event, events),
             StoreDone::Flushed { replay_from, paused_at, written } => {
                 self.written.add(&written);

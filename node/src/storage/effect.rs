@@ -72,7 +72,7 @@ pub enum RowsEffect {
     Drop(DropRows),
     /// Remove rows of dropped keyspaces, find expired values, and count the rows. `Swept` answers.
     Sweep(Sweep),
-    /// Compute the digests of a partition's rows again and compare them. `RepairEvent::Verified` answers.
+    /// Verify the next chunk of a partition's rows. `PartlyVerified` answers, or `RepairEvent::Verified` after the last.
     Verify { partition: Partition, digest_key: DigestKey },
 }
 
@@ -205,6 +205,8 @@ pub enum StoreDone {
     FeedRead { id: FeedId, read: FeedRows },
     /// The estimated flush work for the rows that a sample stands for.
     Weighed { weight: usize },
+    /// A chunk of the partition was verified, and more are left.
+    PartlyVerified { partition: Partition },
     /// The objects are in the rows, durably.
     Ingested {
         id: IngestId,

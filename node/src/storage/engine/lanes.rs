@@ -12,7 +12,7 @@ use super::{Disk, guarded};
 use crate::storage::effect::{
     FeedRequest, Ingest, LogEffect, LogRecord, ReadEffect, RepairEvent, RowsEffect, StoreDone, StoreFailure,
 };
-use crate::storage::rowset::{CommittedChunk, IngestRow, VerifyReport};
+use crate::storage::rowset::{CommittedChunk, IngestRow};
 
 /// One worker of an engine.
 pub trait Lane {
@@ -228,17 +228,10 @@ impl Lane for RowsLane {
                         StoreDone::Dropped { work, written }
                     }
                     RowsEffect::Sweep(work) => StoreDone::Swept(Box::new(rows.sweep(&work, rest)?)),
-                    RowsEffect::Verify { partition, digest_key } => {
-                        let mut report = Box::<VerifyReport>::default();
-                        rows.reader().snapshot().verify(partition, Some(&digest_key), &mut report)?;
-                        if !report.digests_wrong.is_empty() || !report.counts_wrong.is_empty() {
-                            // Digests and counts can be computed again from the rows.
-                            rows.rebuild(partition)?;
-                        } else if !report.uncounted.is_empty() {
-                            rows.recount(partition)?;
-                        }
-                        StoreDone::Repair(RepairEvent::Verified { partition, report })
-                    }
+                    RowsEffect::Verify { partition, digest_key } => match rows.scrub(partition, &digest_key)? {
+                        Some(report) => StoreDone::Repair(RepairEvent::Verified { partition, report }),
+                        None => StoreDone::PartlyVerified { partition },
+                    },
                 });
             }
             Ok(())

@@ -32,7 +32,7 @@ mod tallies;
 mod tests;
 mod verify;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -65,6 +65,8 @@ pub(super) struct RowsWriter {
     recounted: BTreeSet<Partition>,
     /// The lap through the expiries that the next sweep continues.
     lap: Option<sweep::ExpiryLap>,
+    /// The partitions whose scrub has chunks left.
+    scrubs: BTreeMap<Partition, verify::VerifiedObjects>,
 }
 
 /// Reads the rows file as of the last commit. It keeps the file open: drop it before opening the file again.
@@ -127,7 +129,8 @@ impl RowsWriter {
         }
         let current = Arc::new(Mutex::new(Arc::new(snapshot)));
         let bounds = Bounds::within(cache_bytes);
-        Ok(Self { current, database, bounds, compactor: None, recounted: BTreeSet::new(), lap: None })
+        let (recounted, scrubs) = Default::default();
+        Ok(Self { current, database, bounds, compactor: None, recounted, lap: None, scrubs })
     }
 
     /// Returns a reader that works in parallel to this writer.

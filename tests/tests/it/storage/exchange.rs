@@ -8,7 +8,7 @@ use shoal_node::storage::{
 };
 use shoal_protocol::address::Place;
 use shoal_protocol::id::Lsn;
-use shoal_protocol::object::{Digest, Object};
+use shoal_protocol::object::{Digest, Object, Operation, Value};
 use shoal_protocol::repair::{BUCKETS_COUNT, KeyPaging, bucket_of};
 use shoal_tests::sim::disk::{SimDisk, Survival};
 
@@ -340,4 +340,30 @@ fn a_verification_finds_wrong_digests_and_rebuilds_them() {
         });
         assert_eq!(!report.expect("the store answers each verification").digests_wrong.is_empty(), is_wrong);
     }
+}
+
+#[test]
+fn flushes_go_on_while_a_large_partition_is_verified_and_count_as_no_damage() {
+    let mut rig = Rig::open(&SimDisk::default()).unwrap();
+    let mut history = History::default();
+    let value = Value::json(format!("\"{}\"", "x".repeat(200 << 10)));
+    let long = |number| (key(number), history.delta(&key(number), Operation::Put { value: value.clone() }));
+    ingest(&mut rig, (0..KEYS_COUNT).map(long).collect());
+
+    rig.events.clear();
+    rig.store.verify(partition(), &mut rig.out);
+    rig.turn();
+    // The first chunk has passed this row.
+    let delta = history.delta(&key(0), Operation::AddSibling { value });
+    history.apply(&mut rig, key(0), delta);
+    rig.store.flush(&mut rig.out);
+    rig.settle();
+
+    let flushed = |event: &&StoreEvent| matches!(event, StoreEvent::Repair(RepairEvent::Flushed));
+    let report = rig.events.iter().skip_while(|event| !flushed(event)).find_map(|event| match event {
+        StoreEvent::Repair(RepairEvent::Verified { report, .. }) => Some(report),
+        _ => None,
+    });
+    let report = report.expect("the verification ends after the flush");
+    assert_eq!((report.rows, &report.first_damage, &report.uncounted[..]), (KEYS_COUNT, &None, &[][..]));
 }

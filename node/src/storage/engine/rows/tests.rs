@@ -94,6 +94,19 @@ proptest! {
         world.spoiled.clear();
         world.check();
     }
+
+    #[test]
+    fn a_scrub_in_chunks_finds_the_same_as_a_verification_in_one_piece(steps in steps()) {
+        let mut world = World::new();
+        steps.into_iter().for_each(|step| world.step(step));
+        world.writer.bounds.weight_max = 1;
+        for partition in world.partitions() {
+            let mut whole = VerifyReport::default();
+            world.reader().verify(partition, Some(&DIGEST_KEY), &mut whole).unwrap();
+            let chunked = (0..=KEYS_COUNT).find_map(|_| world.writer.scrub(partition, &DIGEST_KEY).unwrap());
+            prop_assert_eq!(chunked, Some(Box::new(whole)));
+        }
+    }
 }
 
 /// Small limits, so that short histories have several chunks and trimmed feeds.

@@ -1,13 +1,15 @@
 //! Verification of a partition: reads every row, and computes digests, counts and feed again for comparison.
 //!
-//! Shape: one partition at a time, from one snapshot. Rows are checked against their checksums, their objects
-//! and, if the digest key is known, their digests; buckets and counts against the rows; and the feed must
+//! Shape: one partition at a time, in two passes. The first decodes the objects and, if the digest key is known, checks
+//! their digests. That is slow, so a scrub does it in chunks, between which the rows may change. The second pass uses one
+//! snapshot. It checks rows against their checksums, and buckets and counts against the rows. The feed must
 //! have an entry for each row above its floor.
-//! Invariant: a bucket with unreadable rows is compared only by its count, because its correct sum is
-//! unknown.
+//! Invariants: a bucket with unreadable rows is compared only by its count, because its correct sum is
+//! unknown. Tallies are compared only if both passes have seen the same rows; a sweep compares their sum in any case.
 //! Memory: 24 bytes per row of the largest partition.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::Excluded;
 
 use shoal_protocol::healing::Amount;
 use shoal_protocol::id::{Lsn, Partition};
@@ -25,7 +27,34 @@ use super::digests::{BucketSums, bucket_of};
 use super::feed::{lsn_of, row_key};
 use super::snapshot::{ReadBytes, Snapshot};
 use super::tallies::{self, RowFacts, Tallies};
-use super::{expiries, with_range};
+use super::{RowsWriter, expiries, with_range};
+
+impl RowsWriter {
+    /// Verifies the next chunk of `partition`. After the last one, rebuilds what follows from the rows if it is wrong,
+    /// and returns the findings.
+    pub(in crate::storage) fn scrub(
+        &mut self,
+        partition: Partition,
+        digest_key: &DigestKey,
+    ) -> Result<Option<Box<VerifyReport>>, StoreFailure> {
+        let mut objects = self.scrubs.remove(&partition).unwrap_or_default();
+        let snapshot = self.reader().snapshot();
+        if !snapshot.verify_objects(partition, Some(digest_key), self.bounds.weight_max, &mut objects)? {
+            self.scrubs.insert(partition, objects);
+            return Ok(None);
+        }
+
+        let mut report = Box::<VerifyReport>::default();
+        snapshot.verify_tables(partition, &objects, &mut report)?;
+        drop(snapshot);
+        if !report.digests_wrong.is_empty() || !report.counts_wrong.is_empty() {
+            self.rebuild(partition)?;
+        } else if !report.uncounted.is_empty() {
+            self.recount(partition)?;
+        }
+        Ok(Some(report))
+    }
+}
 
 impl Snapshot {
     /// Returns every partition that has any data in the file.
@@ -59,17 +88,70 @@ impl Snapshot {
         self.partitions()?.into_iter().map(size).collect()
     }
 
-    /// Verifies `partition` and adds the findings to `report`.
+    /// Verifies `partition` in one piece, and adds the findings to `report`.
     pub(in crate::storage) fn verify(
         &self,
         partition: Partition,
         digest_key: Option<&DigestKey>,
         report: &mut VerifyReport,
     ) -> Result<(), StoreFailure> {
+        let mut objects = VerifiedObjects::default();
+        self.verify_objects(partition, digest_key, usize::MAX, &mut objects)?;
+        self.verify_tables(partition, &objects, report)
+    }
+
+    /// Decodes the rows that follow those in `objects`, up to `weight_max`. Returns whether it has reached the end.
+    fn verify_objects(
+        &self,
+        partition: Partition,
+        digest_key: Option<&DigestKey>,
+        weight_max: usize,
+        objects: &mut VerifiedObjects,
+    ) -> Result<bool, StoreFailure> {
+        let rows = with_range(&encode_partition(partition), |(start, end)| {
+            self.rows.range::<&[u8]>((objects.last.as_ref().map_or(start, |key| Excluded(key.as_bytes())), end))
+        });
+        let mut weight = 0;
+        for row in rows.map_err(failed)? {
+            let (key, value) = row.map_err(failed)?;
+            let Some(key) = RowKey::decode(key.value()) else { continue };
+            let row = Row::decode(key.as_bytes(), value.value());
+            objects.sums.add(&key, row.as_ref());
+
+            let object = row.and_then(|row| Object::decode(row.object).ok());
+            let facts = RowFacts::of(&key, value.value().len(), object.as_ref(), row.and_then(|row| row.ends_at));
+            objects.tallies.entry(keyspace_of(&key)).or_default().add(&facts.tally);
+            if let Some(at) = facts.expiry {
+                let entry = expiries::entry_key(at, &key);
+                objects.lacks_expiries |= self.expiries.get(entry.as_slice()).map_err(failed)?.is_none();
+            }
+
+            // The key of an unreadable row can be damaged, so no chunk ends there.
+            let Some(row) = row else { continue };
+            let is_digested = |key_: &DigestKey| Digest::of_encoded(key_, &key.place(), row.object) == row.digest;
+            if row.partial || object.is_none() || !digest_key.is_none_or(is_digested) {
+                objects.unsound.insert(key.clone(), row.lsn);
+            }
+            weight += key.as_bytes().len() + object.map_or(0, |object| object.weight());
+            if weight >= weight_max {
+                objects.last = Some(key);
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Compares the other tables with the rows, without decoding their objects again.
+    fn verify_tables(
+        &self,
+        partition: Partition,
+        objects: &VerifiedObjects,
+        report: &mut VerifyReport,
+    ) -> Result<(), StoreFailure> {
         report.partitions += 1;
-        let rows = self.verify_rows(partition, digest_key, report)?;
+        let rows = self.verify_rows(partition, objects, report)?;
         self.verify_digests(partition, &rows, report)?;
-        self.verify_tallies(partition, &rows, report)?;
+        self.verify_tallies(partition, &rows, objects, report)?;
         let (floor, entries) = self.verify_counts(partition, &rows, report)?;
         let found = self.verify_feed(partition, floor, rows.listed, report)?;
         if entries.is_some_and(|entries| entries != found) {
@@ -82,7 +164,7 @@ impl Snapshot {
     fn verify_rows(
         &self,
         partition: Partition,
-        digest_key: Option<&DigestKey>,
+        objects: &VerifiedObjects,
         report: &mut VerifyReport,
     ) -> Result<Rows, StoreFailure> {
         let mut rows = Rows::default();
@@ -109,19 +191,7 @@ impl Snapshot {
                 }
             }
 
-            let object = row.and_then(|row| Object::decode(row.object).ok());
-            let facts = RowFacts::of(&key, value.value().len(), object.as_ref(), row.and_then(|row| row.ends_at));
-            rows.tallies.entry(keyspace_of(&key)).or_default().add(&facts.tally);
-            if let Some(at) = facts.expiry {
-                let entry = expiries::entry_key(at, &key);
-                rows.lacks_expiries |= self.expiries.get(entry.as_slice()).map_err(failed)?.is_none();
-            }
-
-            let sound = row.is_some_and(|row| {
-                let digested = |key_: &DigestKey| Digest::of_encoded(key_, &key.place(), row.object) == row.digest;
-                !row.partial && object.is_some() && digest_key.is_none_or(digested)
-            });
-            if !sound {
+            if row.is_none_or(|row| objects.unsound.get(&key) == Some(&row.lsn)) {
                 note(report, || format!("the row {key:?} is damaged"));
                 report.damaged_rows.push(key);
             }
@@ -144,12 +214,19 @@ impl Snapshot {
         Ok(())
     }
 
-    fn verify_tallies(&self, partition: Partition, rows: &Rows, report: &mut VerifyReport) -> Result<(), StoreFailure> {
+    fn verify_tallies(
+        &self,
+        partition: Partition,
+        rows: &Rows,
+        objects: &VerifiedObjects,
+        report: &mut VerifyReport,
+    ) -> Result<(), StoreFailure> {
         let mut stored = Tallies::new();
         tallies::read(&self.tallies, &encode_partition(partition), |_, keyspace, tally| {
             stored.insert(keyspace, tally);
         })?;
-        if stored != rows.tallies || rows.lacks_expiries {
+        let is_unchanged = objects.last.is_none() || objects.sums == rows.sums && objects.bytes() == rows.bytes;
+        if is_unchanged && stored != objects.tallies || objects.lacks_expiries {
             report.uncounted.push(partition);
         }
         Ok(())
@@ -226,9 +303,25 @@ struct Rows {
     unknown: BTreeSet<u16>,
     /// The entries that the feed should have: lsn and row hash.
     listed: Vec<(Lsn, u64)>,
+}
+
+/// Summary of the objects of a partition that were decoded so far.
+#[derive(Debug, Default)]
+pub(super) struct VerifiedObjects {
+    /// The row with which the last chunk ended.
+    last: Option<RowKey>,
+    sums: BucketSums,
     tallies: Tallies,
     /// Whether a row with expiring values has no entry in the expiries.
     lacks_expiries: bool,
+    /// The rows that are damaged in spite of a right checksum, with their lsn.
+    unsound: BTreeMap<RowKey, Lsn>,
+}
+
+impl VerifiedObjects {
+    fn bytes(&self) -> u64 {
+        self.tallies.values().map(|tally| tally.bytes).sum()
+    }
 }
 
 type ReadTable = redb::Range<'static, &'static [u8], &'static [u8]>;
