@@ -288,9 +288,11 @@ async fn quic_crowd(servers: &Servers) -> (Endpoint, Vec<(Connection, Option<Sen
             }
         };
         let mut stream = None;
-        if number.is_multiple_of(2) {
-            let mut begun = connection.open_bi().await.unwrap().0;
-            begun.write_all(&[0]).await.unwrap();
+        // The server may already have closed the connection, to make room for others.
+        if number.is_multiple_of(2)
+            && let Ok((mut begun, _)) = connection.open_bi().await
+            && begun.write_all(&[0]).await.is_ok()
+        {
             stream = Some(begun);
         }
         (connection, stream)
