@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use shoal_protocol::address::Place;
+use shoal_protocol::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, Place};
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{self, ClientResponse, KeyspaceLayout, Page, Row, SCAN_LIMIT_MAX, ScanScope};
 use shoal_protocol::codec;
@@ -116,6 +116,9 @@ impl ScanPages {
         }
         validate::names(&[], &scan.prefix)?;
 
+        if scan.cursor.as_ref().is_some_and(|cursor| cursor.len() > CURSOR_BYTES_MAX) {
+            return bad("the cursor is too long");
+        }
         let position = scan.cursor.as_ref().map(|cursor| codec::decode::<ScanPosition>(cursor)).transpose();
         let position = match (position.as_ref(), &scan.scope) {
             (Err(_), _) => return bad("the cursor is damaged"),
@@ -459,6 +462,8 @@ impl ScanPages {
     }
 }
 
+/// Longest cursor that is decoded: the longest names, and room for their lengths.
+const CURSOR_BYTES_MAX: usize = COLLECTION_BYTES_MAX + KEY_BYTES_MAX + 16;
 /// Rows examined for one page. Without this limit a page could spend all its time on deleted rows.
 const EXAMINED_ROWS_MAX: usize = 20_000;
 /// Bytes examined for one page, in full pages. This limits a scan for keys, which returns no objects.

@@ -1,5 +1,6 @@
 //! Pages of scans, merged from the rows of replicas.
 
+use shoal_protocol::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX};
 use shoal_protocol::client::{Scan, ScanScope};
 
 use super::*;
@@ -16,6 +17,19 @@ fn keys(limit: u32) -> DataRequest {
         values: false,
         r: None,
     })
+}
+
+#[test]
+fn the_cursor_of_the_longest_names_is_accepted_and_a_far_longer_one_is_not_decoded() {
+    for (key_bytes, is_refused) in [(KEY_BYTES_MAX, false), (1 << 20, true)] {
+        let position = (Bytes::from(vec![0; COLLECTION_BYTES_MAX]), Bytes::from(vec![0; key_bytes]));
+        let DataRequest::Scan(scan) = keys(1) else { unreachable!() };
+        let cursor = Some(shoal_protocol::codec::encode(&position).freeze());
+        let mut scene = Scene::new();
+        scene.start(DataRequest::Scan(Scan { scope: ScanScope::Partition(0), cursor, ..scan }));
+        assert_eq!(scene.asks.is_empty(), is_refused, "{}", scene.trace);
+        assert_eq!(scene.trace.contains("the cursor is too long"), is_refused, "{}", scene.trace);
+    }
 }
 
 #[test]
