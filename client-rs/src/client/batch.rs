@@ -43,7 +43,7 @@ struct Item {
     key: Key,
     /// `None` for a read.
     operation: Option<Operation>,
-    observed: Option<Observed>,
+    observed: Option<Arc<Observed>>,
 }
 
 type Verdicts = Vec<Option<Result<BatchAnswer, Error>>>;
@@ -66,14 +66,14 @@ impl Batch {
 
     /// Adds an operation. If it depends on the current state, the key is read first.
     pub fn operate(&mut self, key: &Key, operation: Operation) {
-        let observed = if nested::observes(&operation) { None } else { Some(Observed::default()) };
+        let observed = if nested::observes(&operation) { None } else { Some(Arc::default()) };
         let operation = Some(key.timed(operation));
         self.items.push(Item { key: key.clone(), operation, observed });
     }
 
     /// Adds an operation that is based on `snapshot`.
     pub fn operate_on(&mut self, key: &Key, snapshot: &Snapshot, operation: Operation) {
-        let observed = Some(snapshot.observed().clone());
+        let observed = Some(Arc::clone(snapshot.observed()));
         self.items.push(Item { key: key.clone(), operation: Some(key.timed(operation)), observed });
     }
 
@@ -137,7 +137,7 @@ impl Batch {
                 Ok(Snapshot::new(item.key.clone(), read, clock.now().wall))
             });
             match snapshot {
-                Ok(snapshot) if item.operation.is_some() => item.observed = Some(snapshot.observed().clone()),
+                Ok(snapshot) if item.operation.is_some() => item.observed = Some(Arc::clone(snapshot.observed())),
                 Ok(snapshot) => verdicts[*at] = Some(Ok(BatchAnswer::Read(Box::new(snapshot)))),
                 Err(error) => verdicts[*at] = Some(Err(error)),
             }

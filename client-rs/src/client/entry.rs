@@ -2,6 +2,8 @@
 //!
 //! Invariant: a replace or delete through a result removes exactly the content that was read.
 
+use std::sync::Arc;
+
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use shoal_protocol::causality::EncodedContext;
@@ -20,7 +22,8 @@ use crate::{nested, value};
 #[derive(Clone, Debug)]
 pub struct Snapshot {
     key: Key,
-    observed: Observed,
+    /// Shared with the operations of batches, of which thousands can be based on one read.
+    observed: Arc<Observed>,
     context: EncodedContext,
     view: View,
     version: Option<Version>,
@@ -34,7 +37,7 @@ impl Snapshot {
         let Read { got, object } = read;
         let view = object.view(key.info.spec.conflict, wall);
         let (version, lease) = version_in(&key.info, &object);
-        let observed = Observed { object, contexts: vec![got.context.clone()] };
+        let observed = Arc::new(Observed { object, contexts: vec![got.context.clone()] });
         Self { key, observed, context: got.context, view, version, lease, replies: got.replies, weak: got.weak }
     }
 
@@ -101,7 +104,7 @@ impl Snapshot {
         nested::only(nested::views_at(self.view.clone(), path)?, wanted)
     }
 
-    pub(super) const fn observed(&self) -> &Observed {
+    pub(super) const fn observed(&self) -> &Arc<Observed> {
         &self.observed
     }
 }

@@ -11,6 +11,7 @@ use shoal_client::{
     QuorumMode, View, Watch, WatchEvent, WatchFrom,
 };
 use shoal_node::testing::Cluster;
+use stats_alloc::INSTRUMENTED_SYSTEM;
 
 fn spec(layout: KeyspaceLayout, conflict: Conflict) -> KeyspaceSpec {
     let class = Class { n: 3, r: 0, w: 0 };
@@ -167,6 +168,22 @@ async fn a_batch_returns_one_result_per_operation() {
     );
     assert_eq!(hits.counter().read().await.unwrap(), 3);
     assert!(name.read().await.unwrap().is_absent());
+}
+
+#[tokio::test]
+async fn operations_of_a_batch_share_the_object_that_they_are_based_on() {
+    let (_cluster, client) = start().await;
+    let key = app(&client).await.collection("users").unwrap().key("long").unwrap();
+    let elements = (0..2_000).map(|number| Operation::SetAdd { element: Element::Int(number) });
+    let mut batch = client.batch();
+    elements.clone().for_each(|operation| batch.operate(&key, operation));
+    assert!(batch.send().await.unwrap().iter().all(Result::is_ok));
+
+    let (snapshot, mut batch) = (key.read().await.unwrap(), client.batch());
+    let before = INSTRUMENTED_SYSTEM.stats().bytes_allocated;
+    elements.for_each(|operation| batch.operate_on(&key, &snapshot, operation));
+    let allocated = INSTRUMENTED_SYSTEM.stats().bytes_allocated - before;
+    assert!(allocated < 2_000 * 2_000 * size_of::<i64>(), "{allocated} bytes");
 }
 
 #[tokio::test]

@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use shoal_client::session::{BindError, Intent, Observed, Session, Verdict};
 use shoal_client::{Batch, BatchAnswer, BoundOperation, Client, Error, Key, Keyspace, Snapshot, StoredSession};
 use shoal_protocol::address::Place;
-use shoal_protocol::client::SessionGrant;
+use shoal_protocol::client::{BATCH_COUNT_MAX, SessionGrant};
 use shoal_protocol::conditional::{Condition, Unmet};
 use shoal_protocol::object::{Conflict, Operation, View};
 use shoal_protocol::time::{Instant, Now};
@@ -181,30 +181,32 @@ impl<'a> Applier<'a> {
         let mut tried: Vec<Option<Tried>> = lines.iter().map(|_| None).collect();
         let snapshots = self.read(lines, &mut tried).await?;
 
-        let mut batch = self.client.batch();
         let mut batched = Vec::new();
         let mut counts = Vec::new();
         for (at, open) in lines.iter().enumerate().filter(|(at, _)| tried[*at].is_none()).collect::<Vec<_>>() {
-            let snapshot = snapshots[at].as_ref();
-            let there = snapshot.map_or(&View::Absent, Snapshot::view);
+            let there = snapshots[at].as_ref().map_or(&View::Absent, Snapshot::view);
             match steps(&open.line.record.view, there, conflict, self.counters) {
                 Err(why) => tried[at] = Some(Tried::Bad(why)),
                 Ok(steps) => {
                     for step in steps {
-                        match step {
-                            ImportStep::Operate(operation) => {
-                                add(&mut batch, &open.key, snapshot, operation);
-                                batched.push(at);
-                            }
-                            ImportStep::Count(number, operation) => counts.push((at, open.count_id(number), operation)),
+                        match step.count_index {
+                            None => batched.push((at, step)),
+                            Some(index) => counts.push((at, open.count_id(index), step)),
                         }
                     }
                 }
             }
         }
 
-        for (at, answer) in batched.into_iter().zip(send(batch).await?) {
-            note_error(&mut tried[at], answer.err())?;
+        // The operations of a line can be far longer than the line, so only those of one request are built at a time.
+        for some in batched.chunks(BATCH_COUNT_MAX) {
+            let mut batch = self.client.batch();
+            for (at, step) in some {
+                add(&mut batch, &lines[*at].key, snapshots[*at].as_ref(), step.operation());
+            }
+            for ((at, _), answer) in some.iter().zip(send(batch).await?) {
+                note_error(&mut tried[*at], answer.err())?;
+            }
         }
         self.count(lines, counts, &mut tried).await?;
         Ok(tried.into_iter().map(|tried| tried.unwrap_or(Tried::Done(LineEffect::Imported))).collect())
@@ -238,7 +240,7 @@ impl<'a> Applier<'a> {
     async fn count(
         &self,
         lines: &[PendingLine],
-        counts: Vec<(usize, CountId, Operation)>,
+        counts: Vec<(usize, CountId, ImportStep<'_>)>,
         tried: &mut [Option<Tried>],
     ) -> Result<(), Failure> {
         let rounds = counts.iter().map(|(_, id, _)| id.index + 1).max().unwrap_or(0);
@@ -246,12 +248,12 @@ impl<'a> Applier<'a> {
             let of_round = counts.iter().filter(|(at, id, _)| id.index == round && tried[*at].is_none());
             let mut sending = Vec::new();
             let mut fresh = Vec::new();
-            for (at, id, operation) in of_round.collect::<Vec<_>>() {
+            for (at, id, step) in of_round.collect::<Vec<_>>() {
                 let known = self.ledger().counted(id).cloned();
                 match known {
                     Some(Counted::Done) => {}
                     Some(Counted::Bound(bound)) => sending.push((*at, *id, *bound)),
-                    None => match self.bind(&lines[*at].place, operation).await? {
+                    None => match self.bind(&lines[*at].place, &step.operation()).await? {
                         Ok(bound) => {
                             fresh.push((*id, bound.clone()));
                             sending.push((*at, *id, bound));

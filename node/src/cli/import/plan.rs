@@ -5,18 +5,26 @@
 //! not written.
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
 
 use shoal_client::nested;
 use shoal_protocol::object::{Conflict, Operation, Path, Value, View};
 
-/// One operation on a record's key.
+/// One operation on a record's key. It borrows the names of its fields, because each element of a set repeats them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum ImportStep {
-    /// Can be repeated without harm.
-    Operate(Operation),
-    /// Counts again if it is bound again. The number identifies it within the record, independently of the
-    /// current data.
-    Count(u32, Operation),
+pub(super) struct ImportStep<'a> {
+    path: Rc<[&'a str]>,
+    innermost: Operation,
+    /// Set for an operation on a counter, which counts again if it is bound again. The number identifies it within the
+    /// record, independently of the current data. Other operations can be repeated without harm.
+    pub(super) count_index: Option<u32>,
+}
+
+impl ImportStep<'_> {
+    pub(super) fn operation(&self) -> Operation {
+        let path: Path = self.path.iter().map(|field| (*field).to_owned()).collect();
+        nested::wrap(&path, self.innermost.clone())
+    }
 }
 
 /// The effect of a record on an existing counter.
@@ -34,28 +42,28 @@ pub(super) fn is_blind(record: &View, conflict: Conflict) -> bool {
 }
 
 /// Returns the steps from the current content `there` to the record's content.
-pub(super) fn steps(
-    record: &View,
+pub(super) fn steps<'a>(
+    record: &'a View,
     there: &View,
     conflict: Conflict,
     counters: Counters,
-) -> Result<Vec<ImportStep>, String> {
+) -> Result<Vec<ImportStep<'a>>, String> {
     let mut planner = Planner { conflict, counters, counts: 0, steps: Vec::new() };
     let there = nested::views_at(there.clone(), &Path::new()).map_err(|error| error.to_string())?;
-    planner.plan(record, &Path::new(), &there)?;
+    planner.plan(record, &Rc::default(), &there)?;
     Ok(planner.steps)
 }
 
-struct Planner {
+struct Planner<'a> {
     conflict: Conflict,
     counters: Counters,
     /// Number of counter operations so far.
     counts: u32,
-    steps: Vec<ImportStep>,
+    steps: Vec<ImportStep<'a>>,
 }
 
-impl Planner {
-    fn plan(&mut self, record: &View, path: &Path, there: &[View]) -> Result<(), String> {
+impl<'a> Planner<'a> {
+    fn plan(&mut self, record: &'a View, path: &Rc<[&'a str]>, there: &[View]) -> Result<(), String> {
         let one = expect(record, there)?;
         match (record, one) {
             (View::Register { values }, one) => self.register(values, path, one)?,
@@ -64,6 +72,7 @@ impl Planner {
             (View::Flag(false), _) => self.operate(path, Operation::Disable),
             (View::Set(elements), one) => {
                 let known = if let Some(View::Set(known)) = one { &known[..] } else { &[] };
+                let known: BTreeSet<_> = known.iter().collect();
                 for element in elements.iter().filter(|element| !known.contains(element)) {
                     self.operate(path, Operation::SetAdd { element: element.clone() });
                 }
@@ -71,7 +80,7 @@ impl Planner {
             (View::Counter(value), one) => self.counter(*value, path, one),
             (View::Map(fields), one) => {
                 for (field, views) in fields {
-                    let path: Path = path.iter().chain([field]).cloned().collect();
+                    let path = path.iter().copied().chain([field.as_str()]).collect();
                     let there = if let Some(View::Map(known)) = one { known.get(field) } else { None };
                     for view in views {
                         self.plan(view, &path, there.map_or(&[], Vec::as_slice))?;
@@ -83,7 +92,7 @@ impl Planner {
         Ok(())
     }
 
-    fn register(&mut self, values: &[Value], path: &Path, there: Option<&View>) -> Result<(), String> {
+    fn register(&mut self, values: &[Value], path: &Rc<[&'a str]>, there: Option<&View>) -> Result<(), String> {
         let shown: BTreeSet<&Value> =
             if let Some(View::Register { values }) = there { values.iter().collect() } else { BTreeSet::new() };
         if values.iter().collect::<BTreeSet<_>>() == shown {
@@ -105,7 +114,7 @@ impl Planner {
         Ok(())
     }
 
-    fn counter(&mut self, value: i64, path: &Path, there: Option<&View>) {
+    fn counter(&mut self, value: i64, path: &Rc<[&'a str]>, there: Option<&View>) {
         let known = if let (Counters::Set, Some(View::Counter(known))) = (self.counters, there) { *known } else { 0 };
         let by = match (value.saturating_sub(known), there) {
             (0, Some(_)) => [0, 0],
@@ -116,14 +125,15 @@ impl Planner {
         };
         for by in by {
             if by != 0 {
-                self.steps.push(ImportStep::Count(self.counts, nested::wrap(path, Operation::CounterAdd { by })));
+                let (path, innermost) = (Rc::clone(path), Operation::CounterAdd { by });
+                self.steps.push(ImportStep { path, innermost, count_index: Some(self.counts) });
             }
             self.counts += 1;
         }
     }
 
-    fn operate(&mut self, path: &Path, operation: Operation) {
-        self.steps.push(ImportStep::Operate(nested::wrap(path, operation)));
+    fn operate(&mut self, path: &Rc<[&'a str]>, operation: Operation) {
+        self.steps.push(ImportStep { path: Rc::clone(path), innermost: operation, count_index: None });
     }
 }
 
@@ -156,8 +166,14 @@ mod tests {
         View::Register { values: values.iter().map(|text| Value::json(*text)).collect() }
     }
 
-    fn siblings(record: &View, there: &View) -> Vec<ImportStep> {
-        steps(record, there, Conflict::Siblings, Counters::Add).unwrap()
+    /// Returns the operations, each with its index if it counts.
+    fn planned(record: &View, there: &View, counters: Counters) -> Vec<(Option<u32>, Operation)> {
+        let steps = steps(record, there, Conflict::Siblings, counters).unwrap();
+        steps.iter().map(|step| (step.count_index, step.operation())).collect()
+    }
+
+    fn siblings(record: &View, there: &View) -> Vec<(Option<u32>, Operation)> {
+        planned(record, there, Counters::Add)
     }
 
     #[test]
@@ -172,7 +188,7 @@ mod tests {
 
     #[test]
     fn the_first_value_replaces_the_current_ones_and_the_others_become_siblings() {
-        let operate = |operation| ImportStep::Operate(operation);
+        let operate = |operation| (None, operation);
         let value = Value::json;
         let expected =
             [operate(Operation::Replace { value: value("1") }), operate(Operation::AddSibling { value: value("2") })];
@@ -186,16 +202,16 @@ mod tests {
         let map = View::Map(SortedMap::from([("n".to_owned(), vec![View::Counter(3)])]));
         let path: Path = vec!["n".into()];
         let expected = nested::wrap(&path, Operation::CounterAdd { by: 3 });
-        assert_eq!(siblings(&map, &map), [ImportStep::Count(0, expected)]);
-        let count = |number, by| ImportStep::Count(number, Operation::CounterAdd { by });
+        assert_eq!(siblings(&map, &map), [(Some(0), expected)]);
+        let count = |number, by| (Some(number), Operation::CounterAdd { by });
         assert_eq!(siblings(&View::Counter(0), &View::Absent), [count(0, 1), count(1, -1)], "zero is not absent");
         assert_eq!(siblings(&View::Counter(0), &View::Counter(7)), []);
     }
 
     #[test]
     fn setting_a_counter_adds_the_difference() {
-        let set = |value, there| steps(&View::Counter(value), &there, Conflict::Siblings, Counters::Set).unwrap();
-        let count = |number, by| ImportStep::Count(number, Operation::CounterAdd { by });
+        let set = |value, there| planned(&View::Counter(value), &there, Counters::Set);
+        let count = |number, by| (Some(number), Operation::CounterAdd { by });
         assert_eq!(set(5, View::Counter(7)), [count(0, -2)]);
         assert_eq!(set(7, View::Counter(7)), []);
         assert_eq!(set(5, View::Absent), [count(0, 5)]);
@@ -209,9 +225,7 @@ mod tests {
             let fields = [("a", first), ("b", second)].map(|(name, n)| (name.to_owned(), vec![View::Counter(n)]));
             View::Map(SortedMap::from(fields))
         };
-        let numbers = |steps: &[ImportStep]| {
-            steps.iter().map(|step| if let ImportStep::Count(n, _) = step { *n } else { 9 }).collect()
-        };
+        let numbers = |steps: &[(Option<u32>, Operation)]| steps.iter().map(|(index, _)| index.unwrap()).collect();
         let [before, after]: [Vec<u32>; 2] =
             [View::Absent, counters(0, 0)].map(|there| numbers(&siblings(&counters(0, 5), &there)));
         assert_eq!((&before[..], &after[..]), (&[0, 1, 2][..], &[2][..]));
