@@ -2,6 +2,7 @@
 //!
 //! Shape: any client can claim to be old, and rewriting costs far more than sending. So each principal has a line, of which a few
 //! objects are rewritten at a time. Then that line pauses, in proportion to their bytes or their weight.
+//! Invariant: a waiting answer counts as an open request, so the limit of requests bounds the lines.
 //! Source: docs/design/forgetting.md#clients.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -14,18 +15,20 @@ use shoal_protocol::object::Object;
 use shoal_protocol::time::Instant;
 
 use super::{ClientTag, ConnectionId, Effect};
-use crate::budget::Hold;
+use crate::budget::{CountedRequest, Hold};
 
 #[derive(Debug, Default)]
 pub(super) struct OldClients {
     connections: BTreeSet<ConnectionId>,
     lines: BTreeMap<PrincipalId, AnswerLine>,
+    /// The answers in all lines.
+    waiting_count: usize,
 }
 
 /// The answers of one principal that still have a floor.
 #[derive(Debug, Default)]
 struct AnswerLine {
-    waiting: VecDeque<Answer>,
+    waiting: VecDeque<(Answer, CountedRequest)>,
     paused_until: Instant,
 }
 
@@ -48,14 +51,23 @@ impl OldClients {
 
     pub(super) fn remove(&mut self, connection: ConnectionId) {
         if self.connections.remove(&connection) {
-            self.lines.values_mut().for_each(|line| line.waiting.retain(|answer| answer.to.connection != connection));
+            for line in self.lines.values_mut() {
+                line.waiting.retain(|(answer, _)| answer.to.connection != connection);
+            }
+            self.waiting_count = self.lines.values().map(|line| line.waiting.len()).sum();
         }
+    }
+
+    pub(super) const fn waiting_count(&self) -> usize {
+        self.waiting_count
     }
 
     /// Sends an answer if its client can read it. Otherwise the answer waits for its turn.
     pub(super) fn send(&mut self, mut answer: Answer, out: &mut Vec<Effect>) {
         if self.connections.contains(&answer.to.connection) && object_with_floor(&mut answer.result).is_some() {
-            return self.lines.entry(answer.held.account().id()).or_default().waiting.push_back(answer);
+            self.waiting_count += 1;
+            let counted = CountedRequest::new(answer.held.account());
+            return self.lines.entry(answer.held.account().id()).or_default().waiting.push_back((answer, counted));
         }
         out.push(answer.into_effect());
     }
@@ -72,9 +84,12 @@ impl OldClients {
         let (principal, line) = first.filter(|(_, line)| line.paused_until <= now)?;
 
         let mut bytes = 0;
-        while let Some(answer) = line.waiting.front_mut() {
+        while let Some((answer, _)) = line.waiting.front_mut() {
             match object_with_floor(&mut answer.result) {
-                None => out.extend(line.waiting.pop_front().map(Answer::into_effect)),
+                None => {
+                    self.waiting_count -= 1;
+                    out.extend(line.waiting.pop_front().map(|(answer, _)| answer.into_effect()));
+                }
                 Some(_) if bytes >= TURN_BYTES => break,
                 Some(object) => {
                     let read = Object::decode_shared(object);
@@ -143,6 +158,8 @@ mod tests {
         for (now, answers_count) in [(0, 3), (0, 4), (1, 4), (1_000_000, 5), (2_000_000, 5)] {
             clients.tick(Instant(now), &mut out);
             assert_eq!(out.len(), answers_count);
+            let counted: usize = ["a", "b"].map(|name| budget.account(name).requests_count()).iter().sum();
+            assert_eq!([clients.waiting_count(), counted], [5 - answers_count; 2]);
         }
         assert_eq!(clients.next_deadline(), None);
     }

@@ -247,8 +247,13 @@ impl WorkerState {
             pressure: cell.store().pressure(),
             room: cell.store().room(),
         };
-        let own = WorkerLoad { requests_count: self.coordinator.in_flight(), ..WorkerLoad::default() };
+        let own = WorkerLoad { requests_count: self.open_requests_count(), ..WorkerLoad::default() };
         cells.iter().map(of_cell).fold(own, WorkerLoad::plus)
+    }
+
+    /// Returns the number of unanswered requests of clients, without watches that wait for a change.
+    fn open_requests_count(&self) -> usize {
+        self.coordinator.in_flight() + self.old_clients.waiting_count()
     }
 
     fn missed_deadline(&self) -> Option<Instant> {

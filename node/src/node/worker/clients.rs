@@ -116,7 +116,7 @@ impl WorkerRun<'_> {
     pub(in crate::node) fn check_requests_count(&self, account: &Account) -> Result<(), RequestError> {
         let node = self.node;
         let waiting = node.lookups.len() + node.gatherings.len() + node.routing.system_calls.changes.len();
-        let under_way = self.state.coordinator.in_flight() + self.state.others.requests_count + waiting;
+        let under_way = self.state.open_requests_count() + self.state.others.requests_count + waiting;
         let (count_max, own) = (node.config.limits.requests_max, account.requests_count());
         // Batches and the reads for watches take a client beyond the limit, and could use up a reserve. The memory budget
         // bounds the requests of many small clients.
@@ -200,10 +200,13 @@ mod tests {
     use shoal_protocol::address::KeyspaceName;
     use shoal_protocol::client::{BatchItem, Get};
     use shoal_protocol::id::{Actor, RequestId};
+    use shoal_protocol::object::Object;
+    use shoal_protocol::time::Day;
 
     use super::*;
+    use crate::node::old_clients::Answer;
     use crate::node::rig::{Rig, config, now, place_in};
-    use crate::node::{Effect, Input, NodeConfig, NodeLimits, Principal};
+    use crate::node::{Effect, Input, NodeConfig, NodeLimits, Principal, WorkerId};
 
     #[test]
     fn a_client_far_above_the_limit_of_requests_does_not_keep_another_one_out() {
@@ -222,6 +225,32 @@ mod tests {
             rig.answers.pop().is_none()
         };
         assert_eq!([is_admitted("hog", 200), is_admitted("hog", 1), is_admitted("other", 1)], [true, false, true]);
+    }
+
+    #[test]
+    fn answers_that_wait_to_be_rewritten_for_an_old_client_count_as_its_open_requests() {
+        let mut rig =
+            Rig::with(NodeConfig { limits: NodeLimits { requests_max: 64, ..NodeLimits::default() }, ..config() }, 1);
+        let get = Get { place: place_in(rig.keyspace(), 0, 1), r: None, min_ctx: None };
+        let get = ClientRequest::Data(DataRequest::Get(get));
+        let to = ClientTag { connection: ConnectionId(2), request: RequestId(1) };
+        let (account, mut with_floor) = (rig.node.budget.account("hog"), Object::default());
+        with_floor.forget(Day(9));
+        rig.node.in_worker(WorkerId::FIRST, |worker| {
+            worker.state.old_clients.add(to.connection);
+            for _ in 0..64 {
+                let result = Err(RequestError::Stale { object: with_floor.encode() });
+                worker.state.old_clients.send(Answer { to, result, held: account.hold() }, &mut Vec::new());
+            }
+        });
+
+        rig.is_storing = true;
+        let ask = |rig: &mut Rig, name: &str| {
+            rig.ask_as(Principal { name: name.into(), ..Principal::operator() }, get.clone()).is_ok()
+        };
+        assert!(!ask(&mut rig, "hog"));
+        rig.handle(Input::ClientsGone { connections: [to.connection].into() });
+        assert!(ask(&mut rig, "hog"));
     }
 
     #[test]
