@@ -263,7 +263,7 @@ impl Hold {
     }
 
     /// Like `grow_to`, but one hold of each account at a time may exceed the room by `OVERDRAFT_BYTES`. This is for the
-    /// text of an answer that was admitted: without it, a client that holds little could never read some objects.
+    /// page or the text of an answer that was admitted: without it, a client that holds little could never read some objects.
     #[must_use]
     pub fn overdraw_to(&mut self, bytes: usize) -> bool {
         if self.grow_to(bytes) {

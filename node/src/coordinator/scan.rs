@@ -5,7 +5,7 @@
 //! If a replica is slow, one more is read, and the page goes on with those that answer first.
 //! Tombstones and expired rows are merged but not returned. A replica that showed less than the merged object
 //! is sent what it lacks. A page ends after `limit` returned rows, `EXAMINED_ROWS_MAX` examined rows,
-//! about `answer_bytes_max` bytes, or merges of `MERGED_WEIGHT_MAX`.
+//! or merges of `MERGED_WEIGHT_MAX`. It also ends before a further row that would take it beyond `answer_bytes_max`.
 //! Invariants: each row of a `complete` page is as fresh as a read of its key, but the page is not a snapshot; the
 //! cursor skips a row only in a page that is not `complete`.
 
@@ -271,6 +271,9 @@ impl ScanPages {
             if self.is_too_long(&next) {
                 return self.leave_out(next);
             }
+            if !self.rows.is_empty() && self.bytes + self.shown_bytes(&next) > cx.answer_bytes_max {
+                return self.finish(self.position.clone());
+            }
             self.take(cx, next);
         }
     }
@@ -284,9 +287,19 @@ impl ScanPages {
         }
     }
 
+    /// Returns the objects that the feeds have for the row at `next`.
+    fn objects_at(&self, next: &ScanPosition) -> impl Iterator<Item = &Bytes> {
+        let heads = self.feeds.values().filter_map(|feed| feed.rows.front());
+        heads.filter(move |(collection, key, _)| (collection, key) == (&next.0, &next.1)).map(|(_, _, object)| object)
+    }
+
     fn is_too_long(&self, next: &ScanPosition) -> bool {
-        let mut heads = self.feeds.values().filter_map(|feed| feed.rows.front());
-        heads.any(|(collection, key, object)| object.is_empty() && (collection, key) == (&next.0, &next.1))
+        self.objects_at(next).any(Bytes::is_empty)
+    }
+
+    /// Returns about how many bytes the object at `next` adds to the page.
+    fn shown_bytes(&self, next: &ScanPosition) -> usize {
+        self.objects_at(next).map(Bytes::len).max().filter(|_| self.scan.values).unwrap_or(0)
     }
 
     /// Ends the page behind a row that is too long for it, so that the rows after it can still be read.

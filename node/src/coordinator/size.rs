@@ -25,6 +25,8 @@ pub(super) fn hold(held: &mut Hold, op: &Op, step: Step) -> (Step, bool) {
         Op::Write(_) if needed > held.bytes() => held.set(needed),
         Op::Write(_) => {}
         Op::Proposing(proposing) if proposing.is_write() => {}
+        // Otherwise one long row could keep a backup from passing it while another client holds the budget.
+        Op::Scan(_) if matches!(step, Step::Answer(_)) && held.overdraw_to(needed) => held.set(needed),
         Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Proposing(_) | Op::Confirming(_) if !held.grow_to(needed) => {
             return (overloaded(), true);
         }

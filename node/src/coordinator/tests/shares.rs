@@ -56,6 +56,21 @@ fn value(length: usize) -> Object {
 }
 
 #[test]
+fn a_small_client_gets_a_page_of_any_rows_while_another_one_holds_the_budget() {
+    for (lengths, rows_count) in [(vec![(4 << 20) - 1_000, 4 << 20], 1), (vec![12 << 20], 1), (vec![1 << 20; 2], 2)] {
+        let mut scene = Scene::new();
+        let _all = scene.coordinator.budget.account("hog").reserve(256 << 20).unwrap();
+        scene.ask_as("backup", scan());
+        let row = |(key, length)| ("c".into(), vec![key].into(), value(length).encode());
+        let page = PeerResponse::Rows { rows: (0..).zip(lengths).map(row).collect(), finished: true };
+        for (ask, _) in std::mem::take(&mut scene.asks) {
+            scene.run(|coordinator, around, out| coordinator.answered(around, ask, page.clone(), out));
+        }
+        assert!(scene.trace.ends_with(&format!("answer 9 {rows_count} rows, complete true\n")), "{}", scene.trace);
+    }
+}
+
+#[test]
 fn a_client_that_left_holds_nothing_but_its_writes_go_on() {
     let mut scene = Scene::new();
     scene.start(scan());
