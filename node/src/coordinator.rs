@@ -192,7 +192,7 @@ impl<T: Copy> Coordinator<T> {
     /// Returns whether requests wait for the next turn.
     #[must_use]
     pub fn has_backlog(&self) -> bool {
-        self.backlog.is_behind() || self.shows.next_deadline().is_some() || self.has_due_answers()
+        self.backlog.is_behind() || self.shows.has_due_answers() || self.has_due_answers()
     }
 
     /// Returns the number of answered writes that still wait for acks of some replicas.

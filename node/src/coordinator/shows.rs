@@ -7,9 +7,10 @@
 //! `shared_rows` merges the answers once for all watches.
 //! An answer can have thousands of followers. So they get it in portions, over several turns of the event loop.
 //! Invariant: a question never waits for one that may stay without an answer. When the first question is
-//! close to its deadline, the next one with a later deadline is sent, and takes over the followers.
+//! close to its deadline, the next one with a later deadline is sent, and takes over the followers. A principal can delay its
+//! own questions at a replica, so the followers of other principals ask again after `PATIENCE`.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use shoal_protocol::address::Place;
@@ -26,6 +27,8 @@ pub(super) struct Shows {
     /// The question that others can follow, for each node and object.
     leading: BTreeMap<(NodeId, Place), RequestId>,
     open: BTreeMap<RequestId, OpenShow>,
+    /// The questions that other principals follow, by the time at which these ask again.
+    followed: BTreeSet<(Instant, RequestId)>,
     /// The answers that some followers have not got yet. They take turns.
     due: VecDeque<(SharedAnswer, VecDeque<RequestId>)>,
     /// The current turn, and the followers that it has served.
@@ -38,7 +41,9 @@ struct OpenShow {
     place: Place,
     principal: Option<PrincipalId>,
     deadline: Instant,
-    followers: Vec<RequestId>,
+    followers: Vec<(RequestId, Option<PrincipalId>)>,
+    /// When the followers of other principals ask again; `None` if there are none.
+    followed_until: Option<Instant>,
 }
 
 /// The answer to a question that has followers.
@@ -68,42 +73,75 @@ impl Shows {
             self.open.get(first).is_some_and(|open| open.principal != principal) && is_waiting(*first)
         };
         if let Some(first) = first.filter(|first| !is_stuck(first))
-            && let Some(mut open) = self.open.remove(&first)
+            && let Some(open) = self.open.get(&first)
         {
-            if is_live(&open) || (now < deadline && deadline <= open.deadline) {
-                open.followers.push(ask);
+            if is_live(open) || (now < deadline && deadline <= open.deadline) {
                 self.leading.insert((to, place.clone()), first);
-                self.open.insert(first, open);
+                self.follow(now, first, (ask, principal));
                 return false;
             }
-            followers = open.followers;
+            followers = self.remove(first).map(|open| open.followers).unwrap_or_default();
         }
 
         // Drop expired questions whenever the table has doubled.
         if self.open.len() >= OPEN_COUNT_MIN && self.open.len().is_power_of_two() {
-            self.open.retain(|_, open| is_live(open));
+            self.open.retain(|_, open| is_live(open) || open.followed_until.is_some());
             self.leading.retain(|_, first| *first == ask || self.open.contains_key(first));
         }
 
-        self.open.insert(ask, OpenShow { to, place: place.clone(), principal, deadline, followers });
+        let open =
+            OpenShow { to, place: place.clone(), principal, deadline, followers: Vec::new(), followed_until: None };
+        self.open.insert(ask, open);
+        followers.into_iter().for_each(|follower| self.follow(now, ask, follower));
         true
+    }
+
+    fn follow(&mut self, now: Instant, first: RequestId, follower: (RequestId, Option<PrincipalId>)) {
+        let Some(open) = self.open.get_mut(&first) else { return };
+        open.followers.push(follower);
+        if follower.1 != open.principal && open.followed_until.is_none() {
+            self.followed.insert((*open.followed_until.insert(now + PATIENCE), first));
+        }
+    }
+
+    fn remove(&mut self, ask: RequestId) -> Option<OpenShow> {
+        let open = self.open.remove(&ask)?;
+        if let Some(until) = open.followed_until {
+            self.followed.remove(&(until, ask));
+        }
+        Some(open)
+    }
+
+    /// Treats each question that other principals have followed for too long as refused, for these followers only.
+    fn release_followers(&mut self, now: Instant) {
+        while let Some(&(until, first)) = self.followed.first().filter(|(until, _)| *until <= now) {
+            self.followed.remove(&(until, first));
+            let Some(open) = self.open.get_mut(&first) else { continue };
+            open.followed_until = None;
+            self.leading.remove(&(open.to, open.place.clone()));
+            let others = open.followers.extract_if(.., |(_, principal)| *principal != open.principal);
+            let response = PeerResponse::Refused(Refusal::Overloaded);
+            let answer = SharedAnswer { place: open.place.clone(), principal: open.principal, response };
+            self.due.push_back((answer, others.map(|(ask, _)| ask).collect()));
+        }
     }
 
     /// Keeps the answer to `ask` for the questions that follow it.
     pub(super) fn answered(&mut self, ask: RequestId, response: &PeerResponse) {
-        let Some(open) = self.open.remove(&ask) else { return };
+        let Some(open) = self.remove(ask) else { return };
         let object = (open.to, open.place);
         if self.leading.get(&object) == Some(&ask) {
             self.leading.remove(&object);
         }
         if !open.followers.is_empty() {
             let answer = SharedAnswer { place: object.1, principal: open.principal, response: response.clone() };
-            self.due.push_back((answer, open.followers.into()));
+            self.due.push_back((answer, open.followers.into_iter().map(|(ask, _)| ask).collect()));
         }
     }
 
     /// Returns an answer with some of its followers; `None` if this turn has served enough of them.
     fn next_portion(&mut self, now: Instant) -> Option<(SharedAnswer, Vec<RequestId>)> {
+        self.release_followers(now);
         let served_count = if self.served.0 == now { self.served.1 } else { 0 };
         let (answer, mut followers) = self.due.pop_front_if(|_| served_count < TURN_COUNT)?;
         let portion: Vec<_> = followers.drain(..followers.len().min(PORTION_COUNT)).collect();
@@ -114,9 +152,15 @@ impl Shows {
         Some((answer, portion))
     }
 
+    /// Returns whether followers wait only for the next turn.
+    pub(super) fn has_due_answers(&self) -> bool {
+        !self.due.is_empty()
+    }
+
     /// Returns when further followers get their answers.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        (!self.due.is_empty()).then(|| self.served.0 + Duration::from_micros(1))
+        let due = self.has_due_answers().then(|| self.served.0 + Duration::from_micros(1));
+        due.or(self.followed.first().map(|(until, _)| *until))
     }
 
     /// Forgets the questions to `node`, because the connection to it is lost.
@@ -162,6 +206,8 @@ const TURN_COUNT: usize = 256;
 const PORTION_COUNT: usize = 64;
 /// Time that a question must have until its deadline so that others can follow it. Guess.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
+/// Longest time that a question follows that of another principal. Guess: more than a round trip around the world.
+const PATIENCE: Duration = Duration::from_millis(500);
 /// Expired questions are removed only when at least this many questions are open.
 const OPEN_COUNT_MIN: usize = 1_024;
 
@@ -224,6 +270,26 @@ mod tests {
         };
         assert_eq!([ask(1, 7), ask(2, 7), ask(3, 8), ask(4, 9)], [true, false, true, false]);
         assert_eq!([1, 3].map(|first| followers(&mut shows, first)), [[RequestId(2)], [RequestId(4)]]);
+    }
+
+    #[test]
+    fn a_question_follows_a_slow_one_of_another_principal_only_for_a_short_time() {
+        let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
+        let ask = |shows: &mut Shows, now, number, principal| {
+            let question = show(NodeId(1), RequestId(number), Instant(60_000_000));
+            shows.is_first(now, &Ask { principal: Some(PrincipalId(principal)), ..question }, &place, |_| false)
+        };
+        let mut shows = Shows::default();
+        let asked = [(1, 7), (2, 7), (3, 8)].map(|(number, principal)| ask(&mut shows, Instant(0), number, principal));
+        assert_eq!(asked, [true, false, false]);
+
+        let later = Instant(0) + PATIENCE;
+        assert_eq!(shows.next_deadline(), Some(later));
+        let (answer, released) = shows.next_portion(later).unwrap();
+        assert_eq!((answer.response, released), (PeerResponse::Refused(Refusal::Overloaded), vec![RequestId(3)]));
+        assert!(ask(&mut shows, later, 4, 8) && !ask(&mut shows, later, 5, 9));
+        assert_eq!([1, 4].map(|first| followers(&mut shows, first)), [[RequestId(2)], [RequestId(5)]]);
+        assert_eq!(shows.next_deadline(), None);
     }
 
     #[test]
