@@ -1,4 +1,4 @@
-//! Answers with objects that wait while their client pauses.
+//! Answers about long objects that wait while their client pauses.
 //!
 //! A pause keeps a client's requests from starting, but hundreds of them can be under way, and merging each of their answers
 //! can take milliseconds.
@@ -28,6 +28,7 @@ struct DeferredAnswer {
     arrived: Instant,
     ask: RequestId,
     response: PeerResponse,
+    work_bytes: usize,
     held: Hold,
 }
 
@@ -35,8 +36,9 @@ impl<T: Copy> Coordinator<T> {
     /// Lets an answer wait if it must. Otherwise returns it, or a refusal if its client has no memory for the wait.
     pub(super) fn defer(&mut self, now: Instant, ask: RequestId, response: PeerResponse) -> Option<PeerResponse> {
         let bytes = response.shown_bytes();
-        if bytes > CHEAP_BYTES
-            && let Some(entry) = self.asks.get(&ask).and_then(|asked| self.ops.get_mut(&asked.op))
+        if let Some(entry) = self.asks.get(&ask).and_then(|asked| self.ops.get_mut(&asked.op))
+            && let work_bytes = entry.op.work_bytes(&response)
+            && work_bytes > CHEAP_BYTES
             && matches!(entry.op, Op::Read(_) | Op::Scan(_) | Op::Watch(_))
             && let principal = entry.held.account().id()
             && (self.backlog.paused_until(principal) > now || self.deferred.lines.contains_key(&principal))
@@ -51,6 +53,7 @@ impl<T: Copy> Coordinator<T> {
                 arrived: now,
                 ask,
                 response,
+                work_bytes,
                 held,
             });
             return None;
@@ -67,10 +70,11 @@ impl<T: Copy> Coordinator<T> {
         // The operations of some answers have ended meanwhile.
         line.retain(|answer| self.asks.get(&answer.ask).is_some());
         let mut bytes = 0;
-        while let Some(DeferredAnswer { arrived, ask, response, held }) = line.pop_front_if(|_| bytes < PORTION_BYTES) {
+        while let Some(answer) = line.pop_front_if(|_| bytes < PORTION_BYTES) {
+            let DeferredAnswer { arrived, ask, response, work_bytes, held } = answer;
             // The replica was not slow.
             self.asks.get_mut(&ask).into_iter().for_each(|asked| asked.at = asked.at + now.since(arrived));
-            bytes += held.bytes();
+            bytes += work_bytes;
             drop(held);
             self.answered_one(around, ask, response, out);
         }

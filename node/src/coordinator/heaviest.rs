@@ -36,8 +36,8 @@ impl<T: Copy> Coordinator<T> {
 
     /// Counts the objects in the answer of a replica as work for the client of the operation `id`.
     pub(super) fn weigh_answer(&mut self, id: OpId, response: &PeerResponse) {
-        if let bytes @ 1.. = response.shown_bytes()
-            && let Some(entry) = self.ops.get(&id)
+        if let Some(entry) = self.ops.get(&id)
+            && let bytes @ 1.. = entry.op.work_bytes(response)
         {
             self.heaviest.note(entry.held.account().id(), bytes);
         }

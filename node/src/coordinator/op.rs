@@ -195,6 +195,13 @@ impl Op {
         }
     }
 
+    /// Returns the bytes that handling `response` may have to work on. A short answer can complete the read of a long object,
+    /// and with it start a removal that needs the whole context.
+    pub(super) fn work_bytes(&self, response: &PeerResponse) -> usize {
+        let read_bytes = if let Self::Read(read) = self { read.held_bytes() } else { 0 };
+        response.shown_bytes().max(read_bytes)
+    }
+
     /// Returns the error for further reads, if this is a batch and its answer is full.
     pub(super) fn refuses_reads(&self) -> Option<RequestError> {
         if let Self::Batch(batch) = self { batch.refuses_reads() } else { None }

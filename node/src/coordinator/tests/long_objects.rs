@@ -57,3 +57,25 @@ fn long_answers_wait_while_their_client_pauses() {
     (0..6).for_each(|_| scene.wait(1));
     assert_eq!(scene.trace.matches("answer 9 got").count(), 3, "{}", scene.trace);
 }
+
+#[test]
+fn short_answers_that_complete_the_reads_of_a_long_object_wait_while_their_client_pauses() {
+    let mut scene = Scene::new();
+    let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+    let long = Operation::Put { value: Value::json("1".repeat(100_000)) };
+    let state = scene.state(&bind(&long, &mint, &Object::default()).unwrap());
+    for _ in 0..5 {
+        scene.start(get(None));
+        scene.answer(1, state.clone());
+    }
+
+    let principal = scene.coordinator.budget.account(scene.principal).id();
+    scene.coordinator.pause(principal, scene.now.instant + Duration::from_millis(1));
+    for (ask, _) in std::mem::take(&mut scene.asks) {
+        scene.run(|coordinator, around, out| coordinator.answered(around, ask, PeerResponse::Same, out));
+    }
+    for answers_count in 0..5 {
+        assert_eq!(scene.trace.matches("answer 9 got").count(), answers_count, "{}", scene.trace);
+        scene.wait(1);
+    }
+}
