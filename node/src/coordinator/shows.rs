@@ -52,7 +52,8 @@ struct SharedAnswer {
     place: Place,
     /// The principal that the replica has answered.
     principal: Option<PrincipalId>,
-    response: PeerResponse,
+    /// `None` if the followers get no answer, and must ask again.
+    response: Option<PeerResponse>,
 }
 
 impl Shows {
@@ -112,7 +113,7 @@ impl Shows {
         Some(open)
     }
 
-    /// Treats each question that other principals have followed for too long as refused, for these followers only.
+    /// Lets the followers that have waited too long for another principal ask again.
     fn release_followers(&mut self, now: Instant) {
         while let Some(&(until, first)) = self.followed.first().filter(|(until, _)| *until <= now) {
             self.followed.remove(&(until, first));
@@ -120,21 +121,29 @@ impl Shows {
             open.followed_until = None;
             self.leading.remove(&(open.to, open.place.clone()));
             let others = open.followers.extract_if(.., |(_, principal)| *principal != open.principal);
-            let response = PeerResponse::Refused(Refusal::Overloaded);
-            let answer = SharedAnswer { place: open.place.clone(), principal: open.principal, response };
+            let answer = SharedAnswer { place: open.place.clone(), principal: open.principal, response: None };
             self.due.push_back((answer, others.map(|(ask, _)| ask).collect()));
         }
     }
 
     /// Keeps the answer to `ask` for the questions that follow it.
     pub(super) fn answered(&mut self, ask: RequestId, response: &PeerResponse) {
+        self.end(ask, Some(response));
+    }
+
+    /// Lets the followers of `ask` ask again, because it will not be sent.
+    pub(super) fn withdrawn(&mut self, ask: RequestId) {
+        self.end(ask, None);
+    }
+
+    fn end(&mut self, ask: RequestId, response: Option<&PeerResponse>) {
         let Some(open) = self.remove(ask) else { return };
         let object = (open.to, open.place);
         if self.leading.get(&object) == Some(&ask) {
             self.leading.remove(&object);
         }
         if !open.followers.is_empty() {
-            let answer = SharedAnswer { place: object.1, principal: open.principal, response: response.clone() };
+            let answer = SharedAnswer { place: object.1, principal: open.principal, response: response.cloned() };
             self.due.push_back((answer, open.followers.into_iter().map(|(ask, _)| ask).collect()));
         }
     }
@@ -188,13 +197,16 @@ impl<T: Copy> Coordinator<T> {
         answer: &SharedAnswer,
         out: &mut Vec<Effect<T>>,
     ) {
-        if answer.response == PeerResponse::Refused(Refusal::Overloaded)
-            && let Some(asked) = self.asks.get(&follower).copied()
-            && self.ops.get(&asked.op).is_some_and(|entry| Some(entry.held.account().id()) != answer.principal)
-        {
+        let Some(asked) = self.asks.get(&follower).copied() else { return };
+        let principal = self.ops.get(&asked.op).map(|entry| entry.held.account().id());
+        let is_meant = |response: &PeerResponse| {
+            *response != PeerResponse::Refused(Refusal::Overloaded) || principal == answer.principal
+        };
+        let Some(response) = answer.response.clone().filter(is_meant) else {
             self.asks.remove(&follower);
-            self.step(around, asked.op, out, |op, cx| op.show_again(cx, asked.to, &answer.place));
-        } else if let Some(response) = self.defer(around.now.instant, follower, answer.response.clone()) {
+            return self.step(around, asked.op, out, |op, cx| op.show_again(cx, asked.to, &answer.place));
+        };
+        if let Some(response) = self.defer(around.now.instant, follower, response) {
             self.answered_one(around, follower, response, out);
         }
     }
@@ -286,7 +298,7 @@ mod tests {
         let later = Instant(0) + PATIENCE;
         assert_eq!(shows.next_deadline(), Some(later));
         let (answer, released) = shows.next_portion(later).unwrap();
-        assert_eq!((answer.response, released), (PeerResponse::Refused(Refusal::Overloaded), vec![RequestId(3)]));
+        assert_eq!((answer.response, released), (None, vec![RequestId(3)]));
         assert!(ask(&mut shows, later, 4, 8) && !ask(&mut shows, later, 5, 9));
         assert_eq!([1, 4].map(|first| followers(&mut shows, first)), [[RequestId(2)], [RequestId(5)]]);
         assert_eq!(shows.next_deadline(), None);

@@ -1,7 +1,7 @@
 //! Questions that replicas have not answered when their operation ends.
 //!
 //! Invariant: a client cannot pile up work at replicas by leaving, or by short deadlines. The questions of a watch are
-//! cancelled, and those of a read or a write are no longer sent. The pages of a scan count against the client's share until they
+//! cancelled or no longer sent, like those of a read or a write. The pages of a scan count against the client's share until they
 //! arrive, but never with more than the scan had reserved.
 
 use std::collections::BTreeMap;
@@ -61,6 +61,8 @@ impl<T: Copy> Coordinator<T> {
                     horizon: asked.horizon,
                     caller: ended.caller,
                 });
+            } else if ended.op.is_watch() && self.flow.withdraw(asked.to, ask) {
+                self.shows.withdrawn(ask);
             } else if matches!(ended.op, Op::Read(_) | Op::Write(_) | Op::Proposing(_)) {
                 self.flow.withdraw(asked.to, ask);
             } else if matches!(ended.op, Op::Scan(_)) && is_abandoned && !self.flow.withdraw(asked.to, ask) {

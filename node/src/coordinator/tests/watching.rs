@@ -297,3 +297,29 @@ fn a_thousand_watches_of_one_key_get_its_object_over_several_turns() {
     }
     assert_eq!(answers_count(&scene), 1_000);
 }
+
+#[test]
+fn the_waiting_questions_of_watches_that_have_ended_are_not_sent() {
+    let mut scene = Scene::new();
+    scene.deadline = Duration::from_secs(20);
+    let cursor = scene.cursor();
+    let is_sent = |scene: &Scene| scene.asks.iter().any(|(_, to)| *to == NodeId(2));
+    // Each watch reads another key, until the window of the link is full.
+    for number in 0.. {
+        scene.watch(cursor.clone());
+        let keys = vec![(number.to_string().into(), Lsn(11))];
+        let report = WatchAnswer::Changed { keys, through: mark(11), is_gap: false, collections: Vec::new() };
+        scene.answer(1, PeerResponse::Watch(report));
+        scene.asks.clear();
+        scene.now.instant = scene.now.instant + Duration::from_millis(5);
+        scene.run(Coordinator::tick);
+        if !is_sent(&scene) {
+            break;
+        }
+    }
+    assert!(scene.coordinator.flow.next_deadline().is_some(), "a question waits");
+
+    scene.run(|coordinator, around, _| coordinator.forget(around.now.instant, |_| true));
+    scene.wait(100);
+    assert_eq!(scene.coordinator.flow.next_deadline(), None);
+}
