@@ -56,6 +56,14 @@ pub struct Cursor {
     at: Option<Bytes>,
 }
 
+impl Cursor {
+    /// Returns whether the next page is the first of a partition. A scan of a keyspace reads one partition after the other.
+    #[must_use]
+    pub const fn begins_partition(&self) -> bool {
+        self.at.is_none()
+    }
+}
+
 /// One row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {

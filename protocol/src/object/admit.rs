@@ -243,9 +243,10 @@ fn admit_history(
 
     let sessions = |context: &Context| context.actors().filter(|actor| actor.is_session()).count();
     let added = sessions(&joined.context) - sessions(&known);
-    if !removes && added > 0 && current.context.ranges_count() + added > limits.session_actors_max {
+    let sessions_max = with_reserve(limits.session_actors_max);
+    if added > 0 && current.context.ranges_count() + added > sessions_max {
         let count = sessions(&current.context) + added;
-        if count > limits.session_actors_max {
+        if count > sessions_max {
             return Err(AdmitError::TooManySessions { count, count_max: limits.session_actors_max });
         }
     }
@@ -778,6 +779,25 @@ mod tests {
         let refused = Err(AdmitError::TooManyGaps { count: 65, count_max: 64 });
         assert_eq!(admit(&object, &gapped(65), &Limits::default(), WallTime(0)), refused);
         assert_eq!(admit(&object, &gapped(64), &Limits::default(), WallTime(0)), Ok(()));
+    }
+
+    #[test]
+    fn removals_bring_a_quarter_more_sessions_and_a_replica_can_still_delete() {
+        let limits = Limits { session_actors_max: 8, ..Limits::default() };
+        let mut object = state(&(0..20).map(element).collect::<Vec<_>>());
+        for n in 0..15 {
+            let remove = Operation::SetRemove { element: Element::Text("e".repeat(n)) };
+            let removal = delta(10 + n as u64, 1, &remove, &object);
+            if admit(&object, &removal, &limits, WallTime(0)).is_ok() {
+                object.merge_into(&removal);
+            }
+        }
+        assert_eq!(object.context.actors().count(), 10);
+
+        let mint =
+            Mint { dot: Dot { actor: Actor::incarnation(7), n: 1 }, prev: 0, hlc: object.hlc_max(), total: None };
+        let delete = bind(&Operation::Delete, &mint, &object).unwrap();
+        assert_eq!(admit(&object, &delete, &limits, WallTime(0)), Ok(()));
     }
 
     #[test]

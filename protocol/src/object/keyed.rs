@@ -119,24 +119,28 @@ impl<K: Key, V: DotStore> Keyed<K, V> {
     /// Applies `change` to every store, then drops the empty ones. `change` may only remove, and no counter cells.
     pub(crate) fn shrink(&mut self, join: &mut Join<'_>, mut change: impl FnMut(&mut V, &mut Join<'_>)) {
         let Some(Parts { stores, index, .. }) = self.0.as_deref_mut() else { return };
-        for (_, store) in stores.iter_mut() {
+        let mut dots = Vec::new();
+        for (key, store) in stores.iter_mut() {
+            for dot in store.dots() {
+                dots.push(dot);
+            }
             let nested_before = store.nested_weight();
             change(store, join);
             join.change(nested_before, store.nested_weight());
+
+            // Keys can be long, so their addresses are compared.
+            while let Some(dot) = dots.pop() {
+                if !store.contains(dot) && index.get(&dot).is_some_and(|holder| Arc::ptr_eq(holder, key)) {
+                    index.remove(&dot);
+                    join.lose(INDEX_WEIGHT);
+                }
+            }
         }
 
         stores.retain(|key, store| {
             let kept = !store.is_empty();
             if !kept {
                 join.lose(key.weight());
-            }
-            kept
-        });
-
-        index.retain(|dot, key| {
-            let kept = stores.get(key).is_some_and(|store| store.contains(*dot));
-            if !kept {
-                join.lose(INDEX_WEIGHT);
             }
             kept
         });
@@ -365,6 +369,7 @@ mod tests {
             });
 
             COMPARISONS_COUNT.set(0);
+            set.shrink(&mut Join::new(&seen), |_, _| {});
             assert_eq!(set, same);
             assert_eq!(set.touched(&Keyed::default(), &dots, DotSet::touched).len(), 2);
             set.merge(&Keyed::default(), &mut Join::new(&seen), &dots);

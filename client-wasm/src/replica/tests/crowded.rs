@@ -1,5 +1,7 @@
 //! Tests of writes to a key that has no room for the browser's session.
 
+use shoal_protocol::object::Limits;
+
 use super::*;
 
 /// Returns a server on which another browser has crowded `note` with `first`, and a browser that has read it.
@@ -102,6 +104,18 @@ fn a_write_without_a_session_replaces_only_what_its_writer_had_read() {
     browser.write_on(&note(), replace("3"), Basis::Reading(reading));
     browser.settle(&mut server);
     assert_eq!(on_server(&server), register(&["2", "3"]));
+}
+
+#[test]
+fn a_key_that_has_reached_the_limit_of_sessions_takes_the_writes_of_a_browser() {
+    let (mut server, mut browser) = crowded_by(element(1));
+    server.add_sessions(&note(), 2 * Limits::default().session_actors_max);
+    browser.settle(&mut server);
+
+    browser.write(&note(), element(2));
+    browser.write(&note(), Operation::SetRemove { element: Element::Int(1) });
+    browser.settle(&mut server);
+    assert_eq!(on_server(&server), set(&[2]));
 }
 
 #[test]

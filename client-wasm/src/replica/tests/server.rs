@@ -87,6 +87,16 @@ impl Server {
         })
     }
 
+    /// Brings further sessions into the context of a key.
+    pub(super) fn add_sessions(&mut self, place: &Place, count: usize) {
+        let dots = (0..count as u64).map(|number| Dot { actor: Actor::session(20_000, 1_000 + number), n: 1 });
+        let delta = Object::of_context(dots.collect());
+        for node in &mut self.nodes {
+            node.entry(place.clone()).or_default().merge_into(&delta);
+        }
+        self.feed.push(place.clone());
+    }
+
     /// Returns the delta of a bound write, if its key has room for the session.
     fn check(&self, grant: SessionGrant, write: &Write) -> Result<Object, RequestError> {
         let delta = Object::decode(&write.delta).unwrap();
