@@ -52,6 +52,7 @@ mod typed;
 mod unknown;
 mod value;
 mod watch;
+mod whole_scan;
 
 use std::process::ExitCode;
 

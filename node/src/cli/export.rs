@@ -18,6 +18,7 @@ use super::failure::{Failure, INCOMPLETE};
 use super::keyspace::name;
 use super::output::{Output, note, plural, plural_as};
 use super::progress;
+use super::whole_scan::WholeScan;
 use crate::documents::is_weak;
 use crate::host::{private_files, record};
 
@@ -111,19 +112,13 @@ async fn copy(
     mut state: ExportState,
     target: &mut impl ExportSink,
 ) -> Result<ExportState, Failure> {
-    let mut scan = keyspace.scan();
-    if let Some(r) = args.r {
-        scan = scan.r(r);
-    }
-    if !state.cursor.is_empty() {
-        scan = scan.from_cursor(state.cursor.parse::<Cursor>()?);
-    }
+    let cursor = (!state.cursor.is_empty()).then(|| state.cursor.parse::<Cursor>()).transpose()?;
+    let mut scan = WholeScan::new(keyspace, args.r, cursor);
 
     let bar = progress::bytes(None);
     loop {
         let page = scan.page().await?;
-        // A lock that was imported without its lease would stay taken for ever.
-        for row in page.rows.into_iter().filter(|row| row.lease.is_none()) {
+        for row in page.rows {
             let view = row.view.unwrap_or(View::Absent);
             state.conflicts += u64::from(matches!(view, View::Conflict(_)));
             state.records += 1;
@@ -140,7 +135,6 @@ async fn copy(
         let Some(cursor) = page.cursor else { break };
         state.cursor = cursor.to_string();
         target.page(&state)?;
-        scan = scan.from_cursor(cursor);
     }
 
     bar.finish_and_clear();

@@ -1,18 +1,18 @@
 //! `shoal backup create`: saves the keyspaces one after the other, each in several files.
 //!
 //! A file is closed after the first page that exceeds `part_bytes`; then the manifest names the file and the
-//! cursor of the next one. An interruption therefore costs only the current file, and memory holds one page.
+//! cursor of the next one. An interruption therefore costs only the current file, and memory holds one page of rows.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use indicatif::ProgressBar;
-use shoal_client::{Client, Cursor, Keyspace, Scan, View};
+use shoal_client::{Client, Cursor, Keyspace, View};
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::KeyspaceSpec;
 
 use super::directory::{BackupDirectory, PartWriter};
-use super::manifest::{Manifest, Next, Part, Saved};
+use super::manifest::{Manifest, Part, Saved};
 use super::print;
 use crate::cli::connect::Connect;
 use crate::cli::export::note_left_out;
@@ -20,6 +20,7 @@ use crate::cli::failure::{BACKUP, Failure, INCOMPLETE};
 use crate::cli::keyspace::name;
 use crate::cli::output::{Output, note, plural, plural_as};
 use crate::cli::progress;
+use crate::cli::whole_scan::WholeScan;
 use crate::documents::is_weak;
 use crate::host::clock::wall_time;
 use crate::host::record;
@@ -53,9 +54,17 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     // A keyspace that is missing from the start may be a sign of the wrong cluster, so it is never left out.
     let at_start = if args.keyspaces.is_empty() { keyspace_ids(&client).await? } else { BTreeSet::new() };
     let bar = progress::bytes(None);
+    let mut scan = None;
     while let Some((saved, next)) = manifest.next() {
         bar.set_message(format!("of {}", saved.name));
-        let part = async { args.part(args.scan(&client, saved, next).await?, directory.begin(saved)?, &bar).await };
+        let part = async {
+            let keyspace = same(&client, saved).await?;
+            let cursor = next.cursor.as_deref().map(str::parse).transpose()?;
+            // The scan keeps its listing from one file of a keyspace to the next.
+            let continued = scan.take().filter(|_| cursor.is_some());
+            let scan = scan.insert(continued.unwrap_or_else(|| WholeScan::new(&keyspace, args.r, cursor)));
+            args.part(scan, directory.begin(saved)?, &bar).await
+        };
         match part.await {
             Ok((part, cursor)) => manifest.add(part, cursor.map(|cursor| cursor.to_string()), wall_time()),
             Err(_) if at_start.contains(&saved.id) && is_dropped(&client, saved).await => {
@@ -120,22 +129,10 @@ impl Args {
         Ok(manifest)
     }
 
-    /// Returns the scan with which the backup continues.
-    async fn scan(&self, client: &Client, saved: &Saved, next: &Next) -> Result<Scan, Failure> {
-        let mut scan = same(client, saved).await?.scan();
-        if let Some(r) = self.r {
-            scan = scan.r(r);
-        }
-        if let Some(cursor) = &next.cursor {
-            scan = scan.from_cursor(cursor.parse()?);
-        }
-        Ok(scan)
-    }
-
     /// Reads pages until the file is full or the keyspace ends. Returns no cursor at the end of the keyspace.
     async fn part(
         &self,
-        mut scan: Scan,
+        scan: &mut WholeScan,
         mut file: PartWriter,
         bar: &ProgressBar,
     ) -> Result<(Part, Option<Cursor>), Failure> {
@@ -148,14 +145,12 @@ impl Args {
                 return Err(Failure::new(INCOMPLETE, "too few replicas answered; records may be missing").hint(GOES_ON));
             }
             let before = file.part().bytes;
-            // A lock that came back without its lease would stay taken for ever.
-            for row in page.rows.into_iter().filter(|row| row.lease.is_none()) {
+            for row in page.rows {
                 file.add(&record::lines(&row.collection, &row.key, &row.view.unwrap_or(View::Absent))?)?;
             }
             bar.inc(file.part().bytes - before);
-            match page.cursor {
-                Some(cursor) if file.part().bytes < self.part_bytes => scan = scan.from_cursor(cursor),
-                cursor => return Ok((file.finish()?, cursor)),
+            if page.cursor.is_none() || file.part().bytes >= self.part_bytes {
+                return Ok((file.finish()?, page.cursor));
             }
         }
     }

@@ -1,6 +1,7 @@
 //! Backup and restore: the data is restored completely in any cluster, even after interruptions.
 
 use std::collections::BTreeSet;
+use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 use std::process::Stdio;
 
@@ -16,6 +17,26 @@ fn quiet(dev: &Dev, keyspace: &str) -> BTreeSet<String> {
 fn counters(collection: &str, count: u32) -> String {
     let line = |n| format!("{{\"collection\":\"{collection}\",\"key\":\"{n}\",\"type\":\"counter\",\"value\":7}}\n");
     (0..count).map(line).collect()
+}
+
+#[test]
+fn an_export_of_a_large_partition_does_not_follow_keys_that_are_added_ahead_of_it() {
+    let dev = Dev::start_one();
+    dev.run(&["import", "app", &dev.place.write("long.ndjson", &counters("long", 25_000))]).ok();
+    let others: String = (0..100).map(|n| counters(&format!("other-{n}"), 1)).collect();
+    dev.run(&["import", "app", &dev.place.write("others.ndjson", &others)]).ok();
+    let before = dev.run(&["export", "app"]).ok();
+    assert_eq!(before.lines().count(), 25_100);
+
+    let mut export = dev.place.command(&["export", "app"]).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(export.stdout.take().unwrap()).lines().map(Result::unwrap);
+    // The export has listed the partition by now, and the full pipe stops it long before the last key.
+    let mut during: Vec<String> = lines.by_ref().take(18_000).collect();
+    dev.run(&["put", "app/long/new", "1"]).ok();
+    during.extend(lines);
+
+    assert!(export.wait().unwrap().success());
+    assert!(during.iter().eq(before.lines()), "{} lines", during.len());
 }
 
 #[test]
