@@ -26,3 +26,8 @@ mod table;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod transition;
+
+/// Lets unit tests count their allocations.
+#[cfg(test)]
+#[global_allocator]
+static ALLOCATOR: &stats_alloc::StatsAlloc<std::alloc::System> = &stats_alloc::INSTRUMENTED_SYSTEM;

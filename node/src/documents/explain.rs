@@ -273,18 +273,13 @@ pub(crate) const fn role(role: ReplicaRole) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use std::alloc::System;
-
     use shoal_protocol::healing::Held;
     use shoal_protocol::id::{Class, Partition};
     use shoal_protocol::object::{Digest, Mint, Operation, bind};
     use shoal_protocol::time::Hlc;
-    use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
+    use stats_alloc::{INSTRUMENTED_SYSTEM, Region};
 
     use super::*;
-
-    #[global_allocator]
-    static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
     /// Returns how many bytes are allocated to explain a set of 1,000 elements. Its writer has made `gone_count` other
     /// writes that left nothing.
@@ -303,7 +298,7 @@ mod tests {
             hints: Vec::new(),
             stores: Vec::new(),
         };
-        let region = Region::new(ALLOCATOR);
+        let region = Region::new(&INSTRUMENTED_SYSTEM);
         let document =
             ExplainedKey::of(&explanation, &[], WallTime(0)).unwrap().document(&Address::parse("app/sets/a").unwrap());
         assert_eq!(document["live"][999]["had_seen_at_most"].as_array().unwrap().len(), WRITES_COUNT_MAX);

@@ -28,6 +28,7 @@ use super::sessions::WriteNumber;
 use super::target::{AddressedObject, MadeWrite, SentWrite, WriteDocument};
 use super::{HttpCaller, Problem};
 use crate::host::http::memory::NO_ROOM;
+use crate::host::json;
 
 /// One decoded item of a batch.
 struct JsonItem {
@@ -102,14 +103,14 @@ pub(super) async fn run(caller: HttpCaller, uri: Uri, body: Bytes) -> Result<Res
 
 /// Reads the body. An invalid item gets an error of its own.
 fn read_items(body: &[u8]) -> Result<Vec<Result<JsonItem, Problem>>, Problem> {
-    // Items stay encoded until they are counted, because decoded ones take more memory.
-    let items: Vec<&RawValue> = serde_json::from_slice(body)
-        .map_err(|error| Problem::request(format!("the body is not a list of operations: {error}")))?;
-    if items.len() > BATCH_COUNT_MAX {
-        let actual = items.len() as u64;
+    let invalid = |error| Problem::request(format!("the body is not a list of operations: {error}"));
+    let count = json::items_count(body).map_err(invalid)?;
+    if count > BATCH_COUNT_MAX {
+        let actual = count as u64;
         let max = BATCH_COUNT_MAX as u64;
         return Err(RequestError::Limit { limit: "batch".into(), actual, max }.into());
     }
+    let items: Vec<&RawValue> = serde_json::from_slice(body).map_err(invalid)?;
     Ok(items.into_iter().map(read_item).collect())
 }
 

@@ -24,7 +24,7 @@ pub(super) type JsonMembers = BTreeMap<String, Box<RawValue>>;
 /// Reads the members of a JSON object.
 ///
 /// # Errors
-/// The text is not a JSON object, or has two members of one name.
+/// The text is not a JSON object, or has two members of one name, or more than any operation.
 pub(super) fn members(text: &[u8]) -> serde_json::Result<JsonMembers> {
     struct Members;
     impl<'de> Visitor<'de> for Members {
@@ -39,6 +39,9 @@ pub(super) fn members(text: &[u8]) -> serde_json::Result<JsonMembers> {
             while let Some((name, about)) = map.next_entry::<String, _>()? {
                 if members.contains_key(&name) {
                     return Err(A::Error::custom(format!("duplicate member `{name}`")));
+                }
+                if members.len() == MEMBERS_MAX {
+                    return Err(A::Error::custom(format!("more than {MEMBERS_MAX} members")));
                 }
                 members.insert(name, about);
             }
@@ -56,6 +59,11 @@ pub(super) fn members(text: &[u8]) -> serde_json::Result<JsonMembers> {
 /// # Errors
 /// A description of the mistake, for the client.
 pub(super) fn read(mut members: JsonMembers) -> Result<Operation, String> {
+    let fields_count = members.get("path").and_then(|path| json::items_count(path.get().as_bytes()).ok());
+    if let Some(count) = fields_count.filter(|count| *count > DEPTH_MAX) {
+        return Err(format!("`path` has {count} fields; maps nest {DEPTH_MAX} levels deep at most"));
+    }
+
     let path = take::<Vec<String>>(&mut members, "path")?.unwrap_or_default();
     let mut members = members.into_iter();
     let (Some((name, about)), None) = (members.next(), members.next()) else {
@@ -73,10 +81,6 @@ pub(super) fn take<T: DeserializeOwned>(members: &mut JsonMembers, name: &str) -
 }
 
 fn within(mut path: Vec<String>, name: &str, about: &RawValue) -> Result<Operation, String> {
-    if path.len() > DEPTH_MAX {
-        return Err(format!("`path` has {} fields; maps nest {DEPTH_MAX} levels deep at most", path.len()));
-    }
-
     let value = || json::compact(about.get()).map(Value::json).map_err(|error| format!("{name}: {error}"));
     let only =
         |operation: Operation| if one(name, about)? { Ok(operation) } else { Err(format!("{name}: must be `true`")) };
@@ -103,22 +107,22 @@ fn one<T: DeserializeOwned>(name: &str, about: &RawValue) -> Result<T, String> {
     serde_json::from_str(about.get()).map_err(|error| format!("{name}: {error}"))
 }
 
+/// Reads an element by its first character. An untagged enum would first build a tree of any argument.
 fn element(name: &str, about: &RawValue) -> Result<Element, String> {
     #[derive(Deserialize)]
-    #[serde(untagged)]
-    enum ElementArgument {
-        Int(i64),
-        Text(String),
-        Raw { base64: String },
+    struct RawElement {
+        base64: String,
     }
-    Ok(match one(name, about).map_err(|_| format!("{name}: use a string, a whole number or {{\"base64\": ...}}"))? {
-        ElementArgument::Int(int) => Element::Int(int),
-        ElementArgument::Text(text) => Element::Text(text),
-        ElementArgument::Raw { base64 } => {
+    let wrong = |_| format!("{name}: use a string, a whole number or {{\"base64\": ...}}");
+    match about.get().as_bytes().first() {
+        Some(b'"') => one(name, about).map(Element::Text).map_err(wrong),
+        Some(b'{') => {
+            let RawElement { base64 } = one(name, about).map_err(wrong)?;
             let bytes = STANDARD.decode(base64).map_err(|error| format!("{name}: {error}"))?;
-            Element::Bytes(bytes.into())
+            Ok(Element::Bytes(bytes.into()))
         }
-    })
+        Some(_) | None => one(name, about).map(Element::Int).map_err(wrong),
+    }
 }
 
 /// Returns the names of all operations.
@@ -128,10 +132,14 @@ fn names() -> Vec<&'static str> {
     names
 }
 
+/// Most members of an operation. A decoded member takes many times the memory of its text.
+const MEMBERS_MAX: usize = 32;
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
     use shoal_protocol::object::TypeTag;
+    use stats_alloc::{INSTRUMENTED_SYSTEM, Region};
 
     use super::super::{DESCRIPTION, MANUAL};
     use super::*;
@@ -177,6 +185,24 @@ mod tests {
         for name in ["counter_add", "delete", "nothing"] {
             let error = read(&json!({ name: 1, "path": path }).to_string()).unwrap_err();
             assert!(error.contains("1000000 fields"), "{name}: {error}");
+        }
+    }
+
+    #[test]
+    fn an_invalid_operation_of_many_small_parts_takes_little_more_memory_than_its_text() {
+        let many = |part: &str| vec![part; 500_000].join(",");
+        let distinct: Vec<_> = (0..200_000).map(|n| format!(r#""{n}":0"#)).collect();
+        let mut texts = vec![format!("{{{}}}", distinct.join(",")), format!(r#"{{"path":[{}]}}"#, many(r#""a""#))];
+        for name in ["set_add", "set_remove", "counter_add", "flag", "path"] {
+            texts.push(format!(r#"{{"{name}":[{}]}}"#, many("[0]")));
+            texts.push(format!(r#"{{"{name}":{{"other":[{}]}}}}"#, many("[0]")));
+        }
+
+        for text in texts {
+            let region = Region::new(&INSTRUMENTED_SYSTEM);
+            assert!(read(&text).is_err());
+            let bytes = region.change().bytes_allocated;
+            assert!(bytes < 2 * text.len(), "{bytes} bytes for {text:.30}");
         }
     }
 
