@@ -16,7 +16,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use quinn::crypto::rustls::HandshakeData;
 use quinn::{Connecting, Connection, Endpoint, Incoming, VarInt};
 use shoal_protocol::frame::{CLOSE_DONE, CLOSE_SLOW_READER};
 use tokio::task::spawn_local;
@@ -33,7 +32,7 @@ use super::limits::ServerLimits;
 use super::links::{GOODBYE_WITHIN, HELLO_WITHIN, serve_client, serve_peer};
 use super::mail::IncomingGossip;
 use super::outbox::LinkEnd;
-use super::packets::ConnectionTask;
+use super::packets::{ConnectionTask, Handshake};
 use super::slots::FairSlot;
 use super::time_shares::{Payer, step};
 use super::tls::{ALPN_CLIENT, ALPN_GOSSIP, ALPN_PEER, ALPN_WEB, PeerIdentity};
@@ -131,9 +130,8 @@ async fn serve(connecting: Connecting, acceptor: &Acceptor, permit: &ConnectionP
 async fn converse(connection: &Connection, acceptor: &Acceptor, permit: &ConnectionPermit) {
     let Acceptor { web, sender, limits } = acceptor;
     let from = connection.remote_address();
-    let handshake = connection.handshake_data().and_then(|any| any.downcast::<HandshakeData>().ok());
-    let alpn = handshake.and_then(|data| data.protocol).unwrap_or_default();
-    let windows = limits.windows.of(connection, permit);
+    let Some(Handshake { alpn, check }) = Handshake::of(connection) else { return };
+    let windows = limits.windows.of(connection, permit, check);
     if alpn == ALPN_WEB {
         return web_transport::serve(connection, &web.origins, &windows, sender).await;
     }

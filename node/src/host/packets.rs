@@ -4,17 +4,20 @@
 //! Connections of nodes are checked only until their certificate is known.
 //! For all connections, `runtime` limits how many packets reach QUIC at a time.
 //! Source: docs/design/security.md#pieces-from-the-network.
-//! Invariant: a packet that fails the check is emptied. QUIC then closes the connection, as for any packet without frames.
+//! Invariants: a packet that fails the check is emptied. QUIC then closes the connection, as for any packet without frames.
+//! Only a packet that QUIC handles can lower a count. So the check drops the packets that QUIC would drop after it.
 
 mod fair_queue;
+mod numbers;
 mod runtime;
 mod unacked;
 mod waste;
 
 use std::any::Any;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::BytesMut;
+use quinn::crypto::rustls::HandshakeData;
 use quinn_proto::crypto::{
     CryptoError, ExportKeyingMaterialError, HeaderKey, KeyPair, Keys, PacketKey, ServerConfig, Session,
     UnsupportedVersion,
@@ -22,6 +25,7 @@ use quinn_proto::crypto::{
 use quinn_proto::transport_parameters::TransportParameters;
 use quinn_proto::{ConnectionId, Side, TransportError};
 
+use self::numbers::PacketNumbers;
 pub(super) use self::runtime::{ConnectionTask, FairRuntime};
 use self::waste::{Waste, replace_reset_tokens};
 use super::endpoint::MTU_BYTES_MAX;
@@ -40,13 +44,53 @@ struct CheckingKey {
     check: PacketCheck,
 }
 
-/// The count of one connection, which its keys share; `None` for a node.
+/// The counts of one connection, which its keys share; `None` for a node.
 #[derive(Clone)]
-struct PacketCheck(Arc<Mutex<Option<Waste>>>);
+pub(super) struct PacketCheck(Arc<Mutex<Option<ClientPackets>>>);
+
+/// The result of an incoming connection's handshake.
+pub(super) struct Handshake {
+    /// The protocol that the ends have agreed on; empty if there is none.
+    pub(super) alpn: Vec<u8>,
+    pub(super) check: PacketCheck,
+}
+
+#[derive(Default)]
+struct ClientPackets {
+    /// The numbers of the packets after the handshake; `None` until it has ended.
+    numbers: Option<PacketNumbers>,
+    waste: Waste,
+}
+
+impl Handshake {
+    pub(super) fn of(connection: &quinn::Connection) -> Option<Self> {
+        connection.handshake_data()?.downcast().ok().map(|handshake| *handshake)
+    }
+}
 
 impl PacketCheck {
     fn new() -> Self {
-        Self(Arc::new(Mutex::new(Some(Waste::default()))))
+        Self(Arc::new(Mutex::new(Some(ClientPackets::default()))))
+    }
+
+    fn client(&self) -> MutexGuard<'_, Option<ClientPackets>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes that the node has read from the client's stream.
+    pub(super) fn count_read(&self, bytes: usize) {
+        if let Some(client) = &mut *self.client() {
+            client.waste.read(bytes as u64);
+        }
+    }
+
+    fn end_handshake(&self, is_node: bool) {
+        let mut client = self.client();
+        if is_node {
+            *client = None;
+        } else if let Some(client) = &mut *client {
+            client.numbers.get_or_insert_default();
+        }
     }
 
     fn add_to(&self, keys: Keys) -> Keys {
@@ -58,22 +102,36 @@ impl PacketCheck {
         KeyPair { local: checking(pair.local), remote: checking(pair.remote) }
     }
 
-    fn count_sent(&self, number: u64, frames: &[u8]) {
-        if let Some(waste) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner) {
-            waste.sent(number, frames);
+    fn count_sent(&self, number: u64, header: &[u8], frames: &[u8]) {
+        match &mut *self.client() {
+            Some(client) if is_of_handshake(header) => client.waste.sent_in_handshake(),
+            Some(client) => client.waste.sent(number, frames),
+            None => {}
         }
     }
 
-    fn apply(&self, packet: &mut BytesMut) {
-        if let Some(waste) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner) {
-            let is_admitted = packet.len() <= MTU_BYTES_MAX.into() && waste.admits(packet);
-            // A packet is a slice of all that arrived with it, and would keep that in memory.
-            *packet = if is_admitted { BytesMut::from(&packet[..]) } else { BytesMut::new() };
-            if replace_reset_tokens(packet).is_none() {
-                packet.clear();
-            }
+    /// Checks a decrypted packet. An error makes QUIC drop it.
+    fn apply(&self, number: u64, header: &[u8], packet: &mut BytesMut) -> Result<(), CryptoError> {
+        let Some(ClientPackets { numbers, waste }) = &mut *self.client() else { return Ok(()) };
+        let is_early = is_of_handshake(header);
+        if !is_early && !numbers.as_mut().is_some_and(|numbers| numbers.insert(number)) {
+            return Err(CryptoError);
         }
+
+        let is_admitted = packet.len() <= MTU_BYTES_MAX.into()
+            && if is_early { waste.admits_in_handshake(packet) } else { waste.admits(packet) };
+        // A packet is a slice of all that arrived with it, and would keep that in memory.
+        *packet = if is_admitted { BytesMut::from(&packet[..]) } else { BytesMut::new() };
+        if replace_reset_tokens(packet).is_none() {
+            packet.clear();
+        }
+        Ok(())
     }
+}
+
+/// Returns whether a packet has the long header of a handshake (RFC 9000 §17.2). Such packets have their own numbers.
+fn is_of_handshake(header: &[u8]) -> bool {
+    header.first().is_some_and(|first| first & 0x80 != 0)
 }
 
 impl ServerConfig for CheckingTls {
@@ -97,8 +155,8 @@ impl Session for CheckingSession {
 
     fn read_handshake(&mut self, buf: &[u8]) -> Result<bool, TransportError> {
         let has_data = self.tls.read_handshake(buf)?;
-        if !self.tls.is_handshaking() && PeerIdentity::of_chain(self.tls.peer_identity()).is_nodes() {
-            *self.check.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        if !self.tls.is_handshaking() {
+            self.check.end_handshake(PeerIdentity::of_chain(self.tls.peer_identity()).is_nodes());
         }
         Ok(has_data)
     }
@@ -121,7 +179,8 @@ impl Session for CheckingSession {
     }
 
     fn handshake_data(&self) -> Option<Box<dyn Any>> {
-        self.tls.handshake_data()
+        let data = self.tls.handshake_data()?.downcast::<HandshakeData>().ok()?;
+        Some(Box::new(Handshake { alpn: data.protocol.unwrap_or_default(), check: self.check.clone() }))
     }
 
     fn peer_identity(&self) -> Option<Box<dyn Any>> {
@@ -153,12 +212,11 @@ impl Session for CheckingSession {
 impl PacketKey for CheckingKey {
     fn decrypt(&self, packet: u64, header: &[u8], payload: &mut BytesMut) -> Result<(), CryptoError> {
         self.key.decrypt(packet, header, payload)?;
-        self.check.apply(payload);
-        Ok(())
+        self.check.apply(packet, header, payload)
     }
 
     fn encrypt(&self, packet: u64, buf: &mut [u8], header_len: usize) {
-        self.check.count_sent(packet, &buf[header_len..buf.len() - self.tag_len()]);
+        self.check.count_sent(packet, &buf[..header_len], &buf[header_len..buf.len() - self.tag_len()]);
         self.key.encrypt(packet, buf, header_len);
     }
 
@@ -172,5 +230,65 @@ impl PacketKey for CheckingKey {
 
     fn integrity_limit(&self) -> u64 {
         self.key.integrity_limit()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SHORT: [u8; 1] = [0x40];
+    const LONG: [u8; 1] = [0xc0];
+    const PING: [u8; 1] = [0x01];
+    /// Acknowledges packet 2^29.
+    const ACK: [u8; 8] = [0x02, 0xa0, 0, 0, 0, 0, 0, 0];
+    /// An empty frame that puts the end of stream 0 at 2^29.
+    const FAR_END: [u8; 7] = [0x0e, 0, 0xa0, 0, 0, 0, 0];
+
+    /// Returns whether the packet reaches QUIC with its frames.
+    fn passes(check: &PacketCheck, number: u64, header: [u8; 1], frames: &[u8]) -> bool {
+        let mut packet = BytesMut::from(frames);
+        check.apply(number, &header, &mut packet).is_ok() && !packet.is_empty()
+    }
+
+    /// Returns the checks of connections to which `frames` came in a packet that QUIC drops: before the end of the handshake, with a
+    /// long header, with a repeated number, and very late. `prepare` runs before that packet.
+    fn after_dropped_packets(prepare: impl Fn(&PacketCheck), frames: &[u8]) -> [PacketCheck; 4] {
+        [(false, 1, SHORT), (true, 1, LONG), (true, 1_000, SHORT), (true, 1, SHORT)].map(|(is_open, number, header)| {
+            let check = PacketCheck::new();
+            if is_open {
+                check.end_handshake(false);
+                assert!(passes(&check, 1_000, SHORT, &PING));
+            }
+            prepare(&check);
+            passes(&check, number, header, frames);
+            check.end_handshake(false);
+            check
+        })
+    }
+
+    #[test]
+    fn an_acknowledgement_that_quic_drops_does_not_count() {
+        let answer = |check: &PacketCheck| (0..10_000).for_each(|number| check.count_sent(number, &SHORT, &PING));
+        for check in after_dropped_packets(answer, &ACK) {
+            assert!(!passes(&check, 1_001, SHORT, &PING));
+            assert!(passes(&check, 1_002, SHORT, &ACK));
+        }
+    }
+
+    #[test]
+    fn data_that_quic_drops_does_not_pay_for_repeated_frames() {
+        let repeated = [&[0x0c, 0, 1][..], &[0; 1_000]].concat();
+        for check in after_dropped_packets(|_| {}, &FAR_END) {
+            assert!(passes(&check, 1_001, SHORT, &repeated));
+            assert!(!(1_002..3_000).all(|number| passes(&check, number, SHORT, &repeated)));
+        }
+    }
+
+    #[test]
+    fn the_packets_of_a_node_are_not_checked() {
+        let check = PacketCheck::new();
+        check.end_handshake(true);
+        assert!((0..2).all(|_| passes(&check, 1, SHORT, &[0x40, 0x77])));
     }
 }

@@ -32,6 +32,11 @@ impl Unacked {
         }
     }
 
+    /// Counts a sent packet of the handshake. quinn drops these records when the handshake ends.
+    pub(super) const fn sent_in_handshake(&mut self) {
+        self.count += 1;
+    }
+
     /// Notes the largest packet number in an acknowledgement of the client.
     pub(super) const fn acknowledged(&mut self, largest: u64) {
         if largest >= self.awaited {

@@ -4,6 +4,7 @@
 //! pieces into a new buffer, and keeps that buffer as long as one of them is unread. So a client with many short or repeated
 //! frames can make it copy without end, and keep hundreds of such buffers.
 //! Shape: each stream has a count. A frame adds the length of its packet, and each new byte takes `NEW_BYTE_WORTH` away.
+//! quinn also copies the unread data after each thousand pieces, however short they are. A second count of each stream adds that cost.
 //! Frames about connection ids are counted, too, because quinn sends each through a channel without a limit. Their reset
 //! tokens are replaced. Acknowledgements go to `unacked`.
 //! Source: RFC 9000 §19 for the frames; `connection/assembler.rs` of quinn-proto 0.11.19. Units: bytes.
@@ -20,8 +21,10 @@ use super::unacked::Unacked;
 /// The counts of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Waste {
-    /// By the id of the stream. The handshake's data has `None`.
+    /// By the id of the stream. The data of TLS has `None`.
     streams: BTreeMap<Option<u64>, StreamWaste>,
+    /// The bytes of all streams that the node has read.
+    read: u64,
     id_frames_count: usize,
     unacked: Unacked,
 }
@@ -33,10 +36,13 @@ struct StreamWaste {
     /// The bytes before `end` that have not arrived.
     missing: u64,
     wasted: u64,
+    /// The unread data that quinn can have copied because of the number of pieces.
+    copied: u64,
 }
 
 enum QuicFrame {
     Piece(StreamPiece),
+    Reset { stream: u64 },
     NewConnectionId,
     RetireConnectionId,
     Ack { largest: u64 },
@@ -58,18 +64,47 @@ impl Waste {
         while !frames.is_empty() {
             match read_frame(&mut frames) {
                 Some(QuicFrame::Piece(piece)) => {
-                    self.streams.entry(piece.stream).or_default().add(&piece, packet.len() as u64)
+                    let unread = self.unread();
+                    self.streams.entry(piece.stream).or_default().add(&piece, packet.len() as u64, unread);
                 }
+                Some(QuicFrame::Reset { stream }) => _ = self.streams.entry(Some(stream)).or_default(),
                 Some(QuicFrame::NewConnectionId | QuicFrame::RetireConnectionId) => self.id_frames_count += 1,
                 Some(QuicFrame::Ack { largest }) => self.unacked.acknowledged(largest),
                 Some(QuicFrame::Padding | QuicFrame::Other) => {}
                 None => return false,
             }
         }
+        self.is_within_limits()
+    }
+
+    /// Counts a decrypted packet of the handshake. QUIC can still drop it, so nothing in it lowers a count.
+    pub(super) fn admits_in_handshake(&mut self, packet: &[u8]) -> bool {
+        let mut frames = packet;
+        while !frames.is_empty() {
+            let Some(frame) = read_frame(&mut frames) else { return false };
+            if matches!(frame, QuicFrame::Piece(_)) {
+                self.streams.entry(None).or_default().wasted += packet.len() as u64;
+            }
+        }
+        self.is_within_limits()
+    }
+
+    /// Notes that the node has read from a stream.
+    pub(super) const fn read(&mut self, bytes: u64) {
+        self.read += bytes;
+    }
+
+    /// Returns the most data that quinn can hold for all streams, with their gaps.
+    fn unread(&self) -> u64 {
+        self.streams.values().map(|stream| stream.end).fold(0, u64::saturating_add).saturating_sub(self.read)
+    }
+
+    fn is_within_limits(&self) -> bool {
         self.streams.len() <= STREAMS_COUNT_MAX
             && self.id_frames_count <= ID_FRAMES_COUNT_MAX
             && self.unacked.is_within_limit()
             && self.streams.values().map(|stream| stream.wasted).sum::<u64>() <= WASTED_BYTES_MAX
+            && self.streams.values().map(|stream| stream.copied).fold(0, u64::saturating_add) <= COPIED_BYTES_MAX
     }
 
     /// Counts a packet for the client, before it is encrypted.
@@ -78,10 +113,14 @@ impl Waste {
             .all(|frame| matches!(frame, QuicFrame::Ack { .. } | QuicFrame::Padding));
         self.unacked.sent(number, is_ack);
     }
+
+    pub(super) const fn sent_in_handshake(&mut self) {
+        self.unacked.sent_in_handshake();
+    }
 }
 
 impl StreamWaste {
-    fn add(&mut self, piece: &StreamPiece, packet_bytes: u64) {
+    fn add(&mut self, piece: &StreamPiece, packet_bytes: u64, unread: u64) {
         let end = piece.offset + piece.len;
         self.missing += end.saturating_sub(self.end);
         self.end = self.end.max(end);
@@ -89,6 +128,7 @@ impl StreamWaste {
         let new = piece.len.min(self.missing);
         self.missing -= new;
         self.wasted = (self.wasted + packet_bytes).saturating_sub(NEW_BYTE_WORTH * new);
+        self.copied = self.copied.saturating_add(unread / PIECES_PER_COPY).saturating_sub(NEW_BYTE_WORTH * new);
     }
 }
 
@@ -138,8 +178,12 @@ fn read_frame(frames: &mut &[u8]) -> Option<QuicFrame> {
         // Limits of flow control, the ends of streams and ACK_FREQUENCY have only numbers.
         0x10 | 0x12..=0x14 | 0x16 | 0x17 => skip_numbers(frames, 1)?,
         0x05 | 0x11 | 0x15 => skip_numbers(frames, 2)?,
-        0x04 => skip_numbers(frames, 3)?,
         0xaf => skip_numbers(frames, 4)?,
+        // RESET_STREAM also opens its stream.
+        0x04 => {
+            let stream = number(frames)?;
+            return skip_numbers(frames, 2).map(|()| QuicFrame::Reset { stream });
+        }
         // NEW_CONNECTION_ID
         0x18 => {
             skip_numbers(frames, 2)?;
@@ -191,6 +235,10 @@ fn skip(frames: &mut &[u8], len: u64) -> Option<()> {
 const NEW_BYTE_WORTH: u64 = 3;
 /// The buffers that quinn keeps for this much waste take about a third of it.
 const WASTED_BYTES_MAX: u64 = 1 << 20;
+/// quinn copies the unread data after this many further pieces, at the earliest.
+const PIECES_PER_COPY: u64 = 1_024;
+/// Enough for a thousand short requests behind the widest window of unread data.
+const COPIED_BYTES_MAX: u64 = 4 << 20;
 /// Most streams in the life of a connection. A browser opens five or six.
 const STREAMS_COUNT_MAX: usize = 32;
 /// The end of a frame that announces a connection id.
@@ -215,18 +263,36 @@ mod tests {
     fn short_requests_and_transfers_with_losses_go_on() {
         let mut waste = Waste::default();
         let ack = [0x02, 9, 0, 1, 0, 0, 0];
-        assert!((0..100_000).all(|n| waste.admits(&[&ack[..], &frame(0, 20 * n, 20)].concat())));
+        for n in 0..100_000 {
+            assert!(waste.admits(&[&ack[..], &frame(0, 20 * n, 20)].concat()));
+            waste.read(20);
+        }
 
         // Every second packet of a window is lost, and sent again afterwards.
         let mut offsets = (0..2_500).step_by(2).chain((1..2_500).step_by(2)).map(|n| 2_000_000 + 1_200 * n);
         assert!(offsets.all(|offset| waste.admits(&frame(0, offset, 1_200))));
-        assert_eq!(waste.streams[&Some(0)].wasted, 0);
+        assert_eq!((waste.streams[&Some(0)].wasted, waste.streams[&Some(0)].copied), (0, 0));
+    }
+
+    #[test]
+    fn thousands_of_short_pieces_behind_much_unread_data_end_the_connection() {
+        let admitted_count = |gap: u64, read: u64| {
+            let mut waste = Waste::default();
+            assert!((0..2_000).all(|n| waste.admits(&frame(0, gap + 1_000 * n, 1_000))));
+            waste.read(read);
+            (0..100_000).take_while(|n| waste.admits(&frame(0, gap + 2_000_000 + 10 * n, 10))).count()
+        };
+        for gap in [0, 1] {
+            assert!((1_000..3_000).contains(&admitted_count(gap, 0)));
+        }
+        assert!(admitted_count(0, 2_000_000) > 10_000);
     }
 
     #[test]
     fn many_frames_in_a_packet_end_the_connection() {
         for repeated in [frame(0, 9, 1), vec![0x06, 1, 1, 0]] {
-            assert!(!Waste::default().admits(&[frame(0, 0, 3_000), repeated.repeat(430)].concat()));
+            let packet = [frame(0, 0, 3_000), repeated.repeat(430)].concat();
+            assert!(!Waste::default().admits(&packet) && !Waste::default().admits_in_handshake(&packet));
         }
     }
 
@@ -270,6 +336,12 @@ mod tests {
             let mut waste = Waste::default();
             move |stream| waste.admits(&frame(stream, 0, 1))
         }));
+    }
+
+    #[test]
+    fn streams_that_are_only_reset_count_towards_the_limit() {
+        let mut waste = Waste::default();
+        assert_eq!((0..60).take_while(|stream| waste.admits(&[0x04, *stream, 0, 0])).count(), STREAMS_COUNT_MAX);
     }
 
     #[test]
