@@ -98,9 +98,8 @@ class Nginx(Process):
         home.mkdir()
         self.address = f"localhost:{free_ports(1)}"
         config = file.read_text()
-        servers = "".join(f"    server {address};\n" for address in addresses)
         for written, meant in [
-            ("    server n1:7400;\n    server n2:7400;\n    server n3:7400;\n", servers),
+            *zip(["n1:7400", "n2:7400", "n3:7400"], addresses, strict=True),
             ("listen 443 ssl", f"listen 127.0.0.1:{self.address.split(':')[1]} ssl"),
         ]:
             assert written in config, written
@@ -112,7 +111,8 @@ class Nginx(Process):
         make = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=localhost -addext subjectAltName=DNS:localhost"
         subprocess.run([*make.split(), "-out", self.certificate, "-keyout", key], check=True, capture_output=True)
         program = ROOT / "target/nginx/usr/sbin/nginx"
-        super().__init__(home, program, "-p", home, "-c", "nginx.conf", "-e", "stderr", "-g", "daemon off;")
+        # A worker process would run as another user, which cannot store long bodies in `home`.
+        super().__init__(home, program, "-p", home, "-c", "nginx.conf", "-e", "stderr", "-g", "daemon off; master_process off;")
 
     def ask(self, method, path, headers, body=None):
         """Returns the answer. Waits until nginx has started."""

@@ -27,7 +27,8 @@ impl Origins {
 
     /// Whether a page from `origin` can use what it requests at `authority` (`host[:port]`).
     pub(super) fn allow(&self, origin: &str, authority: &str) -> bool {
-        self.allowed.iter().any(|allowed| matches(allowed, origin)) || self.is_own(origin, authority)
+        let is_listed = || self.allowed.iter().any(|allowed| matches(allowed, origin));
+        origin.len() <= ORIGIN_BYTES_MAX && (is_listed() || self.is_own(origin, authority))
     }
 
     fn is_own(&self, origin: &str, authority: &str) -> bool {
@@ -81,6 +82,9 @@ pub(super) fn host(authority: &str) -> &str {
     }
 }
 
+/// Room for a scheme, the longest host name and a port. An answer repeats the origin, and proxies limit its headers.
+const ORIGIN_BYTES_MAX: usize = 300;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -129,6 +133,14 @@ mod tests {
         assert!(!allows("http://app.example") && !allows("https://app.example:444"));
         assert!(!allows("http://localhost.evil.example"));
         assert!(origins(&["*"]).allow("https://any.example", "127.0.0.1:7400"));
+    }
+
+    #[test]
+    fn an_origin_that_is_longer_than_any_page_can_have_is_refused() {
+        let long = "a".repeat(5_000);
+        assert!(!origins(&[]).allow(&format!("{long}://127.0.0.1"), "127.0.0.1"));
+        assert!(!origins(&["*"]).allow(&format!("https://{long}"), "127.0.0.1"));
+        assert!(origins(&["*"]).allow(&format!("https://{}:65535", &long[..253]), "127.0.0.1"));
     }
 
     #[test]
