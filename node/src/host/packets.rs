@@ -113,6 +113,9 @@ impl PacketCheck {
     /// Checks a decrypted packet. An error makes QUIC drop it.
     fn apply(&self, number: u64, header: &[u8], packet: &mut BytesMut) -> Result<(), CryptoError> {
         let Some(ClientPackets { numbers, waste }) = &mut *self.client() else { return Ok(()) };
+        if !waste.has_time_for_packet() {
+            return Err(CryptoError);
+        }
         let is_early = is_of_handshake(header);
         if !is_early && !numbers.as_mut().is_some_and(|numbers| numbers.insert(number)) {
             return Err(CryptoError);
@@ -282,6 +285,23 @@ mod tests {
         for check in after_dropped_packets(|_| {}, &FAR_END) {
             assert!(passes(&check, 1_001, SHORT, &repeated));
             assert!(!(1_002..3_000).all(|number| passes(&check, number, SHORT, &repeated)));
+        }
+    }
+
+    #[test]
+    fn most_packets_are_lost_if_all_of_them_are_full_of_short_frames_or_ranges() {
+        let ack_with_ranges = |count: u16| {
+            [&[0x02, 0, 0][..], &(0x4000 | count).to_be_bytes(), &[0], &[0, 0].repeat(count.into())].concat()
+        };
+        for header in [SHORT, LONG] {
+            let passed_count = |frames: &[u8]| {
+                let check = PacketCheck::new();
+                check.end_handshake(false);
+                (0..1_000).filter(|number| passes(&check, *number, header, frames)).count()
+            };
+            assert_eq!(passed_count(&[&ack_with_ranges(64)[..], &PING, &[0; 1_000]].concat()), 1_000);
+            assert!((10..20).contains(&passed_count(&PING.repeat(6_000))));
+            assert!((20..40).contains(&passed_count(&ack_with_ranges(3_000))));
         }
     }
 

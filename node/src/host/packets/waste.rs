@@ -1,4 +1,4 @@
-//! Counts the memory that QUIC wastes on the packets of one connection.
+//! Counts the memory and the time that QUIC wastes on the packets of one connection.
 //!
 //! quinn counts a whole packet for each frame of a stream in it. When that is much more than the stream's data, it copies all
 //! pieces into a new buffer, and keeps that buffer as long as one of them is unread. So a client with many short or repeated
@@ -7,6 +7,8 @@
 //! quinn also copies the unread data after each thousand pieces, however short they are. A second count of each stream adds that cost.
 //! Frames about connection ids are counted, too, because quinn sends each through a channel without a limit. Their reset
 //! tokens are replaced. Acknowledgements go to `unacked`.
+//! A frame can be one byte, and takes as long as hundreds of bytes of data. So each packet pays for `PACKET_FRAMES_COUNT` frames, and a
+//! connection with more loses packets.
 //! Source: RFC 9000 §19 for the frames; `connection/assembler.rs` of quinn-proto 0.11.19. Units: bytes.
 //! Invariant: the count of a sender that fills its packets stays near 0, also if many of them are lost.
 
@@ -26,6 +28,8 @@ pub(super) struct Waste {
     /// The bytes of all streams that the node has read.
     read: u64,
     id_frames_count: usize,
+    /// The frames that no packet has paid for. Each range of an acknowledgement counts as one.
+    unpaid_frames_count: u64,
     unacked: Unacked,
 }
 
@@ -45,7 +49,7 @@ enum QuicFrame {
     Reset { stream: u64 },
     NewConnectionId,
     RetireConnectionId,
-    Ack { largest: u64 },
+    Ack { largest: u64, ranges_count: u64 },
     Padding,
     Other,
 }
@@ -58,18 +62,30 @@ struct StreamPiece {
 }
 
 impl Waste {
+    /// Lets a packet pay for earlier frames. Returns whether its own frames may be handled.
+    pub(super) const fn has_time_for_packet(&mut self) -> bool {
+        self.unpaid_frames_count = self.unpaid_frames_count.saturating_sub(PACKET_FRAMES_COUNT);
+        self.unpaid_frames_count <= UNPAID_FRAMES_COUNT_MAX
+    }
+
+    fn count_frame(&mut self, frames: &mut &[u8]) -> Option<QuicFrame> {
+        let frame = read_frame(frames)?;
+        self.unpaid_frames_count += if let QuicFrame::Ack { ranges_count, .. } = frame { 1 + ranges_count } else { 1 };
+        Some(frame)
+    }
+
     /// Counts a decrypted packet. Returns whether the connection may go on.
     pub(super) fn admits(&mut self, packet: &[u8]) -> bool {
         let mut frames = packet;
         while !frames.is_empty() {
-            match read_frame(&mut frames) {
+            match self.count_frame(&mut frames) {
                 Some(QuicFrame::Piece(piece)) => {
                     let unread = self.unread();
                     self.streams.entry(piece.stream).or_default().add(&piece, packet.len() as u64, unread);
                 }
                 Some(QuicFrame::Reset { stream }) => _ = self.streams.entry(Some(stream)).or_default(),
                 Some(QuicFrame::NewConnectionId | QuicFrame::RetireConnectionId) => self.id_frames_count += 1,
-                Some(QuicFrame::Ack { largest }) => self.unacked.acknowledged(largest),
+                Some(QuicFrame::Ack { largest, .. }) => self.unacked.acknowledged(largest),
                 Some(QuicFrame::Padding | QuicFrame::Other) => {}
                 None => return false,
             }
@@ -81,7 +97,7 @@ impl Waste {
     pub(super) fn admits_in_handshake(&mut self, packet: &[u8]) -> bool {
         let mut frames = packet;
         while !frames.is_empty() {
-            let Some(frame) = read_frame(&mut frames) else { return false };
+            let Some(frame) = self.count_frame(&mut frames) else { return false };
             if matches!(frame, QuicFrame::Piece(_)) {
                 self.streams.entry(None).or_default().wasted += packet.len() as u64;
             }
@@ -173,7 +189,7 @@ fn read_frame(frames: &mut &[u8]) -> Option<QuicFrame> {
             skip_numbers(frames, 1)?;
             let ranges_count = number(frames)?;
             skip_numbers(frames, 1 + 2 * ranges_count + if kind == 0x03 { 3 } else { 0 })?;
-            return Some(QuicFrame::Ack { largest });
+            return Some(QuicFrame::Ack { largest, ranges_count });
         }
         // Limits of flow control, the ends of streams and ACK_FREQUENCY have only numbers.
         0x10 | 0x12..=0x14 | 0x16 | 0x17 => skip_numbers(frames, 1)?,
@@ -239,6 +255,10 @@ const WASTED_BYTES_MAX: u64 = 1 << 20;
 const PIECES_PER_COPY: u64 = 1_024;
 /// Enough for a thousand short requests behind the widest window of unread data.
 const COPIED_BYTES_MAX: u64 = 4 << 20;
+/// quinn acknowledges up to 64 ranges, and a packet has a few other frames.
+const PACKET_FRAMES_COUNT: u64 = 80;
+/// Enough for the longer acknowledgements of a browser after a burst of losses.
+const UNPAID_FRAMES_COUNT_MAX: u64 = 2_048;
 /// Most streams in the life of a connection. A browser opens five or six.
 const STREAMS_COUNT_MAX: usize = 32;
 /// The end of a frame that announces a connection id.
