@@ -15,7 +15,7 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::{Either, select};
+use futures_util::future::select;
 use quinn::{Connecting, Connection, Endpoint, Incoming, VarInt};
 use shoal_protocol::frame::{CLOSE_DONE, CLOSE_SLOW_READER};
 use tokio::task::spawn_local;
@@ -166,7 +166,7 @@ async fn converse(connection: &Connection, acceptor: &Acceptor, permit: &Connect
             LinkEnd::Dropped
         }
     });
-    let Either::Left((end, _)) = select(conversation, pin!(refuse_one_way_streams(connection))).await;
+    let (end, _) = select(conversation, pin!(refuse_one_way_streams(connection))).await.factor_first();
     debug!(%from, %end, "connection ended");
     close(connection, &end).await;
 }
@@ -179,11 +179,12 @@ async fn drop_datagrams_of_clients(connection: &Connection) -> Infallible {
     pending().await
 }
 
-/// Stops each one-way stream. Only browsers may open them, but a client's ALPN is not known when the limits are sent.
-/// An unread stream would keep its data in memory.
-async fn refuse_one_way_streams(connection: &Connection) -> Infallible {
-    while let Ok(mut stream) = connection.accept_uni().await {
-        let _ = stream.stop(VarInt::from_u32(0));
+/// Ends the conversation at the first one-way stream. Only browsers may open them, but a client's ALPN is not known when the limits
+/// are sent. An unread stream would keep its data in memory. Stopping it is no remedy: quinn then returns the data of a reset
+/// stream to the receive window twice.
+async fn refuse_one_way_streams(connection: &Connection) -> LinkEnd {
+    if connection.accept_uni().await.is_ok() {
+        return LinkEnd::Dropped;
     }
     // The conversation ends, too.
     pending().await

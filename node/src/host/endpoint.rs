@@ -218,7 +218,7 @@ const WINDOW_BYTES_MIN: u32 = 128 << 10;
 /// Streams that a peer or client can open. One stream carries everything.
 const STREAMS_COUNT_MAX: u32 = 1;
 /// One-way streams that HTTP/3 needs (RFC 9114 §6.2). Browsers require them in the handshake, when the node
-/// does not know yet that a browser connects. On other connections, the `acceptor` stops these streams.
+/// does not know yet that a browser connects. On other connections, such a stream ends the connection.
 const HTTP3_STREAMS_COUNT: u32 = 3;
 /// Silence after which an incoming connection is closed. Clients can be idle for long; they set a shorter
 /// time if they want one.

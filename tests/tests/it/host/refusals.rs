@@ -1,6 +1,7 @@
 //! Connections and requests that a node refuses, with their errors; the node continues to serve others.
 
 use bytes::Bytes;
+use quinn::ConnectionError;
 use shoal_client::Client;
 use shoal_node::host::access::{AccessConfig, Auth};
 use shoal_node::host::config::ServerConfig;
@@ -247,4 +248,13 @@ async fn the_idle_connection_of_a_revoked_token_is_closed() {
 
     assert!(matches!(revoked.goodbye().await, RequestError::Unauthenticated { .. }));
     assert_eq!(valid.status().await.node, server.facts().node);
+}
+
+#[tokio::test]
+async fn a_one_way_stream_ends_the_connection_of_a_native_client() {
+    let node = Lone::start().await;
+    let (_endpoint, connection, _send, _receive) = Caller::client(node.address()).await.into_parts();
+    connection.open_uni().await.unwrap().reset(0_u32.into()).unwrap();
+    assert!(matches!(connection.closed().await, ConnectionError::ApplicationClosed(_)));
+    node.goes_on().await;
 }
