@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use crdts::{CvRDT, GSet};
-use shoal_protocol::access::Credential;
+use shoal_protocol::access::{Credential, Proof};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::CredentialId;
 
@@ -43,6 +43,12 @@ impl Credentials {
             None if self.revoked.contains(&id) => return wrong("the credential was revoked; create a new one"),
             None => {}
         }
+        if let Some(other) = self.records.values().find(|other| can_share_users(&credential, other)) {
+            return wrong(&format!(
+                "its users could not be told from those of the signing key `{}`; choose another name",
+                other.name
+            ));
+        }
         let count = self.records.len() + self.revoked.read().len();
         if count >= CREDENTIALS_COUNT_MAX {
             let (actual, max) = (count as u64 + 1, CREDENTIALS_COUNT_MAX as u64);
@@ -61,14 +67,19 @@ impl Credentials {
     }
 }
 
+/// Returns whether two signing keys have different names, and can still give two users the same principal, `user SUB of KEY`.
+fn can_share_users(one: &Credential, other: &Credential) -> bool {
+    let are_keys = [one, other].iter().all(|credential| matches!(credential.proof, Proof::SigningKey(_)));
+    let [one, other] = [one, other].map(|key| format!(" of {}", key.name));
+    are_keys && one != other && (one.ends_with(&other) || other.ends_with(&one))
+}
+
 /// Most credentials ever registered, including revoked ones. They are meant for services and keys. Users get
 /// signed tokens, which are not stored.
 const CREDENTIALS_COUNT_MAX: usize = 1_000;
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::access::Proof;
-
     use super::*;
 
     fn credential(proof: u8, grant: &str) -> Credential {
@@ -88,6 +99,26 @@ mod tests {
         one.join(&other);
         assert!(one.records.is_empty() && one == other);
         assert_eq!(one.revoke(CredentialId(5)), Err(RequestError::UnknownCredential { id: CredentialId(5) }));
+    }
+
+    #[test]
+    fn a_signing_key_is_refused_if_its_users_could_pass_for_those_of_another_key() {
+        let key = |number, name: &str| Credential {
+            name: name.into(),
+            proof: Proof::SigningKey([number; 32]),
+            ..credential(0, "read:app")
+        };
+        for (first, second, is_accepted) in [
+            ("shop", "partners of shop", false),
+            ("partners of shop", "shop", false),
+            ("shop", "of shop", false),
+            ("shop", "shop", true),
+            ("shop", "workshop", true),
+        ] {
+            let mut credentials = Credentials::default();
+            credentials.add(key(1, first)).unwrap();
+            assert_eq!(credentials.add(key(2, second)).is_ok(), is_accepted, "{first}, {second}");
+        }
     }
 
     #[test]
