@@ -153,11 +153,13 @@ export class Leader {
 
   // Returns the reading of a place. When a value there expires, the place is reported again.
   #read(place) {
+    // A value can expire while the engine reads.
+    const now = Date.now();
     const told = this.#engine.read(place);
     const id = JSON.stringify(place);
     clearTimeout(this.#ends.get(id));
     this.#ends.delete(id);
-    const left = ENDS.exec(told?.[0])?.[1] - Date.now();
+    const left = ENDS.exec(told?.[0])?.[1] - now;
     if (left >= 0) {
       const look = () => (this.changed(...place), this.#report());
       this.#ends.set(id, setTimeout(look, Math.min(left + 1, TIMER_MAX_MS)));

@@ -107,6 +107,23 @@ test('a collection and a key that are named by dots are opened and edited', asyn
   assert.equal(await get('app/../.'), '"edited"');
 });
 
+test('a link with backslashes or a second # opens the key that the page names', async (t) => {
+  await cluster.run(['put', 'app/links/target', '"target"']);
+  for (const name of ['other\\..\\target', 'target#other']) {
+    await sees(await tab(t, `data/app/links/${name}`), 'This key does not exist');
+  }
+});
+
+test('siblings that differ in thousands of fields are merged without a table', async (t) => {
+  for (const sibling of ['a', 'b']) {
+    const fields = Array.from({ length: 600 }, (_, at) => [`${sibling}${at}`, at]);
+    await cluster.run(['register', 'add-sibling', 'app/wide/row', JSON.stringify(Object.fromEntries(fields))]);
+  }
+  const page = await tab(t, 'data/app/wide/row');
+  assert.equal(Object.keys(JSON.parse(await page.inputValue('textarea'))).length, 1200);
+  assert.equal(await page.getByRole('radio').count(), 0);
+});
+
 test('a key is created, edited and deleted with the keyboard alone', async (t) => {
   const page = await tab(t, 'data/cache');
   const { keyboard } = page;

@@ -59,7 +59,7 @@ find('new').addEventListener('submit', (event) => {
 });
 
 function showItems() {
-  const shown = items.value.filter(({ value }) => value.wanted > 0);
+  const shown = items.value.filter(({ value }) => value?.wanted > 0);
   find('items').replaceChildren(...shown.map(itemRow));
   find('empty').hidden = shown.length > 0;
 }

@@ -23,7 +23,8 @@ let isLimited = false;
 
 async function open() {
   const [path, parameters] = location.hash.slice(2).split('?');
-  const [name, ...parts] = path.split('/').filter(Boolean);
+  // In the address of a request, a backslash would be a slash, and `#` would end the path.
+  const [name, ...parts] = path.replace(/[\\#]/g, encodeURIComponent).split('/').filter(Boolean);
   const section = Object.hasOwn(PAGES, name) ? name : '';
   for (const each of document.querySelectorAll('nav a')) each.ariaCurrent = each.hash === `#/${section}` ? 'page' : null;
   document.title = `${find('header [aria-current]').textContent} · Shoal`;

@@ -8,6 +8,8 @@ import { parse, pretty } from './json.js';
 const SHOWN_LENGTH_MAX = 20000;
 // Elements and fields are added to the page in portions of this size.
 const PORTION = 100;
+// Most cells in the table that merges siblings. With more, they are merged as text.
+const CHOICES_COUNT_MAX = 2000;
 const TEXT = 'text/plain; charset=utf-8';
 
 const VIEWS = { register, counter, flag, set, map };
@@ -135,7 +137,8 @@ function merger(values, key, path) {
   };
   const differing = names.filter((name) => new Set(sources(name)).size > 1);
   const heads = ['Field', ...values.map((_, at) => `Sibling ${at + 1}`)];
-  return [differing.length > 0 && table(heads, differing.map((name) => [name, ...sources(name).map(option(name))]), { class: 'choices' }), result];
+  const hasTable = differing.length > 0 && differing.length * values.length <= CHOICES_COUNT_MAX;
+  return [hasTable && table(heads, differing.map((name) => [name, ...sources(name).map(option(name))]), { class: 'choices' }), result];
 }
 
 // The types that merge by themselves.
