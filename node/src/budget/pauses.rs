@@ -3,7 +3,8 @@
 //! Shape: the node reports each request and the processor time of each input. During a pause the coordinator starts no
 //! request of the principal, and those that other nodes send for it wait here. After the pause one of them is served in
 //! each turn of the event loop, so that the next pause can begin in between.
-//! Source: docs/decisions/0043. Invariant: a principal that is alone on the node never pauses.
+//! During a turn the node hears no other client. So the rest of a very long turn is a pause, too.
+//! Source: docs/decisions/0043. Invariant: a principal that is alone on the node pauses only until the next turn.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -25,6 +26,8 @@ pub(crate) struct Pauses<T> {
     shared_at: Option<Instant>,
     /// When `pop` last returned a request to serve.
     served_at: Instant,
+    /// The `now` of the current turn, and the time of its inputs that were not short.
+    turn: (Instant, Duration),
 }
 
 #[derive(Debug)]
@@ -46,7 +49,8 @@ pub(crate) struct InputTime {
 
 impl<T> Pauses<T> {
     pub(crate) const fn new() -> Self {
-        Self { pausing: BTreeMap::new(), count: 0, last: None, shared_at: None, served_at: Instant(0) }
+        let turn = (Instant(0), Duration::ZERO);
+        Self { pausing: BTreeMap::new(), count: 0, last: None, shared_at: None, served_at: Instant(0), turn }
     }
 
     /// Notes a request of a principal, from its own connection or through another node.
@@ -64,10 +68,16 @@ impl<T> Pauses<T> {
     /// Takes the time of the input that began at `now`. Returns the end of its principal's pause, if it must pause.
     pub(crate) fn took(&mut self, now: Instant, input: InputTime) -> Option<Instant> {
         let InputTime { time, principal, is_heavy } = input;
-        let factor = match time {
-            _ if !self.is_shared(now) => return None,
-            _ if time >= LONG_INPUT => LONG_FACTOR,
-            _ if time >= NOTICED_INPUT && is_heavy => 1,
+        if time < NOTICED_INPUT {
+            return None;
+        }
+        let turn_time = if self.turn.0 == now { self.turn.1 + time } else { time };
+        self.turn = (now, turn_time);
+
+        let factor = match self.is_shared(now) {
+            true if time >= LONG_INPUT => LONG_FACTOR,
+            true if is_heavy => 1,
+            _ if turn_time >= TURN_MAX => 0,
             _ => return None,
         };
         let end = now + time;
@@ -135,6 +145,8 @@ pub(crate) const LONG_INPUT: Duration = Duration::from_millis(2);
 const LONG_FACTOR: u32 = 8;
 /// From this time on, work on a large object is followed by a pause of the same length. Guess: five short requests.
 const NOTICED_INPUT: Duration = Duration::from_micros(200);
+/// Time after which a turn takes no further costly input. Guess: far less than a member waits for an answer to its probe.
+const TURN_MAX: Duration = Duration::from_millis(50);
 /// Longest pause. It is shorter than the usual deadline of a request.
 const PAUSE_MAX: Duration = Duration::from_millis(1_500);
 /// Longest time that another node's request waits: the longest pause, and some time for the requests before it.
@@ -159,6 +171,17 @@ mod tests {
 
     const fn input(micros: u64, is_heavy: bool) -> InputTime {
         InputTime { time: Duration::from_micros(micros), principal: HOG, is_heavy }
+    }
+
+    #[test]
+    fn a_principal_that_is_alone_pauses_for_the_rest_of_a_very_long_turn() {
+        for micros in [250, 10_000] {
+            let mut pauses = Pauses::<u32>::new();
+            let served_count = (0..1_000).take_while(|_| pauses.took(NOW, input(micros, false)).is_none()).count();
+            assert_eq!(Duration::from_micros(micros) * (served_count as u32 + 1), TURN_MAX);
+            assert!(pauses.is_pausing(NOW, HOG) && !pauses.is_pausing(NOW + TURN_MAX, HOG));
+            assert_eq!(pauses.took(NOW + TURN_MAX, input(micros, false)), None);
+        }
     }
 
     #[test]
