@@ -195,11 +195,16 @@ impl Op {
         }
     }
 
-    /// Returns the bytes that handling `response` may have to work on. A short answer can complete the read of a long object,
-    /// and with it start a removal that needs the whole context.
+    /// Returns the bytes that handling `response` may have to work on. A short answer can begin the merge of long objects that
+    /// other replicas have shown, or a removal that needs the whole context.
     pub(super) fn work_bytes(&self, response: &PeerResponse) -> usize {
-        let read_bytes = if let Self::Read(read) = self { read.held_bytes() } else { 0 };
-        response.shown_bytes().max(read_bytes)
+        let earlier_bytes = match self {
+            Self::Read(read) => read.held_bytes(),
+            Self::Scan(scan) => scan.unmerged_bytes(),
+            Self::Watch(watch) => watch.unmerged_bytes(),
+            Self::Write(_) | Self::Proposing(_) | Self::Batch(_) | Self::Confirming(_) => 0,
+        };
+        response.shown_bytes().max(earlier_bytes)
     }
 
     /// Returns the error for further reads, if this is a batch and its answer is full.

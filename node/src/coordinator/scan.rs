@@ -238,6 +238,11 @@ impl ScanPages {
         self.feeds.values().filter(|feed| feed.waiting).count()
     }
 
+    /// Returns the size of the objects that wait in the feeds.
+    pub(crate) fn unmerged_bytes(&self) -> usize {
+        self.feeds.values().flat_map(|feed| &feed.rows).map(|(_, _, object)| object.len()).sum()
+    }
+
     pub(crate) fn is_finished(&self) -> bool {
         self.answered
     }

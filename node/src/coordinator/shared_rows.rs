@@ -15,9 +15,24 @@ use shoal_protocol::object::{Conflict, DecodeError, Object};
 
 /// The rows of one answer, by place and by the objects that they were merged from.
 #[derive(Debug, Default)]
-pub(crate) struct SharedRows(BTreeMap<(Place, BTreeSet<Bytes>), Row>);
+pub(crate) struct SharedRows {
+    rows: BTreeMap<(Place, BTreeSet<Bytes>), Row>,
+    /// The bytes of the objects from which these rows were made.
+    work_bytes: usize,
+}
 
 impl SharedRows {
+    pub(crate) const fn work_bytes(&self) -> usize {
+        self.work_bytes
+    }
+
+    /// Drops the rows, unless they are few and further watches may want them.
+    pub(crate) fn end_input(&mut self, has_further_watches: bool) {
+        if !has_further_watches || self.rows.len() > KEPT_COUNT_MAX {
+            *self = Self::default();
+        }
+    }
+
     /// Returns the row of a place, merged from the objects that replicas have shown.
     pub(crate) fn merged(
         &mut self,
@@ -27,7 +42,7 @@ impl SharedRows {
         objects: BTreeSet<Bytes>,
     ) -> Result<Row, DecodeError> {
         let shown = (place, objects);
-        if let Some(row) = self.0.get(&shown) {
+        if let Some(row) = self.rows.get(&shown) {
             return Ok(row.clone());
         }
         let (place, objects) = &shown;
@@ -37,7 +52,8 @@ impl SharedRows {
         };
         let context = Some(EncodedContext::seal(keys, place, &Object::context_in(&object)?));
         let row = Row { collection: place.collection.clone(), key: place.key.clone(), object, context };
-        self.0.insert(shown, row.clone());
+        self.work_bytes += objects.iter().map(Bytes::len).sum::<usize>();
+        self.rows.insert(shown, row.clone());
         Ok(row)
     }
 }
@@ -52,3 +68,6 @@ fn merge(conflict: Conflict, objects: &BTreeSet<Bytes>) -> Result<Bytes, DecodeE
     }
     Ok(merged.encode())
 }
+
+/// Most rows that are kept from one input to the next: one for each quorum of three replicas that differ.
+const KEPT_COUNT_MAX: usize = 4;

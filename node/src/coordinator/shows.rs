@@ -18,7 +18,6 @@ use shoal_protocol::id::{NodeId, PrincipalId, RequestId};
 use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::Instant;
 
-use super::shared_rows::SharedRows;
 use super::{Ask, ClusterView, Coordinator, Effect};
 
 /// The questions for changed objects that are not answered yet.
@@ -161,6 +160,12 @@ impl Shows {
         Some((answer, portion))
     }
 
+    /// Takes back the rest of a portion, and serves no further one in this turn.
+    fn end_turn(&mut self, answer: SharedAnswer, followers: VecDeque<RequestId>) {
+        self.served.1 = TURN_COUNT;
+        self.due.push_back((answer, followers));
+    }
+
     /// Returns whether followers wait only for the next turn.
     pub(super) fn has_due_answers(&self) -> bool {
         !self.due.is_empty()
@@ -182,12 +187,18 @@ impl Shows {
 impl<T: Copy> Coordinator<T> {
     /// Gives followers their answers, as far as this turn has time for them.
     pub(super) fn serve_followers(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
+        // Followers that were shown different objects share no row.
+        let work_bytes_max = self.shared_rows.work_bytes() + TURN_BYTES;
         while let Some((answer, followers)) = self.shows.next_portion(around.now.instant) {
-            for follower in followers {
+            let mut followers = VecDeque::from(followers);
+            while let Some(follower) = followers.pop_front_if(|_| self.shared_rows.work_bytes() < work_bytes_max) {
                 self.serve_follower(around, follower, &answer, out);
             }
+            if !followers.is_empty() {
+                self.shows.end_turn(answer, followers);
+            }
         }
-        self.shared_rows = SharedRows::default();
+        self.shared_rows.end_input(self.shows.has_due_answers());
     }
 
     fn serve_follower(
@@ -214,6 +225,8 @@ impl<T: Copy> Coordinator<T> {
 
 /// Followers that get an answer in one turn. Guess: about a millisecond.
 const TURN_COUNT: usize = 256;
+/// Bytes of objects that are merged for followers, after which their turn ends.
+const TURN_BYTES: usize = 32 << 10;
 /// Followers that get an answer before the next answer has its turn.
 const PORTION_COUNT: usize = 64;
 /// Time that a question must have until its deadline so that others can follow it. Guess.

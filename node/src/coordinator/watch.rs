@@ -274,13 +274,12 @@ impl Watch {
 
     /// Returns the size of the reports, and of the objects read so far.
     pub(crate) fn held_bytes(&self) -> usize {
-        if self.stage == WatchStage::Answered {
-            0
-        } else {
-            self.reported_bytes
-                + self.bytes
-                + self.reading.values().flat_map(|key| &key.shown).map(Bytes::len).sum::<usize>()
-        }
+        if self.stage == WatchStage::Answered { 0 } else { self.reported_bytes + self.bytes + self.unmerged_bytes() }
+    }
+
+    /// Returns the size of the objects that wait for those of further replicas.
+    pub(crate) fn unmerged_bytes(&self) -> usize {
+        self.reading.values().flat_map(|key| &key.shown).map(Bytes::len).sum()
     }
 
     pub(crate) fn is_finished(&self) -> bool {

@@ -123,6 +123,46 @@ fn the_watches_of_a_pausing_client_merge_nothing_until_the_pause_has_ended() {
     assert_eq!(scene.changes().rows.len(), 1);
 }
 
+/// Starts five watches to which replica 1 shows different long objects. They share the one open question, to replica 2.
+fn show_different_long_objects(scene: &mut Scene) {
+    scene.deadline = Duration::from_secs(20);
+    let cursor = scene.cursor();
+    let mut shared_ask = None;
+    for n in 2..7 {
+        scene.watch(cursor.clone());
+        scene.answer(1, changed(&[("k", 11)], 11, false));
+        scene.asks.clear();
+        scene.wait(5);
+        shared_ask = shared_ask.or(scene.asks.iter().find(|(_, to)| *to == NodeId(2)).map(|(ask, _)| *ask));
+        let mint = Mint { dot: Dot { actor: SESSION, n }, prev: n - 1, hlc: Hlc(1), total: None };
+        let long = Operation::AddSibling { value: Value::json("1".repeat(50_000)) };
+        scene.answer(1, shown(&bind(&long, &mint, &Object::default()).unwrap(), 11));
+    }
+    scene.asks = vec![(shared_ask.unwrap(), NodeId(2))];
+}
+
+#[test]
+fn watches_that_share_no_row_merge_their_long_objects_in_different_turns() {
+    let mut scene = Scene::new();
+    show_different_long_objects(&mut scene);
+    scene.answer(2, shown(&put(1), 11));
+    for answers_count in 2..=5 {
+        assert_eq!(scene.trace.matches("answer 9").count(), answers_count, "{}", scene.trace);
+        scene.wait(1);
+    }
+}
+
+#[test]
+fn a_short_answer_begins_no_merge_of_long_objects_for_the_watches_of_a_pausing_client() {
+    let mut scene = Scene::new();
+    show_different_long_objects(&mut scene);
+    let principal = scene.coordinator.budget.account(scene.principal).id();
+    scene.coordinator.pause(principal, scene.now.instant + Duration::from_millis(10));
+    assert_eq!(scene.answer_all(2, &shown(&put(1), 11)), []);
+    scene.wait(10);
+    assert_eq!(scene.trace.matches("answer 9").count(), 1, "{}", scene.trace);
+}
+
 #[test]
 fn each_answer_that_waits_for_the_end_of_a_pause_counts_in_the_budget() {
     const KEYS: [&str; 4] = ["a", "b", "c", "d"];
