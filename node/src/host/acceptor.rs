@@ -198,7 +198,10 @@ pub(super) async fn close(connection: &Connection, end: &LinkEnd) {
     }
     match end {
         LinkEnd::SlowReader { .. } | LinkEnd::StalledReader { .. } => {
-            info!(to = %connection.remote_address(), %end, "connection ended");
+            // Clients could fill the log with such lines.
+            if PeerIdentity::of(connection).is_nodes() {
+                info!(to = %connection.remote_address(), %end, "connection ended");
+            }
             connection.close(SLOW_READER, end.to_string().as_bytes());
         }
         LinkEnd::Closed
