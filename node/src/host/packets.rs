@@ -5,6 +5,7 @@
 //! For all connections, `runtime` limits how many packets reach QUIC at a time.
 //! Source: docs/design/security.md#pieces-from-the-network.
 //! Invariants: a packet that fails the check is emptied. QUIC then closes the connection, as for any packet without frames.
+//! A client stays within its receive window even if it has misled QUIC's own count.
 //! Only a packet that QUIC handles can lower a count. So the check drops the packets that QUIC would drop after it.
 
 mod fair_queue;
@@ -30,6 +31,7 @@ pub(super) use self::runtime::{ConnectionTask, FairRuntime};
 use self::waste::{Waste, replace_reset_tokens};
 use super::endpoint::MTU_BYTES_MAX;
 use super::tls::PeerIdentity;
+use super::windows::NARROW_BYTES;
 
 /// The TLS of incoming connections, with the check.
 pub(super) struct CheckingTls(pub(super) Arc<dyn ServerConfig>);
@@ -55,11 +57,12 @@ pub(super) struct Handshake {
     pub(super) check: PacketCheck,
 }
 
-#[derive(Default)]
 struct ClientPackets {
     /// The numbers of the packets after the handshake; `None` until it has ended.
     numbers: Option<PacketNumbers>,
     waste: Waste,
+    /// The receive window.
+    window_bytes: u32,
 }
 
 impl Handshake {
@@ -70,7 +73,8 @@ impl Handshake {
 
 impl PacketCheck {
     fn new() -> Self {
-        Self(Arc::new(Mutex::new(Some(ClientPackets::default()))))
+        let client = ClientPackets { numbers: None, waste: Waste::default(), window_bytes: NARROW_BYTES };
+        Self(Arc::new(Mutex::new(Some(client))))
     }
 
     fn client(&self) -> MutexGuard<'_, Option<ClientPackets>> {
@@ -81,6 +85,13 @@ impl PacketCheck {
     pub(super) fn count_read(&self, bytes: usize) {
         if let Some(client) = &mut *self.client() {
             client.waste.read(bytes as u64);
+        }
+    }
+
+    /// Notes that the client has got a wider receive window.
+    pub(super) fn widen(&self, window_bytes: u32) {
+        if let Some(client) = &mut *self.client() {
+            client.window_bytes = window_bytes;
         }
     }
 
@@ -112,7 +123,7 @@ impl PacketCheck {
 
     /// Checks a decrypted packet. An error makes QUIC drop it.
     fn apply(&self, number: u64, header: &[u8], packet: &mut BytesMut) -> Result<(), CryptoError> {
-        let Some(ClientPackets { numbers, waste }) = &mut *self.client() else { return Ok(()) };
+        let Some(ClientPackets { numbers, waste, window_bytes }) = &mut *self.client() else { return Ok(()) };
         if !waste.has_time_for_packet() {
             return Err(CryptoError);
         }
@@ -122,7 +133,8 @@ impl PacketCheck {
         }
 
         let is_admitted = packet.len() <= MTU_BYTES_MAX.into()
-            && if is_early { waste.admits_in_handshake(packet) } else { waste.admits(packet) };
+            && if is_early { waste.admits_in_handshake(packet) } else { waste.admits(packet) }
+            && waste.unread() <= u64::from(*window_bytes) + UNCOUNTED_READS_BYTES;
         // A packet is a slice of all that arrived with it, and would keep that in memory.
         *packet = if is_admitted { BytesMut::from(&packet[..]) } else { BytesMut::new() };
         if replace_reset_tokens(packet).is_none() {
@@ -236,6 +248,9 @@ impl PacketKey for CheckingKey {
     }
 }
 
+/// Bytes that the node may have read without counting them: the settings and the request of a browser.
+const UNCOUNTED_READS_BYTES: u64 = 32 << 10;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -302,6 +317,21 @@ mod tests {
             assert_eq!(passed_count(&[&ack_with_ranges(64)[..], &PING, &[0; 1_000]].concat()), 1_000);
             assert!((10..20).contains(&passed_count(&PING.repeat(6_000))));
             assert!((20..40).contains(&passed_count(&ack_with_ranges(3_000))));
+        }
+    }
+
+    #[test]
+    fn the_streams_of_a_client_together_stay_within_its_window() {
+        let reaches = |check: &PacketCheck, stream: u8, end: u32| {
+            passes(check, stream.into(), SHORT, &[&[0x0c, stream][..], &(0x8000_0000 | end).to_be_bytes()].concat())
+        };
+        for (read_count, windows_count, is_passed) in [(0, 1, false), (1, 1, true), (0, 2, true)] {
+            let check = PacketCheck::new();
+            check.end_handshake(false);
+            assert!(reaches(&check, 0, NARROW_BYTES));
+            check.count_read(read_count * NARROW_BYTES as usize);
+            check.widen(windows_count * NARROW_BYTES);
+            assert_eq!(reaches(&check, 2, NARROW_BYTES), is_passed);
         }
     }
 

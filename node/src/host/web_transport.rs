@@ -17,6 +17,7 @@ use axum::http::header::ORIGIN;
 use bytes::BytesMut;
 use quinn::{Connection, RecvStream, SendStream, VarInt};
 use shoal_protocol::frame::CLOSE_SLOW_READER;
+use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 use web_transport_proto::{Capsule, ConnectRequest, ConnectResponse, Frame, Settings, SettingsError};
@@ -26,7 +27,7 @@ use super::http::WEBTRANSPORT_PATH;
 use super::links::{GOODBYE_WITHIN, HELLO_WITHIN, serve_client};
 use super::origins::Origins;
 use super::outbox::LinkEnd;
-use super::time_shares::{Stepped, step};
+use super::time_shares::Stepped;
 use super::windows::Windows;
 
 /// Serves a browser until its session ends, then closes the connection.
@@ -76,7 +77,7 @@ impl Session {
         let (send, receive) = (windows.meter(self.stream.0), windows.meter(self.stream.1));
         let client = async { Err::<Infallible, _>(serve_client(receive, send, true, windows.permit(), sender).await) };
         let page = async {
-            let Err(_) = tokio::try_join!(keep_alive(&mut self.answer), until_ended(&mut self.request));
+            let Err(_) = tokio::try_join!(keep_alive(&mut self.answer), until_ended(windows.meter(&mut self.request)));
             // This also ends the client's conversation, in the normal way.
             part(connection, &mut self.answer).await;
             std::future::pending::<Result<Infallible, LinkEnd>>().await
@@ -162,11 +163,10 @@ async fn send_capsule(answer: &mut SendStream, capsule: &Capsule) -> io::Result<
 }
 
 /// Waits until the page has ended its session.
-async fn until_ended(request: &mut RecvStream) -> Result<Infallible, LinkEnd> {
+async fn until_ended(request: impl AsyncRead + Unpin) -> Result<Infallible, LinkEnd> {
     // The code and reason of the page are ignored.
-    while request.read_chunk(usize::MAX, true).await.map_err(io::Error::from)?.is_some() {
-        step().await;
-    }
+    let (mut request, mut ignored) = (Stepped(request), [0; 256]);
+    while request.read(&mut ignored).await? > 0 {}
     Err(LinkEnd::Closed)
 }
 

@@ -102,6 +102,7 @@ impl<'a> Windows<'a> {
             self.moved_bytes.set(0);
             if let Some(hold) = self.permit.principal().and_then(|principal| self.pool.reserve(principal)) {
                 self.wide.get_or_init(|| hold);
+                self.check.widen(self.pool.receive_bytes);
                 self.connection.set_receive_window(VarInt::from_u32(self.pool.receive_bytes));
             }
         }

@@ -59,6 +59,8 @@ struct StreamPiece {
     stream: Option<u64>,
     offset: u64,
     len: u64,
+    /// Whether the stream ends with this piece.
+    is_last: bool,
 }
 
 impl Waste {
@@ -81,7 +83,12 @@ impl Waste {
             match self.count_frame(&mut frames) {
                 Some(QuicFrame::Piece(piece)) => {
                     let unread = self.unread();
-                    self.streams.entry(piece.stream).or_default().add(&piece, packet.len() as u64, unread);
+                    let stream = self.streams.entry(piece.stream).or_default();
+                    // quinn accepts an end before the data so far, and its count for the receive window then overflows.
+                    if piece.is_last && piece.offset + piece.len < stream.end {
+                        return false;
+                    }
+                    stream.add(&piece, packet.len() as u64, unread);
                 }
                 Some(QuicFrame::Reset { stream }) => _ = self.streams.entry(Some(stream)).or_default(),
                 Some(QuicFrame::NewConnectionId | QuicFrame::RetireConnectionId) => self.id_frames_count += 1,
@@ -111,7 +118,7 @@ impl Waste {
     }
 
     /// Returns the most data that quinn can hold for all streams, with their gaps.
-    fn unread(&self) -> u64 {
+    pub(super) fn unread(&self) -> u64 {
         self.streams.values().map(|stream| stream.end).fold(0, u64::saturating_add).saturating_sub(self.read)
     }
 
@@ -171,13 +178,15 @@ fn read_frame(frames: &mut &[u8]) -> Option<QuicFrame> {
         // CRYPTO
         0x06 => {
             let offset = number(frames)?;
-            return Some(QuicFrame::Piece(StreamPiece { stream: None, offset, len: skip_data(frames, true)? }));
+            let len = skip_data(frames, true)?;
+            return Some(QuicFrame::Piece(StreamPiece { stream: None, offset, len, is_last: false }));
         }
         // STREAM
         0x08..=0x0f => {
             let stream = Some(number(frames)?);
             let offset = if kind & 0x04 == 0 { 0 } else { number(frames)? };
-            return Some(QuicFrame::Piece(StreamPiece { stream, offset, len: skip_data(frames, kind & 0x02 != 0)? }));
+            let len = skip_data(frames, kind & 0x02 != 0)?;
+            return Some(QuicFrame::Piece(StreamPiece { stream, offset, len, is_last: kind & 0x01 != 0 }));
         }
         // PADDING is one byte, and comes in long runs.
         0x00 => return skip(frames, padding_bytes(frames)).map(|()| QuicFrame::Padding),
@@ -356,6 +365,14 @@ mod tests {
             let mut waste = Waste::default();
             move |stream| waste.admits(&frame(stream, 0, 1))
         }));
+    }
+
+    #[test]
+    fn a_stream_cannot_end_before_its_data() {
+        let last = |len| [&[0x0f][..], &frame(0, 0, len)[1..]].concat();
+        for (len, is_admitted) in [(1, false), (2, true)] {
+            assert_eq!(Waste::default().admits(&[frame(0, 0, 2), last(len)].concat()), is_admitted);
+        }
     }
 
     #[test]
