@@ -154,7 +154,8 @@ impl AsyncUdpSocket for FairSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.socket.try_send(transmit)
+        // Anyone can send from port 0. The kernel refuses the answer, and quinn would then stop using segmentation offload.
+        if transmit.destination.port() == 0 { Ok(()) } else { self.socket.try_send(transmit) }
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -203,6 +204,20 @@ mod tests {
             report.send(channel.len()).unwrap();
         }));
         assert_eq!(left_count.await, Ok(0));
+    }
+
+    #[tokio::test]
+    async fn an_answer_to_port_0_leaves_segmentation_offload_on() {
+        let bound = crate::host::endpoint::bind("127.0.0.1:0".parse().unwrap(), false).unwrap();
+        let socket = FairRuntime.wrap_udp_socket(bound).unwrap();
+        let segments_max = socket.max_transmit_segments();
+        let mut poller = Arc::clone(&socket).create_io_poller();
+        poll_fn(|cx| poller.as_mut().poll_writable(cx)).await.unwrap();
+        let destination = "127.0.0.1:0".parse().unwrap();
+        socket
+            .try_send(&Transmit { destination, ecn: None, contents: &[1], segment_size: None, src_ip: None })
+            .unwrap();
+        assert_eq!(socket.max_transmit_segments(), segments_max);
     }
 
     #[tokio::test]

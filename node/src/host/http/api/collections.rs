@@ -49,7 +49,7 @@ pub(super) async fn list(caller: HttpCaller, Path(name): Path<String>, uri: Uri)
     keyspaces::check_layout(&info, true)?;
 
     let mut all = CollectionsPage { collections: Vec::new(), cursor: None, complete: true };
-    let (until, mut read_bytes) = (Instant::now() + WORK_WITHIN, 0);
+    let (until, mut read_bytes, mut names_bytes) = (Instant::now() + WORK_WITHIN, 0, 0);
     while let Some((partition, cursor)) = listing.next_scan() {
         let left = limit as usize - all.collections.len();
         let is_full = read_bytes >= READ_BYTES_MAX || (read_bytes > 0 && caller.held.is_full());
@@ -71,10 +71,13 @@ pub(super) async fn list(caller: HttpCaller, Path(name): Path<String>, uri: Uri)
         let answer = caller.ask(None, ClientRequest::Data(DataRequest::Scan(scan))).await?;
         let ClientResponse::Page(page) = answer else { return Err(Problem::senseless()) };
         all.complete &= page.complete;
-        read_bytes += page.rows.iter().map(|row| row.key.len() + row.object.len()).sum::<usize>();
-        all.collections.extend(listing.answered(page, left).iter().map(CollectionDocument::from));
+        read_bytes +=
+            page.rows.iter().map(|row| row.collection.len() + row.key.len() + row.object.len()).sum::<usize>();
+        let counted = listing.answered(page, left);
+        names_bytes += counted.iter().map(|size| size.name.len()).sum::<usize>();
+        all.collections.extend(counted.iter().map(CollectionDocument::from));
     }
-    Ok(Json(all).into_response())
+    caller.beside(names_bytes, move || Json(all).into_response()).await
 }
 
 /// Returns the position at which a request begins.
