@@ -458,7 +458,9 @@ impl<T: Copy> Coordinator<T> {
     /// Drops an operation that has answered and waits for no more replicas.
     fn retire(&mut self, now: Instant, id: OpId) {
         let Some(entry) = self.ops.get(&id) else { return };
-        if entry.op.is_finished() {
+        // An answered read keeps its object for the repair of late replicas, and no share counts that.
+        let is_answered_read = matches!(entry.op, Op::Read(_)) && entry.origin.is_none();
+        if entry.op.is_finished() || (is_answered_read && self.in_flight() > LATE_READS_MAX) {
             self.remove(now, id);
         }
     }
@@ -486,6 +488,8 @@ const fn overloaded() -> Step {
 /// The error for a client that uses all memory it may have, and for a request that could not start in time.
 const OVERLOADED: RequestError = RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS };
 
+/// With more open requests, a read does not wait for late replicas after its answer.
+const LATE_READS_MAX: usize = 256;
 /// Bytes counted for a request before replicas have answered: about what the coordinator stores for it.
 const OP_BYTES: usize = 1 << 10;
 /// Pause suggested to a client after `OVERLOADED`. Guess: the time in which it reads an answer, which frees

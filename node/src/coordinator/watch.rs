@@ -272,9 +272,12 @@ impl Watch {
         }
     }
 
-    /// Returns the size of the reports, and of the objects read so far.
+    /// Returns the size of the marks, of the reports, and of the objects read so far.
     pub(crate) fn held_bytes(&self) -> usize {
-        if self.stage == WatchStage::Answered { 0 } else { self.reported_bytes + self.bytes + self.unmerged_bytes() }
+        if self.stage == WatchStage::Answered {
+            return 0;
+        }
+        MARK_BYTES * self.told.len() + self.reported_bytes + self.bytes + self.unmerged_bytes()
     }
 
     /// Returns the size of the objects that wait for those of further replicas.
@@ -516,5 +519,7 @@ const GATHER: Duration = Duration::from_millis(5);
 const ANSWER_TRAVELS: Duration = Duration::from_millis(250);
 /// Memory of a reported change without its names, if three replicas report it.
 const CHANGE_BYTES: usize = 200;
+/// Memory of one replica's marks in `seen` and `told`. A client can invent hundreds of replicas.
+const MARK_BYTES: usize = 128;
 /// Keys read at the same time.
 const READING_MAX: usize = 8;

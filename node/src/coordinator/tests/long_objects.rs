@@ -79,3 +79,21 @@ fn short_answers_that_complete_the_reads_of_a_long_object_wait_while_their_clien
         scene.wait(1);
     }
 }
+
+#[test]
+fn answered_reads_do_not_pile_up_for_a_slow_replica() {
+    let mut scene = Scene::new();
+    scene.replaced.insert(NodeId(1), store_generation(1));
+    scene.deadline = Duration::from_secs(60);
+    for _ in 0..2 * LATE_READS_MAX {
+        scene.start(get(Some(1)));
+        // After the hedge delay, two replicas are asked. One of them answers.
+        while scene.asks.len() < 2 {
+            scene.wait(1);
+        }
+        scene.answer(3, scene.state(&put(1)));
+        assert!(scene.answered.take().unwrap().is_ok());
+        scene.asks.clear();
+    }
+    assert_eq!(scene.coordinator.in_flight(), LATE_READS_MAX);
+}

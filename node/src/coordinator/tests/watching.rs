@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use shoal_protocol::client::Row;
+use shoal_protocol::codec;
 use shoal_protocol::object::merge;
 use shoal_protocol::watch::{self, Changes, Mark};
 
@@ -362,4 +363,14 @@ fn the_waiting_questions_of_watches_that_have_ended_are_not_sent() {
     scene.run(|coordinator, around, _| coordinator.forget(around.now.instant, |_| true));
     scene.wait(100);
     assert_eq!(scene.coordinator.flow.next_deadline(), None);
+}
+
+#[test]
+fn the_marks_of_a_cursor_count_in_the_budget() {
+    let mut scene = Scene::new();
+    let cursor = scene.cursor().unwrap();
+    let (version, place_hash, mut marks): (u8, u64, BTreeMap<NodeId, (Mark, bool)>) = codec::decode(&cursor).unwrap();
+    marks.extend((4..300).map(|node| (NodeId(node), (mark(1), true))));
+    scene.watch(Some(codec::encode(&(version, place_hash, &marks)).freeze()));
+    assert!(scene.coordinator.budget.held() > 2 * marks.len() * size_of::<(NodeId, Mark)>(), "{}", scene.trace);
 }
