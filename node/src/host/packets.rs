@@ -124,7 +124,7 @@ impl PacketCheck {
     /// Checks a decrypted packet. An error makes QUIC drop it.
     fn apply(&self, number: u64, header: &[u8], packet: &mut BytesMut) -> Result<(), CryptoError> {
         let Some(ClientPackets { numbers, waste, window_bytes }) = &mut *self.client() else { return Ok(()) };
-        if !waste.has_time_for_packet() {
+        if !waste.has_time_for_packet() || number > NUMBER_MAX {
             return Err(CryptoError);
         }
         let is_early = is_of_handshake(header);
@@ -248,6 +248,8 @@ impl PacketKey for CheckingKey {
     }
 }
 
+/// A million packets a second reach this number after eight years. A client can skip numbers, and quinn panics at 2^62.
+const NUMBER_MAX: u64 = 1 << 48;
 /// Bytes that the node may have read without counting them: the settings and the request of a browser.
 const UNCOUNTED_READS_BYTES: u64 = 32 << 10;
 
@@ -332,6 +334,15 @@ mod tests {
             check.count_read(read_count * NARROW_BYTES as usize);
             check.widen(windows_count * NARROW_BYTES);
             assert_eq!(reaches(&check, 2, NARROW_BYTES), is_passed);
+        }
+    }
+
+    #[test]
+    fn a_client_cannot_raise_its_packet_numbers_to_their_end() {
+        let check = PacketCheck::new();
+        check.end_handshake(false);
+        for header in [SHORT, LONG] {
+            assert!(!passes(&check, 1 << 62, header, &PING) && passes(&check, 1, header, &PING));
         }
     }
 

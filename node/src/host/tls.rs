@@ -424,6 +424,18 @@ mod tests {
     }
 
     #[test]
+    fn a_chain_with_many_paths_is_refused_although_it_is_valid() {
+        let Issued { chain, .. } = ca(1).issue(Role::Node(NodeId(7))).unwrap();
+        let verifier = ShortChains::new(roots(&[ca(1)]).unwrap()).unwrap();
+        // All authorities have the same subject.
+        let issuers = [1, 2, 3].map(|secret| ca(secret).certificate);
+        let is_accepted = |count| {
+            verifier.verify_client_cert(&chain[0], &issuers[..count], rustls_pki_types::UnixTime::now()).is_ok()
+        };
+        assert!(is_accepted(2) && !is_accepted(3));
+    }
+
+    #[test]
     fn a_long_chain_is_refused_although_it_is_valid() {
         let Issued { chain, .. } = ca(1).issue(Role::Node(NodeId(7))).unwrap();
         let verifier = ShortChains::new(roots(&[ca(1)]).unwrap()).unwrap();

@@ -9,7 +9,9 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use bytes::BytesMut;
 use quinn::udp::RecvMeta;
+use quinn_proto::{DEFAULT_SUPPORTED_VERSIONS, FixedLengthConnectionIdParser, PartialDecode};
 
 #[derive(Debug, Default)]
 pub(super) struct FairQueue {
@@ -46,8 +48,10 @@ impl FairQueue {
         if held + 2 * weight(&meta) > WEIGHT_MAX - self.weight {
             return;
         }
-        if must_be_split(&meta, buffer) {
-            buffer[..meta.len].chunks(meta.stride).for_each(|datagram| self.insert(meta, datagram));
+        if has_handshake(&meta, buffer) {
+            buffer[..meta.len]
+                .chunks(meta.stride.max(1))
+                .for_each(|datagram| self.insert(meta, first_packets(datagram)));
         } else {
             self.insert(meta, &buffer[..meta.len]);
         }
@@ -78,12 +82,21 @@ pub(super) fn weight(meta: &RecvMeta) -> usize {
     meta.len.div_ceil(meta.stride.max(1)).max(1) * meta.stride.max(DATAGRAM_BYTES_MIN)
 }
 
-/// Returns whether a batch has several datagrams, and one of them belongs to a handshake. QUIC can keep such a datagram for long, and
-/// with it the whole batch.
-pub(super) fn must_be_split(meta: &RecvMeta, buffer: &[u8]) -> bool {
-    meta.len > meta.stride && buffer[..meta.len].iter().step_by(meta.stride).any(|first| first & LONG_HEADER != 0)
+/// Returns whether a datagram of a batch belongs to a handshake. Such a batch must be split, because QUIC can keep the datagram for long.
+pub(super) fn has_handshake(meta: &RecvMeta, buffer: &[u8]) -> bool {
+    buffer[..meta.len].iter().step_by(meta.stride.max(1)).any(|first| first & LONG_HEADER != 0)
 }
 
+/// Cuts a datagram after `PACKETS_COUNT_MAX` packets. It could have hundreds (RFC 9000 §12.2), and its weight is that of one.
+fn first_packets(datagram: &[u8]) -> &[u8] {
+    let ids = FixedLengthConnectionIdParser::new(0);
+    let skip_packet = |packets| PartialDecode::new(packets, &ids, DEFAULT_SUPPORTED_VERSIONS, true).ok()?.1;
+    let rest = (0..PACKETS_COUNT_MAX).try_fold(BytesMut::from(datagram), |packets, _| skip_packet(packets));
+    &datagram[..datagram.len() - rest.map_or(0, |rest| rest.len())]
+}
+
+/// A handshake has four kinds of packets, and a datagram rarely has two of one kind.
+const PACKETS_COUNT_MAX: usize = 6;
 /// The bit in the first byte of a handshake's packet (RFC 9000 §17.2).
 const LONG_HEADER: u8 = 0x80;
 /// A shorter datagram takes about as much time and memory.
@@ -102,6 +115,16 @@ mod tests {
 
     fn drain(queue: &mut FairQueue) -> Vec<DatagramBatch> {
         std::iter::from_fn(|| queue.pop()).collect()
+    }
+
+    #[test]
+    fn a_datagram_keeps_only_its_first_packets() {
+        let packet = [0xe0, 0, 0, 0, 1, 0, 0, 1, 7];
+        for (count, kept_count) in [(3, 3), (150, PACKETS_COUNT_MAX)] {
+            let mut queue = FairQueue::default();
+            push(&mut queue, 1, &packet.repeat(count), count * packet.len());
+            assert_eq!(*queue.pop().unwrap().bytes, packet.repeat(kept_count));
+        }
     }
 
     #[test]

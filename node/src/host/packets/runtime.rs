@@ -20,7 +20,7 @@ use tokio::task::coop::unconstrained;
 use tokio::task::{AbortHandle, yield_now};
 use tokio::time::sleep;
 
-use super::fair_queue::{FairQueue, must_be_split, weight};
+use super::fair_queue::{FairQueue, has_handshake, weight};
 
 /// Tokio, with fair sockets.
 #[derive(Debug)]
@@ -137,7 +137,7 @@ impl AsyncUdpSocket for FairSocket {
             };
             let received = || metas[..count].iter().zip(&*buffers);
             let passed = intake.passed + metas[..count].iter().map(weight).sum::<usize>();
-            if passed < ROUND_BYTES && !received().any(|(meta, buffer)| must_be_split(meta, buffer)) {
+            if passed < ROUND_BYTES && !received().any(|(meta, buffer)| has_handshake(meta, buffer)) {
                 intake.passed = passed;
                 return Poll::Ready(Ok(count));
             }

@@ -1,8 +1,9 @@
-//! Refuses a long chain of certificates before it is verified.
+//! Refuses a chain of certificates that is long or has many paths, before it is verified.
 //!
 //! The verifier tries every path through a chain, and parses all certificates again for each step. One crafted chain of a
 //! stranger took a minute of the node's thread.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rustls::client::danger::HandshakeSignatureValid;
@@ -15,12 +16,35 @@ use super::provider;
 
 /// Verifies the certificate of an incoming connection, if it shows one.
 #[derive(Debug)]
-pub(super) struct ShortChains(Arc<dyn ClientCertVerifier>);
+pub(super) struct ShortChains {
+    verifier: Arc<dyn ClientCertVerifier>,
+    roots: Arc<RootCertStore>,
+}
 
 impl ShortChains {
     pub(super) fn new(roots: Arc<RootCertStore>) -> Result<Self, Error> {
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).allow_unauthenticated().build();
-        verifier.map(Self).map_err(|error| Error::General(error.to_string()))
+        let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider());
+        let verifier = builder.allow_unauthenticated().build().map_err(|error| Error::General(error.to_string()))?;
+        Ok(Self { verifier, roots })
+    }
+
+    /// Returns the issuers without the trusted authorities, which no path needs.
+    ///
+    /// # Errors
+    /// Two of the others have the same subject. Each such pair multiplies the paths.
+    fn intermediates<'a>(&self, issuers: &[CertificateDer<'a>]) -> Result<Vec<CertificateDer<'a>>, Error> {
+        let (mut intermediates, mut subjects) = (Vec::new(), BTreeSet::new());
+        for issuer in issuers {
+            let mut parsed = RootCertStore::empty();
+            parsed.add(issuer.clone())?;
+            for unknown in parsed.roots.iter().filter(|one| !self.roots.roots.contains(one)) {
+                if !subjects.insert(unknown.subject.to_vec()) {
+                    return Err(Error::General("two intermediate certificates have the same subject".into()));
+                }
+                intermediates.push(issuer.clone());
+            }
+        }
+        Ok(intermediates)
     }
 }
 
@@ -37,15 +61,15 @@ impl ClientCertVerifier for ShortChains {
                 "a chain can have {ISSUERS_COUNT_MAX} certificates after the node's own, and each {CERTIFICATE_BYTES_MAX} bytes"
             )));
         }
-        self.0.verify_client_cert(own, issuers, now)
+        self.verifier.verify_client_cert(own, &self.intermediates(issuers)?, now)
     }
 
     fn client_auth_mandatory(&self) -> bool {
-        self.0.client_auth_mandatory()
+        self.verifier.client_auth_mandatory()
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.0.root_hint_subjects()
+        self.verifier.root_hint_subjects()
     }
 
     fn verify_tls12_signature(
@@ -54,7 +78,7 @@ impl ClientCertVerifier for ShortChains {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, certificate, signature)
+        self.verifier.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -63,15 +87,15 @@ impl ClientCertVerifier for ShortChains {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, certificate, signature)
+        self.verifier.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
+        self.verifier.supported_verify_schemes()
     }
 }
 
-/// Three intermediate certificates and the authority's. They allow 64 paths.
+/// Three intermediate certificates and the authority's.
 const ISSUERS_COUNT_MAX: usize = 4;
 /// Five times a certificate with an RSA key of 4,096 bits.
 const CERTIFICATE_BYTES_MAX: usize = 8 << 10;
