@@ -3,7 +3,7 @@
 //! Shape: datagrams leave in the order in which they would end if all senders were served at the same speed.
 //! A sender may hold as much as is still free; its further datagrams are dropped.
 //! Source: self-clocked fair queueing (Golestani, 1994); dynamic thresholds (Choudhury and Hahne, 1998).
-//! Units: bytes, of which a short datagram counts `DATAGRAM_BYTES_MIN`.
+//! Units: bytes, of which a short packet counts `DATAGRAM_BYTES_MIN`.
 //! Invariant: the datagrams of one sender stay in order.
 
 use std::collections::BTreeMap;
@@ -45,13 +45,14 @@ impl FairQueue {
     pub(super) fn push(&mut self, meta: RecvMeta, buffer: &[u8]) {
         let held = self.senders.get(&meta.addr).map_or(0, |sender| sender.weight);
         // Counting the batch twice leaves room for shorter ones, however many senders there are.
-        if held + 2 * weight(&meta) > WEIGHT_MAX - self.weight {
+        if self.weight + held + 2 * weight(&meta) > WEIGHT_MAX {
             return;
         }
         if has_handshake(&meta, buffer) {
-            buffer[..meta.len]
-                .chunks(meta.stride.max(1))
-                .for_each(|datagram| self.insert(meta, first_packets(datagram)));
+            for (datagram, packets_count) in buffer[..meta.len].chunks(meta.stride.max(1)).map(first_packets) {
+                // A stride beyond the length changes only the weight.
+                self.insert(RecvMeta { stride: meta.stride.max(packets_count * DATAGRAM_BYTES_MIN), ..meta }, datagram);
+            }
         } else {
             self.insert(meta, &buffer[..meta.len]);
         }
@@ -87,12 +88,17 @@ pub(super) fn has_handshake(meta: &RecvMeta, buffer: &[u8]) -> bool {
     buffer[..meta.len].iter().step_by(meta.stride.max(1)).any(|first| first & LONG_HEADER != 0)
 }
 
-/// Cuts a datagram after `PACKETS_COUNT_MAX` packets. It could have hundreds (RFC 9000 §12.2), and its weight is that of one.
-fn first_packets(datagram: &[u8]) -> &[u8] {
+/// Returns the first packets of a datagram, and their number. It could have hundreds (RFC 9000 §12.2).
+fn first_packets(datagram: &[u8]) -> (&[u8], usize) {
     let ids = FixedLengthConnectionIdParser::new(0);
-    let skip_packet = |packets| PartialDecode::new(packets, &ids, DEFAULT_SUPPORTED_VERSIONS, true).ok()?.1;
-    let rest = (0..PACKETS_COUNT_MAX).try_fold(BytesMut::from(datagram), |packets, _| skip_packet(packets));
-    &datagram[..datagram.len() - rest.map_or(0, |rest| rest.len())]
+    let mut rest = BytesMut::from(datagram);
+    for count in 1..=PACKETS_COUNT_MAX {
+        let Ok((_, Some(next))) = PartialDecode::new(rest, &ids, DEFAULT_SUPPORTED_VERSIONS, true) else {
+            return (datagram, count);
+        };
+        rest = next;
+    }
+    (&datagram[..datagram.len() - rest.len()], PACKETS_COUNT_MAX)
 }
 
 /// A handshake has four kinds of packets, and a datagram rarely has two of one kind.
@@ -118,12 +124,14 @@ mod tests {
     }
 
     #[test]
-    fn a_datagram_keeps_only_its_first_packets() {
+    fn a_datagram_keeps_only_its_first_packets_and_each_of_them_counts() {
         let packet = [0xe0, 0, 0, 0, 1, 0, 0, 1, 7];
         for (count, kept_count) in [(3, 3), (150, PACKETS_COUNT_MAX)] {
             let mut queue = FairQueue::default();
             push(&mut queue, 1, &packet.repeat(count), count * packet.len());
-            assert_eq!(*queue.pop().unwrap().bytes, packet.repeat(kept_count));
+            let batch = queue.pop().unwrap();
+            assert_eq!(*batch.bytes, packet.repeat(kept_count));
+            assert_eq!(weight(&batch.meta), kept_count * DATAGRAM_BYTES_MIN);
         }
     }
 
