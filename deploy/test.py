@@ -115,7 +115,7 @@ class Files(unittest.TestCase):
                     session = json.load(ask("POST", "/v1/sessions", {}))["session"]
                     ask("POST", "/v1/data/app/shop/tags", {"Shoal-Session": f"{session}:1"}, json.dumps({"set_add": 1}))
                 answer = ask("GET", "/v1/data/app/shop/tags?r=3", {"Origin": f"https://{nginx.address}"})
-                self.assertGreater(len(bytes(answer.headers)), 4 << 10)
+                self.assertGreater(len(answer.headers["Shoal-Context"]), 3 << 10)
 
 
 def ask_with(nginx, token, method, path, headers, body=None):
