@@ -113,3 +113,13 @@ test('the client inside the program works, and a page without the link of `shoal
   await page.getByText('open the link').waitFor();
   assert.equal(await page.locator('#nodes button').count(), 0);
 });
+
+test('a value that is no item does not hide the list', async (t) => {
+  const plain = await Cluster.startPlain();
+  t.after(() => plain.stop());
+  const headers = { 'content-type': 'application/json' };
+  assert.ok((await fetch(`${plain.url(0)}/v1/data/app/groceries/item%2Fodd`, { method: 'PUT', headers, body: 'null' })).ok);
+  const page = await phone(0, `${plain.url(0)}/demo/`);
+  await add(page, 'Milk');
+  await until(page, () => document.querySelectorAll('li:not(.pending)').length, 1);
+});

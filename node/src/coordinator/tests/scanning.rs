@@ -68,6 +68,23 @@ fn a_page_ends_when_it_has_merged_heavy_rows() {
 }
 
 #[test]
+fn a_short_answer_begins_no_merge_of_long_rows_for_the_scan_of_a_pausing_client() {
+    let mut scene = Scene::new();
+    scene.start(keys(10));
+    let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+    let long = Operation::AddSibling { value: Value::json("1".repeat(100_000)) };
+    let rows = vec![("c".into(), "k".into(), bind(&long, &mint, &Object::default()).unwrap().encode())];
+    scene.answer(1, PeerResponse::Rows { rows, finished: true });
+
+    let principal = scene.coordinator.budget.account(scene.principal).id();
+    scene.coordinator.pause(principal, scene.now.instant + Duration::from_millis(1));
+    scene.answer(2, PeerResponse::Rows { rows: Vec::new(), finished: true });
+    assert!(scene.answered.is_none(), "{}", scene.trace);
+    scene.wait(1);
+    assert!(scene.trace.ends_with("answer 9 1 rows, complete true\n"), "{}", scene.trace);
+}
+
+#[test]
 fn a_short_page_passes_many_deleted_rows_in_few_questions() {
     let mut scene = Scene::new();
     scene.start(keys(1));
