@@ -9,14 +9,14 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::future::pending;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::select;
-use quinn::{Connecting, Connection, Endpoint, Incoming, VarInt};
+use quinn::{Connection, Endpoint, Incoming, VarInt};
 use shoal_protocol::frame::{CLOSE_DONE, CLOSE_SLOW_READER};
 use tokio::task::spawn_local;
 use tokio::time::timeout;
@@ -32,7 +32,7 @@ use super::limits::ServerLimits;
 use super::links::{GOODBYE_WITHIN, HELLO_WITHIN, serve_client, serve_peer};
 use super::mail::IncomingGossip;
 use super::outbox::LinkEnd;
-use super::packets::{ConnectionTask, Handshake};
+use super::packets::{Accepted, ConnectionTask, Handshake, contain};
 use super::slots::FairSlot;
 use super::time_shares::{Payer, step};
 use super::tls::{ALPN_CLIENT, ALPN_GOSSIP, ALPN_PEER, ALPN_WEB, PeerIdentity};
@@ -97,29 +97,29 @@ async fn accept(endpoint: Endpoint, acceptor: Acceptor) {
 /// Begins the handshake when it is the turn of the connection's address, and serves the connection.
 async fn admit(incoming: Incoming, turn: impl Future<Output = FairSlot>, acceptor: Rc<Acceptor>) {
     let slot = turn.await;
-    let address = incoming.remote_address().ip();
-    let is_member = acceptor.limits.members().contains(&address);
+    let from = incoming.remote_address();
+    let is_member = acceptor.limits.members().contains(&from.ip());
     let limit = if is_member { &acceptor.limits.for_members } else { &acceptor.limits.for_clients };
-    let Some(permit) = limit.enter(Some(address)) else { return incoming.refuse() };
+    let Some(permit) = limit.enter(Some(from.ip())) else { return incoming.refuse() };
 
     // This is most of the handshake's work.
-    let Some((connecting, task)) = slot.run_here(|| ConnectionTask::accept(incoming)).await else { return };
+    let Some((accepted, mut task)) = slot.run_here(|| ConnectionTask::accept(incoming)).await else { return };
     {
-        let served = pin!(serve(connecting, &acceptor, &permit));
-        // Dropping a connection ends it.
-        select(pin!(acceptor.sender.shares.charge(|| permit.payer(), served)), pin!(permit.lost())).await;
+        let served = pin!(serve(accepted, from, &acceptor, &permit));
+        let (lost, panicked) = (pin!(permit.lost()), pin!(task.panicked()));
+        select(select(panicked, pin!(acceptor.sender.shares.charge(|| permit.payer(), served))), lost).await;
     }
 
-    // The connection of a node can go on in another loop.
-    if permit.payer() != Payer::Nodes {
-        drop(permit);
-        task.end().await;
+    if permit.payer() == Payer::Nodes {
+        // The connection can go on in another loop.
+        return task.detach();
     }
+    drop(permit);
+    task.end(CLOSED).await;
 }
 
-async fn serve(connecting: Connecting, acceptor: &Acceptor, permit: &ConnectionPermit) {
-    let from = connecting.remote_address();
-    let connection = match timeout(HANDSHAKE_WITHIN, connecting).await {
+async fn serve(accepted: Accepted, from: SocketAddr, acceptor: &Acceptor, permit: &ConnectionPermit) {
+    let connection = match timeout(HANDSHAKE_WITHIN, accepted.established()).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return debug!(%from, %error, "handshake failed"),
         Err(_) => return debug!(%from, "handshake not finished in time"),
@@ -155,6 +155,7 @@ async fn converse(connection: &Connection, acceptor: &Acceptor, permit: &Connect
         // The send fails only if the node is stopping, which needs no handling.
         return drop(sender.send(Event::GossipOpened(Box::new(incoming))).await);
     }
+    let (send, receive) = (contain(send), contain(receive));
     let conversation = pin!(async {
         if alpn == ALPN_PEER {
             serve_peer(receive, send, PeerIdentity::of(connection), sender).await
@@ -222,3 +223,6 @@ const MEMBERS_COUNT_MAX: usize = 1_024;
 /// Longest time from the first packet to the end of the handshake. It allows for several retransmissions on a
 /// slow path.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
+
+#[cfg(test)]
+mod tests;

@@ -3,10 +3,9 @@
 //! One port serves all protocols, which ALPN tells apart.
 //! Source: docs/design/wire.md#quic-settings, with the measurements behind all numbers that are not marked as
 //! a guess.
-//! Invariant: the keys for stateless resets and connection ids depend only on the secret, the node's id and the number of the socket.
+//! Invariant: the key for stateless resets depends only on the secret, the node's id and the number of the socket.
 //! So a peer or client of a killed process learns from the restarted one with its next packet that the
-//! connection is over, instead of waiting for a timeout. Both keys are needed, because quinn drops packets
-//! without a valid connection id before it considers a reset. No two sockets share them, or one would give
+//! connection is over, instead of waiting for a timeout. No two sockets share the key, or one would give
 //! a stranger the token that ends a live connection of the other (RFC 9000 §21.11).
 
 use std::io;
@@ -16,7 +15,7 @@ use std::time::Duration;
 
 use quinn::congestion::CubicConfig;
 use quinn::{AckFrequencyConfig, EndpointConfig, MtuDiscoveryConfig, TransportConfig, VarInt};
-use quinn_proto::HashedConnectionIdGenerator;
+use quinn_proto::RandomConnectionIdGenerator;
 use quinn_proto::crypto::{CryptoError, HmacKey};
 use shoal_protocol::id::NodeId;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
@@ -79,20 +78,19 @@ pub(super) fn open(
     node: NodeId,
     number: u8,
 ) -> io::Result<quinn::Endpoint> {
-    let (reset_key, ids_key) = keys(secret, node, number);
-    let mut config = EndpointConfig::new(Arc::new(reset_key));
-    config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(ids_key)));
+    let mut config = EndpointConfig::new(Arc::new(reset_key(secret, node, number)));
+    // quinn's default has only 2^24 ids. A new handshake would then often get the id of an open connection, and hang.
+    config.cid_generator(|| Box::new(RandomConnectionIdGenerator::default()));
     config.max_udp_payload_size(MTU_BYTES_MAX).expect("6,500 is above QUIC's least of 1,200");
 
     quinn::Endpoint::new(config, sides.map(|sides| sides.server.clone()), socket, Arc::new(FairRuntime))
 }
 
-/// Returns the keys of a socket for stateless resets and for connection ids.
-fn keys(secret: &ClusterSecret, node: NodeId, number: u8) -> (ResetKey, u64) {
-    // The first socket keeps the keys of earlier versions.
+/// Returns the key of a socket for stateless resets.
+fn reset_key(secret: &ClusterSecret, node: NodeId, number: u8) -> ResetKey {
+    // The first socket keeps the key of earlier versions.
     let of: Vec<u8> = node.0.to_be_bytes().into_iter().chain((number > 0).then_some(number)).collect();
-    let ids_key = *secret.derive("connection ids", &of).first_chunk().expect("a key has 32 bytes");
-    (ResetKey(secret.derive("stateless reset", &of)), u64::from_be_bytes(ids_key))
+    ResetKey(secret.derive("stateless reset", &of))
 }
 
 /// Uses another certificate for new incoming connections.
@@ -246,8 +244,6 @@ pub(super) const MEMBERS_CONNECTIONS_COUNT: usize = 500;
 
 #[cfg(test)]
 mod tests {
-    use quinn_proto::ConnectionIdGenerator;
-
     use super::*;
     use crate::host::packets::ConnectionTask;
     use crate::host::secret::ClusterSecrets;
@@ -267,7 +263,7 @@ mod tests {
         let (connecting, task) = ConnectionTask::accept(server.accept().await.unwrap()).unwrap();
         let began = tokio::time::Instant::now();
         drop(connecting);
-        task.end().await;
+        task.end(VarInt::from_u32(0)).await;
         server.wait_idle().await;
         assert!(began.elapsed() < INITIAL_RTT);
         assert!(matches!(dialing.await, Err(quinn::ConnectionError::ConnectionClosed(_))));
@@ -276,18 +272,17 @@ mod tests {
     #[tokio::test]
     async fn no_loop_resets_the_connections_of_another_one() {
         let (secret, node, loopback) = (ClusterSecret::new([1; 32]), NodeId(1), "127.0.0.1:0".parse().unwrap());
-        let endpoint = open(bind(loopback, false).unwrap(), None, &secret, node, 2).unwrap();
-        let ids =
-            [0, 2].map(|number| HashedConnectionIdGenerator::from_key(keys(&secret, node, number).1).generate_cid());
-
         let stranger = tokio::net::UdpSocket::bind(loopback).await.unwrap();
-        for id in ids {
-            let packet = [&[0x40], &id[..], &[0; 80]].concat();
-            stranger.send_to(&packet, endpoint.local_addr().unwrap()).await.unwrap();
+        let mut tokens = Vec::new();
+        for number in [0, 2, 2] {
+            let endpoint = open(bind(loopback, false).unwrap(), None, &secret, node, number).unwrap();
+            // A short header, any connection id, and a body.
+            stranger.send_to(&[0x40; 90], endpoint.local_addr().unwrap()).await.unwrap();
+            let mut reset = [0; 100];
+            let length = stranger.recv(&mut reset).await.unwrap();
+            tokens.push(reset[length - 16..length].to_vec());
         }
-        let (mut reset, mut token) = ([0; 100], [0; 32]);
-        let length = stranger.recv(&mut reset).await.unwrap();
-        keys(&secret, node, 2).0.sign(&ids[1], &mut token);
-        assert!(reset[..length].ends_with(&token[..16]), "the first reset is for the id of the endpoint itself");
+        assert_ne!(tokens[0], tokens[1]);
+        assert_eq!(tokens[1], tokens[2], "a restarted process knows the tokens of the killed one");
     }
 }

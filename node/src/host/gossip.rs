@@ -15,10 +15,11 @@ use std::convert::Infallible;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use quinn::{Connection, RecvStream, SendStream};
+use quinn::Connection;
 use shoal_protocol::frame::{FrameKind, PEER_FRAME_BYTES_MAX};
 use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::peer::PeerHello;
+use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::acceptor::close;
 use super::event::{Event, EventSender};
@@ -144,8 +145,8 @@ pub(super) enum Opened {
 /// Exchanges gossip on a connection until it ends. Returns whether the hellos succeeded.
 pub(super) async fn gossip(
     connection: &Connection,
-    send: SendStream,
-    receive: RecvStream,
+    send: impl AsyncWrite + Unpin,
+    receive: impl AsyncRead + Unpin,
     opened: Opened,
     sender: &EventSender,
 ) -> (bool, LinkEnd) {
@@ -192,7 +193,7 @@ pub(super) async fn take_over(incoming: Box<IncomingGossip>, sender: EventSender
 /// Exchanges the hellos and returns that of the other end. If the other end has opened the connection, the
 /// event loop sends this node's hello (`GossipLinks::add`).
 async fn exchange_hellos(
-    frames: &mut Frames<RecvStream>,
+    frames: &mut Frames<impl AsyncRead + Unpin>,
     outbox: &Outbox,
     opened: &Opened,
     sender: &EventSender,
@@ -220,7 +221,7 @@ async fn receive_packets(connection: &Connection, from: NodeId, sender: &EventSe
 }
 
 async fn receive_messages(
-    mut frames: Frames<RecvStream>,
+    mut frames: Frames<impl AsyncRead + Unpin>,
     from: NodeId,
     sender: &EventSender,
 ) -> Result<Infallible, LinkEnd> {

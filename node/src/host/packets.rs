@@ -11,6 +11,7 @@
 mod fair_queue;
 mod numbers;
 mod runtime;
+mod task;
 mod unacked;
 mod waste;
 
@@ -27,7 +28,8 @@ use quinn_proto::transport_parameters::TransportParameters;
 use quinn_proto::{ConnectionId, Side, TransportError};
 
 use self::numbers::PacketNumbers;
-pub(super) use self::runtime::{ConnectionTask, FairRuntime};
+pub(super) use self::runtime::FairRuntime;
+pub(super) use self::task::{Accepted, ConnectionTask, Contained, contain};
 use self::waste::{Waste, replace_reset_tokens};
 use super::endpoint::MTU_BYTES_MAX;
 use super::tls::PeerIdentity;

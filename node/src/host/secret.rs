@@ -1,7 +1,7 @@
 //! The cluster secret, and the keys and ids that are derived from it.
 //!
 //! Shape: every node has the same 32 bytes, and no client has them. From them come the key of the cluster's CA
-//! (`tls`), each node's keys for stateless resets and connection ids (`endpoint`), and the ids of cluster and
+//! (`tls`), each node's keys for stateless resets (`endpoint`), and the ids of cluster and
 //! nodes.
 //! Key = HKDF-SHA256(salt, secret, purpose); cluster id = blake3(secret, cluster name)[..8]; node id =
 //! blake3(cluster id, node name)[..8], both big-endian, names length-prefixed.

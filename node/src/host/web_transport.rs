@@ -27,6 +27,7 @@ use super::http::WEBTRANSPORT_PATH;
 use super::links::{GOODBYE_WITHIN, HELLO_WITHIN, serve_client};
 use super::origins::Origins;
 use super::outbox::LinkEnd;
+use super::packets::{Contained, contain};
 use super::time_shares::Stepped;
 use super::windows::Windows;
 
@@ -47,16 +48,16 @@ pub(super) async fn serve(connection: &Connection, origins: &Origins, windows: &
 
 /// An accepted session. Its streams must stay open as long as it lasts.
 struct Session {
-    _settings: (SendStream, Vec<RecvStream>),
-    request: RecvStream,
-    answer: SendStream,
-    stream: (SendStream, RecvStream),
+    _settings: (Contained<SendStream>, Vec<Contained<RecvStream>>),
+    request: Contained<RecvStream>,
+    answer: Contained<SendStream>,
+    stream: (Contained<SendStream>, Contained<RecvStream>),
 }
 
 impl Session {
     async fn accept(connection: &Connection, origins: &Origins) -> io::Result<Self> {
         let settings = exchange_settings(connection).await?;
-        let (mut answer, mut request) = connection.accept_bi().await?;
+        let (mut answer, mut request) = accept_stream(connection).await?;
         let asked = ConnectRequest::read(&mut Stepped(&mut request)).await.map_err(io::Error::other)?;
         let status = status_for(&asked, origins);
         ConnectResponse::new(status).write(&mut answer).await.map_err(io::Error::other)?;
@@ -64,7 +65,7 @@ impl Session {
             part(connection, &mut answer).await;
             return Err(io::Error::other(format!("{} answered {status}", asked.url)));
         }
-        let (send, mut receive) = connection.accept_bi().await?;
+        let (send, mut receive) = accept_stream(connection).await?;
         // The stream begins with its kind and the session's id, which are skipped because there is only one
         // session.
         for _ in 0..2 {
@@ -109,14 +110,19 @@ impl Session {
     }
 }
 
-async fn exchange_settings(connection: &Connection) -> io::Result<(SendStream, Vec<RecvStream>)> {
-    let mut ours = connection.open_uni().await?;
+async fn accept_stream(connection: &Connection) -> io::Result<(Contained<SendStream>, Contained<RecvStream>)> {
+    let (send, receive) = connection.accept_bi().await?;
+    Ok((contain(send), contain(receive)))
+}
+
+async fn exchange_settings(connection: &Connection) -> io::Result<(Contained<SendStream>, Vec<Contained<RecvStream>>)> {
+    let mut ours = contain(connection.open_uni().await?);
     let mut settings = Settings::default();
     settings.enable_webtransport(1);
     settings.write(&mut ours).await.map_err(io::Error::other)?;
     let mut theirs = Vec::new();
     loop {
-        let mut stream = connection.accept_uni().await?;
+        let mut stream = contain(connection.accept_uni().await?);
         let read = Settings::read(&mut Stepped(&mut stream)).await;
         theirs.push(stream);
         match read {

@@ -2,7 +2,7 @@
 //!
 //! Shape: quinn reads the socket as fast as it can, and puts each datagram into a channel without a limit. So the socket gives it
 //! only `ROUND_BYTES` in each round through the node's tasks, and the rest waits in a `FairQueue`.
-//! The runtime also starts the task of each connection, so it can free a closed one early (`ConnectionTask`).
+//! The runtime also starts the task of each connection, so the node can end it (`task`).
 //! Source: docs/design/security.md#the-nodes-thread.
 //! Invariant: the task of a connection empties its channel whenever it runs, so the channels hold the datagrams of one round at most.
 
@@ -12,13 +12,12 @@ use std::net::{SocketAddr, UdpSocket};
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use quinn::udp::{RecvMeta, Transmit};
-use quinn::{AsyncTimer, AsyncUdpSocket, Connecting, Incoming, Runtime, TokioRuntime, UdpPoller};
+use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
 use tokio::task::coop::unconstrained;
-use tokio::task::{AbortHandle, yield_now};
-use tokio::time::sleep;
+use tokio::task::{JoinHandle, yield_now};
 
 use super::fair_queue::{FairQueue, has_handshake, weight};
 
@@ -39,33 +38,22 @@ struct SocketIntake {
     queue: FairQueue,
 }
 
-/// The task in which QUIC runs one connection.
-pub(in crate::host) struct ConnectionTask(AbortHandle);
-
 thread_local! {
     /// quinn starts the task of a connection itself, and does not return it.
-    static LAST_TASK: Cell<Option<AbortHandle>> = const { Cell::new(None) };
+    static LAST_TASK: Cell<Option<JoinHandle<()>>> = const { Cell::new(None) };
 }
 
-impl ConnectionTask {
-    /// Begins a handshake at an endpoint of `FairRuntime`. Returns `None` if its first packet is refused.
-    pub(in crate::host) fn accept(incoming: Incoming) -> Option<(Connecting, Self)> {
-        let connecting = incoming.accept().ok()?;
-        Some((connecting, Self(LAST_TASK.take().expect("quinn has started a task for the connection"))))
-    }
-
-    /// Frees a connection whose handles were dropped. QUIC would keep it with its buffers for three of its timeouts, and the client
-    /// can make these last for minutes. A client that has missed the close gets a stateless reset for its next packet.
-    pub(in crate::host) async fn end(self) {
-        sleep(CLOSE_WITHIN).await;
-        self.0.abort();
+impl FairRuntime {
+    /// Returns the last task that QUIC has started on this thread.
+    pub(super) fn take_last_task() -> Option<JoinHandle<()>> {
+        LAST_TASK.take()
     }
 }
 
 impl Runtime for FairRuntime {
     fn spawn(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
         // Otherwise a connection would take only 128 datagrams from its channel at a time.
-        LAST_TASK.set(Some(tokio::spawn(unconstrained(task)).abort_handle()));
+        LAST_TASK.set(Some(tokio::spawn(unconstrained(task))));
     }
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
@@ -175,8 +163,6 @@ impl AsyncUdpSocket for FairSocket {
     }
 }
 
-/// Time in which QUIC sends the packet that closes a connection.
-const CLOSE_WITHIN: Duration = Duration::from_millis(50);
 /// The weight of the datagrams of one round. Guess: QUIC takes about as long for them as a client's turn lasts.
 const ROUND_BYTES: usize = 512 << 10;
 /// Reads that fill the queue in one round. Each takes up to 32 batches of datagrams.
