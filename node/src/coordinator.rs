@@ -60,7 +60,7 @@ use self::backlog::Backlog;
 use self::call::ReplySlot;
 pub use self::call::{Call, OpId, Origin};
 pub use self::cluster_view::ClusterView;
-use self::deferred::DeferredAnswers;
+use self::deferred::{DeferredAnswers, PORTION_BYTES};
 pub use self::effect::{Ask, Effect, MissedWrite};
 use self::figures::StepCounters;
 pub use self::figures::{CoordinatorFigures, Times};
@@ -320,7 +320,11 @@ impl<T: Copy> Coordinator<T> {
         self.serve_backlog(around, out);
         self.start_waiting(around, out);
 
-        while let Some(&(at, id)) = self.timers.first().filter(|(at, _)| *at <= around.now.instant) {
+        // A read that has merged long objects takes milliseconds to end. Further timers then wait for the next turn.
+        let mut work_bytes = 0;
+        while work_bytes < PORTION_BYTES
+            && let Some(&(at, id)) = self.timers.first().filter(|(at, _)| *at <= around.now.instant)
+        {
             self.timers.remove(&(at, id));
             let Some(entry) = self.ops.get_mut(&id) else { continue };
 
@@ -334,6 +338,10 @@ impl<T: Copy> Coordinator<T> {
                 self.timers.insert((acks_until, id));
                 self.step(around, id, out, Op::out_of_time);
             } else if entry.deadline <= around.now.instant {
+                let joined_bytes = if let Op::Read(read) = &entry.op { read.joined_bytes() } else { 0 };
+                self.heaviest.note(entry.held.account().id(), joined_bytes);
+                work_bytes += joined_bytes;
+
                 // A scan without memory has waited for it until now, and has asked no replica.
                 let waits = matches!(entry.op, Op::Scan(_)) && entry.held.bytes() == 0;
                 self.step(around, id, out, |op, cx| if waits { overloaded() } else { op.expired(cx) });

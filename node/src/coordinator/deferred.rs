@@ -96,4 +96,4 @@ impl<T: Copy> Coordinator<T> {
 /// Answers up to this size never wait. Merging nested maps of this length takes a fifth of a millisecond.
 const CHEAP_BYTES: usize = 512;
 /// Bytes after which a portion ends: as many short answers as a turn starts requests.
-const PORTION_BYTES: usize = 32 << 10;
+pub(super) const PORTION_BYTES: usize = 32 << 10;

@@ -81,6 +81,27 @@ fn short_answers_that_complete_the_reads_of_a_long_object_wait_while_their_clien
 }
 
 #[test]
+fn reads_that_have_merged_long_objects_end_in_different_turns_at_their_deadline() {
+    let mut scene = Scene::new();
+    let states = [1, 2].map(|n| {
+        let mint = Mint { dot: Dot { actor: SESSION, n }, prev: n - 1, hlc: Hlc(1), total: None };
+        let long = Operation::AddSibling { value: Value::json("1".repeat(100_000)) };
+        scene.state(&bind(&long, &mint, &Object::default()).unwrap())
+    });
+    for _ in 0..5 {
+        scene.start(get(Some(3)));
+        scene.answer(1, states[0].clone());
+        scene.answer(2, states[1].clone());
+    }
+
+    scene.now.instant = scene.now.instant + scene.deadline;
+    for open_count in (0..5).rev() {
+        scene.run(Coordinator::tick);
+        assert_eq!(scene.coordinator.in_flight(), open_count, "{}", scene.trace);
+    }
+}
+
+#[test]
 fn answered_reads_do_not_pile_up_for_a_slow_replica() {
     let mut scene = Scene::new();
     scene.replaced.insert(NodeId(1), store_generation(1));
