@@ -298,6 +298,25 @@ class Blocking(unittest.TestCase):
         self.assertEqual([self.shoal.clear(self.collection, prefix="a", dry_run=dry_run) for dry_run in (True, False)], [2, 2])
         self.assertEqual([entry.key for entry in self.shoal.scan(self.collection)], ["b"])
 
+    def test_clear_repeats_the_deletes_that_must_wait(self) -> None:
+        refusals = [[{"code": "rate_limited", "detail": "wait", "retry_after_ms": 1}]]
+        real = httpx.HTTPTransport()
+
+        def answer(request: httpx.Request) -> httpx.Response:
+            return httpx.Response(200, json=refusals.pop()) if refusals and "batch" in request.url.path else real.handle_request(request)
+
+        self.shoal.put(self.key, 1)
+        with real:
+            self.assertEqual(self.connect(transport=httpx.MockTransport(answer)).clear(self.collection), 1)
+        self.assertTrue(self.shoal.get(self.key).is_absent and not refusals)
+
+    def test_a_node_with_an_untrusted_certificate_is_passed_over(self) -> None:
+        with Client([urls[0].replace("http", "https"), urls[1]], token=token, timeout=TIMEOUT) as shoal:
+            shoal._cluster.node = 0
+            self.assertTrue(shoal.get(self.key).is_absent)
+            shoal._cluster.node = 0
+            self.assertEqual(next(shoal.watch(self.collection)).kind, "caught_up")
+
     def test_a_watch_of_a_keyspace_continues_at_another_node_from_its_last_id(self) -> None:
         self.shoal.create_keyspace("watched", conflict="siblings")
         keys = {(f"c{n}", "key") for n in range(20)}

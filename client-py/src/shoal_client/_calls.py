@@ -146,6 +146,10 @@ class Cluster:
             extensions={"timeout": httpx.Timeout(seconds).as_dict()},
         )
 
+    def may_go_on(self, error: ShoalError, failures_count: int) -> bool:
+        """Returns whether a further attempt may succeed. Another node may have a certificate that this client trusts."""
+        return error.code in RETRYABLE or error.code == "untrusted" and failures_count < len(self.urls)
+
     def pause_after(self, node: int, failures_count: int) -> float:
         """Turns to the node after this one. Returns how long to wait: not at all until each node was tried."""
         self.node = (node + 1) % len(self.urls)
@@ -175,7 +179,7 @@ class Cluster:
             may_be_stored |= failure.may_have_happened and request.repeat != "reads"
             if error.code in UNMET:
                 raise error
-            if error.code not in RETRYABLE:
+            if not self.may_go_on(error, failures_count):
                 break
             pause = max(self.pause_after(node, failures_count), failure.pause_seconds)
             if may_be_stored and request.repeat == "counts_again" or time.monotonic() + pause >= deadline:

@@ -10,7 +10,7 @@ from functools import wraps
 from types import MethodType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, Literal, ParamSpec, TypeVar, overload
 
-from ._calls import CHANGED, Call, Cluster, Request, Sleep, error_of, hold
+from ._calls import CHANGED, PAUSE_MAX_SECONDS, Call, Cluster, Request, Sleep, error_of, hold
 from ._data import Address, CollectionSize, Document, Entry, Keyspace, Operation, Written, decode_json, encode_json
 from ._errors import PendingWrite, ShoalError
 
@@ -209,11 +209,23 @@ class Methods:
                 raise ShoalError("unavailable", "too few replicas answered, so keys may be missing")
             count += len(entries)
             keys = [] if dry_run else [Address(keyspace, *filter(None, (entry.collection, entry.key))) for entry in entries]
-            answers = yield from self._batch([{"at": Address.path_of(key), **Operation.delete().document} for key in keys], "counts_again")
-            for answer in answers:
-                if "code" in answer:
-                    raise error_of(answer)
+            yield from self._delete_all([{"at": Address.path_of(key), **Operation.delete().document} for key in keys])
         return count
+
+    def _delete_all(self, items: list[Document]) -> Call[None]:
+        """Sends deletes. Repeats those that a node has told to wait, until none has succeeded for the client's timeout."""
+        deadline = self._cluster.deadline()
+        while items:
+            answers = yield from self._batch(items, "counts_again")
+            refused = [(item, answer) for item, answer in zip(items, answers) if "code" in answer]
+            if len(refused) < len(items):
+                deadline = self._cluster.deadline()
+            for _, answer in refused:
+                if "retry_after_ms" not in answer or time.monotonic() >= deadline:
+                    raise error_of(answer)
+            if items := [item for item, _ in refused]:
+                # The node names the time for one item, and the next request has many.
+                yield Sleep(PAUSE_MAX_SECONDS)
 
     @method
     def create_keyspace(self, /, name: str, *, conflict: Literal["siblings", "lww", "refuse"], **settings: Any) -> Call[None]:

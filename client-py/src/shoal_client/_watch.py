@@ -5,7 +5,7 @@ from typing import Any
 
 import httpx
 
-from ._calls import RETRYABLE, Cluster, Failure, Request
+from ._calls import Cluster, Failure, Request
 from ._data import Change, Entry, decode_json
 from ._errors import ShoalError
 
@@ -56,7 +56,7 @@ class Watch:
         if self.failures_count == 0:
             self.failing_since = time.monotonic()
         self.failures_count += 1
-        if failure.error.code not in RETRYABLE or time.monotonic() - self.failing_since > self.cluster.timeout:
+        if not self.cluster.may_go_on(failure.error, self.failures_count) or time.monotonic() - self.failing_since > self.cluster.timeout:
             raise failure.error
         return max(self.cluster.pause_after(self.node, self.failures_count), failure.pause_seconds)
 
