@@ -2,10 +2,10 @@
 //!
 //! Shape: each change of keyspaces, layout or credentials gets a line with its outcome, and so does each
 //! request that was refused for lack of rights. A principal's refusals and failed changes beyond `LINES_PER_S` are only
-//! counted, and the next such line contains their number. So an attacker cannot fill the disk.
+//! counted, and its next such line contains their number. So an attacker cannot fill the disk.
 //! Invariant: the lines contain neither tokens nor data.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
@@ -34,8 +34,8 @@ pub(super) struct Audit {
     /// Limits the lines of each principal separately, so that the refusals of one cannot hide those of
     /// another.
     lines: Limiter<String, HashMapStateStore<String>>,
-    /// Refusals and failed changes without a line since the last line.
-    untold_count: u64,
+    /// For each principal, the refusals and failed changes without a line since its last line.
+    untold_counts: BTreeMap<String, u64>,
 }
 
 type RefusalCounts = Family<[(&'static str, &'static str); 1], Counter>;
@@ -68,7 +68,7 @@ impl Audit {
 
     fn counting_in(auth: Auth, refusals: RefusalCounts) -> Self {
         let lines = RateLimiter::hashmap_with_clock(Quota::per_second(LINES_PER_S), ManualClock::default());
-        Self { auth, under_way: Table::default(), refusals, lines, untold_count: 0 }
+        Self { auth, under_way: Table::default(), refusals, lines, untold_counts: BTreeMap::new() }
     }
 
     pub(super) fn began(&mut self, of: (ConnectionId, RequestId), by: &Arc<Principal>, request: &ClientRequest) {
@@ -143,17 +143,21 @@ impl Audit {
         }
     }
 
-    /// Returns how many lines were left out since the last one; `None` if this line of a principal is left out, too.
+    /// Returns how many lines of a principal were left out since its last one; `None` if this line is left out, too.
     fn take_line(&mut self, now: Instant, by: &str) -> Option<u64> {
         self.lines.clock().set(now);
         if self.lines.len() >= BUCKETS_COUNT_MAX {
             self.lines.retain_recent();
         }
         if self.lines.check_key(&by.to_owned()).is_err() {
-            self.untold_count += 1;
+            // Some principals never get another line. The metric still counts their refusals.
+            if self.untold_counts.len() >= BUCKETS_COUNT_MAX {
+                self.untold_counts.pop_first();
+            }
+            *self.untold_counts.entry(by.to_owned()).or_default() += 1;
             return None;
         }
-        Some(std::mem::take(&mut self.untold_count))
+        Some(self.untold_counts.remove(by).unwrap_or(0))
     }
 }
 
@@ -227,7 +231,8 @@ mod tests {
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
         assert!(text.contains("refusals_total{code=\"unauthenticated\"} 3000\n"), "{text}");
-        assert_eq!(audit.untold_count, 99, "ten lines a second, and one takes the count with it");
+        assert_eq!(audit.take_line(Instant(3_000_000), "token ada"), Some(0), "the count belongs to its principal");
+        assert_eq!(audit.take_line(Instant(3_000_000), "unknown client"), Some(99), "ten lines a second");
     }
 
     #[test]
@@ -240,7 +245,7 @@ mod tests {
             audit.began(of, &Arc::new(Principal::operator()), &drop);
             audit.answered(of, &result, Instant(0));
         }
-        assert_eq!(audit.untold_count, 100 - u64::from(LINES_PER_S.get()));
+        assert_eq!(audit.untold_counts["operator"], 100 - u64::from(LINES_PER_S.get()));
     }
 
     #[test]
