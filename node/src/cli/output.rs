@@ -7,6 +7,7 @@ use std::fmt;
 use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
 
 use serde::Serialize;
+use shoal_protocol::access::is_formatting;
 
 use super::failure::Failure;
 use super::log::escaped;
@@ -14,12 +15,13 @@ use super::log::escaped;
 /// Standard output.
 pub(super) struct Output {
     json: bool,
+    is_terminal: bool,
     stdout: BufWriter<Stdout>,
 }
 
 impl Output {
     pub(super) fn new(json: bool) -> Self {
-        Self { json, stdout: BufWriter::new(io::stdout()) }
+        Self { json, is_terminal: io::stdout().is_terminal(), stdout: BufWriter::new(io::stdout()) }
     }
 
     /// Whether JSON was requested.
@@ -28,8 +30,8 @@ impl Output {
     }
 
     /// Whether the output goes to a terminal.
-    pub(super) fn is_terminal(&self) -> bool {
-        self.stdout.get_ref().is_terminal()
+    pub(super) const fn is_terminal(&self) -> bool {
+        self.is_terminal
     }
 
     /// Prints one or more lines. On a terminal, control characters are escaped: values can contain them to
@@ -45,8 +47,12 @@ impl Output {
         Ok(self.stdout.write_all(bytes)?)
     }
 
-    /// Prints a JSON document on its own line.
+    /// Prints a JSON document on its own line. On a terminal, all control characters are escaped.
     pub(super) fn document(&mut self, document: &impl Serialize) -> Result<(), Failure> {
+        if self.is_terminal() {
+            let text = serde_json::to_string(document).map_err(io::Error::from)?;
+            return Ok(writeln!(self.stdout, "{}", harmless_json(&text))?);
+        }
         serde_json::to_writer(&mut self.stdout, document).map_err(io::Error::from)?;
         Ok(self.stdout.write_all(b"\n")?)
     }
@@ -85,6 +91,12 @@ fn harmless(text: &str) -> String {
         .collect()
 }
 
+/// Escapes the control characters that JSON allows in strings. Between the values of stored JSON, white space stays.
+fn harmless_json(text: &str) -> String {
+    let is_harmful = |c: char| is_formatting(c) && !c.is_ascii_whitespace();
+    text.chars().map(|c| if is_harmful(c) { format!("\\u{:04x}", u32::from(c)) } else { c.into() }).collect()
+}
+
 /// Prints a note on standard error. Control characters are escaped, because a note can quote what a client has stored.
 pub(super) fn note(remark: impl fmt::Display) {
     // If standard error is closed, the note is dropped.
@@ -115,6 +127,14 @@ mod tests {
     #[test]
     fn control_characters_are_escaped() {
         assert_eq!(harmless("a\tb\n\u{1b}[2J\u{9b}1m\r\n"), "a\tb\n\\u{1b}[2J\\u{9b}1m\\r\n");
+    }
+
+    #[test]
+    fn json_for_a_terminal_has_no_control_characters_and_the_same_value() {
+        let text = "ö\u{9b}2J\u{202e}\u{7f}\n";
+        let shown = harmless_json(&serde_json::to_string(text).unwrap());
+        assert!(!shown.contains(is_formatting), "{shown:?}");
+        assert_eq!(serde_json::from_str::<String>(&shown).unwrap(), text);
     }
 
     #[test]
