@@ -124,6 +124,14 @@ test('siblings that differ in thousands of fields are merged without a table', a
   assert.equal(await page.getByRole('radio').count(), 0);
 });
 
+test('indentation does not make a deeply nested value many times as long', async (t) => {
+  const value = `${'['.repeat(100)}${Array(1000).fill('[1]')}${']'.repeat(100)}`;
+  await cluster.run(['put', 'app/deep/row', value]);
+  await cluster.run(['register', 'add-sibling', 'app/deep/row', `[${value}]`]);
+  const text = await (await tab(t, 'data/app/deep/row')).inputValue('textarea');
+  assert.ok(text.length < 2 * value.length && text.replace(/\s/g, '').includes(value), `${text.length} characters`);
+});
+
 test('a key is created, edited and deleted with the keyboard alone', async (t) => {
   const page = await tab(t, 'data/cache');
   const { keyboard } = page;

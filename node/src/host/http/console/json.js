@@ -2,6 +2,7 @@
 // would write those changes back. So values stay text here.
 
 const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[{}[\],:]|[^\s"{}[\],:]+/g;
+const INDENTED_LEVELS_MAX = 8;
 
 // Parses valid JSON into `{source, members}` for an object, `{source, items}` for an array, and `{source}` otherwise.
 export function parse(text) {
@@ -26,11 +27,11 @@ export function parse(text) {
 // Returns a member of a parsed object as a JavaScript value.
 export const member = (object, name) => (object.members.has(name) ? JSON.parse(object.members.get(name).source) : undefined);
 
-// Indents valid JSON.
+// Indents valid JSON. Deep levels stay on one line: with their indentation, a text could be a hundred times as long.
 export function pretty(text) {
   const tokens = text.match(TOKEN);
   let depth = 0;
-  const line = (step) => `\n${'  '.repeat((depth += step))}`;
+  const line = (step) => (Math.max(depth, (depth += step)) > INDENTED_LEVELS_MAX ? '' : `\n${'  '.repeat(depth)}`);
   const spaced = (token, at) => {
     if (token === '{' || token === '[') return '}]'.includes(tokens[at + 1]) ? token : token + line(1);
     if (token === '}' || token === ']') return '{['.includes(tokens[at - 1]) ? token : line(-1) + token;
