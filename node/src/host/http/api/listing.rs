@@ -90,11 +90,14 @@ async fn list_all(caller: &HttpCaller, info: &KeyspaceInfo, listing: &ListParame
 
     let limit = listing.limit.unwrap_or(ROWS_COUNT);
     let mut all = Page { rows: Vec::new(), cursor: None, complete: true, left_out: None, horizon: Day::NONE };
-    let mut bytes_count = 0;
+    let (mut bytes_count, mut has_passed_many) = (0, false);
     while partition < PARTITIONS_COUNT {
         let left = limit.saturating_sub(u32::try_from(all.rows.len()).unwrap_or(limit));
         // A limit of 0 is left to the scan, which treats it as it does for a collection.
-        if ((left == 0 || caller.held.is_full()) && !all.rows.is_empty()) || bytes_count >= PAGE_BYTES_MAX {
+        if ((left == 0 || caller.held.is_full()) && !all.rows.is_empty())
+            || bytes_count >= PAGE_BYTES_MAX
+            || has_passed_many
+        {
             all.cursor = Some([&partition.to_be_bytes(), inner.as_deref().unwrap_or_default()].concat().into());
             break;
         }
@@ -102,6 +105,8 @@ async fn list_all(caller: &HttpCaller, info: &KeyspaceInfo, listing: &ListParame
         let listing = ListParameters { limit: Some(left), ..listing.clone() };
         let page = scan(caller, info, &listing, ScanScope::Partition(partition), inner.take()).await?;
         all.complete &= page.complete;
+        // A writer can leave any number of deleted rows.
+        has_passed_many = page.rows.is_empty() && page.cursor.is_some();
         bytes_count += page.rows.iter().map(row_bytes).sum::<usize>();
         all.rows.extend(page.rows);
         match page.cursor {
