@@ -168,7 +168,7 @@ impl Session {
             last_dot: 0,
             hlc: Hlc::default(),
             ahead: Ahead::default(),
-            chain: Chain::default(),
+            chain: Chain::new(grant, false),
             totals: TotalsTable::default(),
             open: SortedMap::new(),
             counting: SortedSet::new(),

@@ -193,11 +193,11 @@ impl Attempts {
                 // A node that reaches too few replicas, or does not serve now, has done no work. So trying
                 // the next node adds no load.
                 let did_nothing = matches!(error, RequestError::Unavailable { .. } | RequestError::NotServing { .. });
-                self.costs_budget = !did_nothing || self.failures >= self.nodes_count;
+                // The limit is on this client, not on the node, so other nodes would refuse as well. It also bounds the load.
+                is_slowed = matches!(error, RequestError::RateLimited { .. });
+                self.costs_budget = !is_slowed && (!did_nothing || self.failures >= self.nodes_count);
                 self.may_have_happened |= self.repeat != Repeat::Reads && error.may_have_happened();
                 pause_min = Duration::from_millis(error.retry_after_ms().unwrap_or(0).into());
-                // The limit is on this client, not on the node, so other nodes would refuse as well.
-                is_slowed = matches!(error, RequestError::RateLimited { .. });
                 self.note(error);
             }
         }
@@ -318,6 +318,15 @@ mod tests {
         let Step::Wait(until) = attempts.step(at(1), &mut budget) else { panic!("does not wait") };
         assert!(until >= at(701));
         assert_eq!(attempts.step(until, &mut budget), Step::Start);
+    }
+
+    #[test]
+    fn a_rate_limited_client_tries_again_without_a_budget_for_retries() {
+        let (mut attempts, mut budget, mut rng) = attempts(Repeat::CountsOnce);
+        while budget.spend() {}
+        assert_eq!(attempts.step(at(1), &mut budget), Step::Start);
+        attempts.ended(at(1), End::Answered(RequestError::RateLimited { retry_after_ms: 700 }), &mut rng);
+        assert_eq!(attempts.step(at(1_000), &mut budget), Step::Start);
     }
 
     #[test]

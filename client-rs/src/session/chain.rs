@@ -1,16 +1,23 @@
 //! The previous dot of the session on each key.
 //!
-//! Shape: keys are known by a hash, so that a session can remember many. Two keys with one hash share their last dot.
+//! Shape: keys are known by a hash, so that a session can remember many. Two keys with one hash share their last dot, and
+//! each change between them leaves a gap. So the hash has a secret key: other clients can choose the names of keys.
 //! Invariant: `prev` is never below the true previous dot. A forgotten key gets `dot - 1`. That leaves a gap in the key's context,
 //! but never claims an event that was not seen (docs/design/data-model.md#binding).
 
+use std::hash::Hasher;
+
 use shoal_protocol::address::Place;
+use shoal_protocol::client::SessionGrant;
 use shoal_protocol::sorted::SortedMap;
+use siphasher::sip::SipHasher13;
 
 /// Last dot by place. If there are more than `PLACES_MAX` places, the ones not written for the longest time
 /// are forgotten.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct Chain {
+    /// The proof of the session, which other clients never see.
+    hash_key: [u8; 16],
     by_hash: SortedMap<u64, u64>,
     /// The length of `by_hash`, which would take long to count.
     count: usize,
@@ -21,6 +28,11 @@ pub(super) struct Chain {
 pub(super) type StoredChain = (Vec<(u64, u64)>, bool);
 
 impl Chain {
+    /// Creates a chain without places. `has_forgotten`: the session may have written any place before.
+    pub(super) fn new(grant: SessionGrant, has_forgotten: bool) -> Self {
+        Self { hash_key: grant.mac, by_hash: SortedMap::new(), count: 0, has_forgotten }
+    }
+
     /// Returns `prev` for a new operation `dot` on `place`.
     pub(super) fn prev(&self, place: &Place, dot: u64) -> u64 {
         let unknown = if self.has_forgotten { dot - 1 } else { 0 };
@@ -28,16 +40,16 @@ impl Chain {
     }
 
     pub(super) fn last(&self, place: &Place) -> Option<u64> {
-        self.by_hash.get(&hash(place)).copied()
+        self.by_hash.get(&self.hash(place)).copied()
     }
 
     /// Sets the last dot on `place`; 0 means that there is none.
     pub(super) fn set(&mut self, place: &Place, dot: u64) {
         if dot == 0 {
-            self.count -= usize::from(self.by_hash.remove(&hash(place)).is_some());
+            self.count -= usize::from(self.by_hash.remove(&self.hash(place)).is_some());
             return;
         }
-        self.count += usize::from(self.by_hash.insert(hash(place), dot).is_none());
+        self.count += usize::from(self.by_hash.insert(self.hash(place), dot).is_none());
         if self.count > PLACES_MAX {
             // All dots are different, so this removes at least half of the places, and happens rarely.
             self.by_hash.retain(|_, last| *last + PLACES_MAX as u64 / 2 > dot);
@@ -49,25 +61,21 @@ impl Chain {
         (self.by_hash.into_iter().collect(), self.has_forgotten)
     }
 
-    pub(super) fn from_stored(stored: StoredChain) -> Self {
+    pub(super) fn from_stored(grant: SessionGrant, stored: StoredChain) -> Self {
         let (dots, has_forgotten) = stored;
-        let mut by_hash = SortedMap::new();
-        for (hash, dot) in dots {
-            let last = by_hash.or_default(&hash);
-            *last = dot.max(*last);
-        }
-        Self { count: by_hash.len(), by_hash, has_forgotten }
+        let count = dots.len();
+        Self { by_hash: dots.into_iter().collect(), count, ..Self::new(grant, has_forgotten) }
     }
-}
 
-/// Returns FNV-1a of a place. Stored sessions contain it, so it must never change.
-pub(super) fn hash(place: &Place) -> u64 {
-    let (keyspace, length) = (place.keyspace.0.to_be_bytes(), (place.collection.len() as u64).to_be_bytes());
-    let mut hash = 0xcbf2_9ce4_8422_2325_u64;
-    for part in [&keyspace[..], &length, &place.collection, &place.key] {
-        hash = part.iter().fold(hash, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3));
+    /// Returns SipHash-1-3 of a place. Stored sessions contain it, so it must never change.
+    fn hash(&self, place: &Place) -> u64 {
+        let (keyspace, length) = (place.keyspace.0.to_be_bytes(), (place.collection.len() as u64).to_be_bytes());
+        let mut hasher = SipHasher13::new_with_key(&self.hash_key);
+        for part in [&keyspace[..], &length, &place.collection, &place.key] {
+            hasher.write(part);
+        }
+        hasher.finish()
     }
-    hash
 }
 
 /// Most places remembered. Each takes 16 bytes in a map that is at least half full.
@@ -76,7 +84,7 @@ const PLACES_MAX: usize = 1 << 19;
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use shoal_protocol::id::KeyspaceId;
+    use shoal_protocol::id::{Actor, KeyspaceId};
 
     use super::*;
 
@@ -84,9 +92,13 @@ mod tests {
         Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::from(format!("k{n}")) }
     }
 
+    fn with_key(byte: u8) -> Chain {
+        Chain::new(SessionGrant { actor: Actor::session(10, 7), mac: [byte; 16] }, false)
+    }
+
     #[test]
     fn an_unwritten_key_starts_at_zero_until_another_key_was_forgotten() {
-        let mut chain = Chain::default();
+        let mut chain = with_key(1);
         assert_eq!(chain.prev(&place(0), 1), 0);
         for n in 0..=PLACES_MAX {
             chain.set(&place(n), 1 + n as u64);
@@ -99,7 +111,8 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_of_a_place_never_changes() {
-        assert_eq!(hash(&place(7)), 0x46da_2eb9_a644_4f04);
+    fn the_hash_of_a_place_never_changes_and_depends_on_the_proof_of_the_session() {
+        assert_eq!(with_key(1).hash(&place(7)), 0x12bb_99c1_485e_4e56);
+        assert_ne!(with_key(2).hash(&place(7)), with_key(1).hash(&place(7)));
     }
 }

@@ -15,7 +15,7 @@ use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Hlc;
 
 use super::ahead::Ahead;
-use super::chain::{Chain, StoredChain, hash};
+use super::chain::{Chain, StoredChain};
 use super::totals::TotalsTable;
 use super::{Open, Session};
 
@@ -34,6 +34,9 @@ pub struct StoredSession {
     open: Vec<(u64, Open)>,
     #[serde(default)]
     ahead: Ahead,
+    /// The chain as version 0.2.0 stored it, by a hash without a key. It is read as a chain that has forgotten everything.
+    #[serde(default)]
+    unkeyed_chain: Option<StoredChain>,
     #[serde(default)]
     chain: Option<StoredChain>,
 }
@@ -56,6 +59,7 @@ impl StoredSession {
             totals: session.totals.into_parts(),
             open: session.open.into_iter().collect(),
             ahead: session.ahead,
+            unkeyed_chain: None,
             chain: Some(session.chain.into_stored()),
         }
     }
@@ -72,12 +76,16 @@ impl StoredSession {
     /// Returns the session. The verdict of open operations is unknown.
     #[must_use]
     pub fn resume(self) -> Session {
-        let old_chain = || (self.places.iter().map(|(place, dot)| (hash(place), *dot)).collect(), self.has_forgotten);
+        let old_chain = || {
+            let mut chain = Chain::new(self.grant, self.has_forgotten);
+            self.places.iter().for_each(|(place, dot)| chain.set(place, *dot));
+            chain
+        };
         Session {
             last_dot: self.last_dot,
             hlc: self.hlc,
             ahead: self.ahead,
-            chain: Chain::from_stored(self.chain.unwrap_or_else(old_chain)),
+            chain: self.chain.map_or_else(old_chain, |stored| Chain::from_stored(self.grant, stored)),
             totals: TotalsTable::from_parts(self.totals),
             ..Session::new(self.grant)
         }
@@ -107,3 +115,21 @@ impl StoredSession {
 }
 
 const VERSION: u8 = 1;
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use shoal_protocol::id::{Actor, KeyspaceId};
+
+    use super::*;
+
+    #[test]
+    fn a_session_of_an_earlier_version_claims_no_dot_that_it_may_have_written() {
+        let grant = SessionGrant { actor: Actor::session(10, 7), mac: [1; 16] };
+        let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
+        let base = StoredSession { last_dot: 9, chain: None, ..StoredSession::of(Session::new(grant)) };
+        let of_0_1 = StoredSession { places: vec![(place.clone(), 5)], has_forgotten: false, ..base.clone() };
+        let of_0_2 = StoredSession { unkeyed_chain: Some((vec![(77, 5)], false)), ..base };
+        assert_eq!([of_0_1, of_0_2].map(|stored| stored.resume().chain.prev(&place, 10)), [5, 9]);
+    }
+}
