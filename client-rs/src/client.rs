@@ -100,7 +100,16 @@ impl Client {
     /// `unknown` as long as no node confirms the operation. Never a refusal, because an earlier attempt may
     /// have been stored.
     pub async fn repeat(&self, operation: &BoundOperation) -> Result<Written, Error> {
-        self.engine.repeat(operation).await
+        self.engine.send_bound(operation, true).await
+    }
+
+    /// Like `repeat`, but returns the refusal if a node refuses the operation now. So the caller can tell whether a further
+    /// attempt is of use.
+    ///
+    /// # Errors
+    /// A refusal says nothing about earlier calls with this operation: it may be stored nevertheless.
+    pub async fn offer(&self, operation: &BoundOperation) -> Result<Written, Error> {
+        self.engine.send_bound(operation, false).await
     }
 
     /// Returns the time of the cluster, as the last node that was connected has told it. Use it to compute an expiry,

@@ -94,13 +94,13 @@ impl Engine {
         self.let_a_node_mint(key, delete, self.deadline(key.options.deadline)).await
     }
 
-    /// Sends a bound operation again.
-    pub(super) async fn repeat(&self, operation: &BoundOperation) -> Result<Written, Error> {
+    /// Sends a bound operation. `again`: an earlier attempt may have been stored, so a refusal becomes `unknown`.
+    pub(super) async fn send_bound(&self, operation: &BoundOperation, again: bool) -> Result<Written, Error> {
         let deadline = self.deadline(None);
         let class = self.class_of(operation.place.keyspace);
         let partition = class.map(|class| operation.place.partition(class));
         let request = ClientRequest::Data(DataRequest::Write(operation.request()));
-        let ask = Ask { request, repeat: Repeat::CountsOnce, partition, deadline, again: true };
+        let ask = Ask { request, repeat: Repeat::CountsOnce, partition, deadline, again };
         let answer = self.ask(operation.grant, ask).await;
         answer.map_err(|failure| failure.into_error(Some(operation))).and_then(written)
     }

@@ -35,7 +35,11 @@ pub(super) struct Args {
 pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let client = connect.open().await?;
     let explanation = client.explain(&args.address).await?;
-    let repair = client.repair().await?;
+    let repair = match client.repair().await {
+        // A token that can read the key may lack the right to see the writes that nodes owe each other.
+        Err(error) if error.code() == "forbidden" => Vec::new(),
+        views => views?,
+    };
     let damaged = |error: DecodeError| Error::Protocol { reason: format!("a replica's object: {error}") };
     let known = ExplainedKey::of(&explanation, &repair, wall_time()).map_err(damaged)?;
     if out.is_json() { out.document(&known.document(&args.address)) } else { known.print(&args.address, out) }

@@ -128,6 +128,9 @@ impl From<shoal_client::Error> for Failure {
         let failure = Self { operation, ..Self::new(code, &error) };
         match error.code() {
             "unknown" => failure.hint("read the key first: running the command again is a new write"),
+            "unauthenticated" => {
+                failure.hint("set SHOAL_TOKEN to a valid token; operators set SHOAL_SECRET_FILE instead")
+            }
             "unknown_keyspace" => failure.hint("`shoal keyspace list` shows all keyspaces"),
             "wrong_type" => failure.hint("`shoal del` removes what is there, of any type"),
             _ => failure,

@@ -310,8 +310,10 @@ impl<'a> Import<'a> {
         outcomes: Result<(ImportProgress, Vec<LineOutcome>), Failure>,
         tally: &mut LineCounts,
     ) -> Result<(), Failure> {
-        let (mut progress, outcomes) =
-            outcomes.map_err(|failure| failure.hint("nothing is lost; run the same command again to continue"))?;
+        let (mut progress, outcomes) = outcomes.map_err(|failure| match failure.code() {
+            "config" => failure,
+            _ => failure.hint("nothing is lost; run the same command again to continue"),
+        })?;
         for (line, outcome) in outcomes {
             match outcome {
                 Ok(LineEffect::Imported) => tally.imported += 1,

@@ -7,6 +7,7 @@ use serde_json::json;
 use shoal_client::Client;
 use shoal_client::signing::SigningKey;
 use shoal_protocol::access::{Credential, Grant, Proof};
+use shoal_protocol::client::KeyspaceLayout;
 use shoal_protocol::id::CredentialId;
 use shoal_protocol::time::WallTime;
 
@@ -65,7 +66,7 @@ pub(super) async fn token(command: TokenCommand, connect: &Connect, out: &mut Ou
     let client = connect.open().await?;
     match command {
         TokenCommand::Create { named: Named { name, grants }, expires_in } => {
-            note_unknown_keyspaces(&client, &grants).await;
+            note_doubtful_grants(&client, &grants).await;
             let expires_at = expires_in.map(|seconds| WallTime(client.time().0 + u64::from(seconds) * 1_000));
             let token = client.create_token(&name, grants, expires_at).await?;
             if out.is_json() {
@@ -83,7 +84,7 @@ pub(super) async fn signing_key(command: KeyCommand, connect: &Connect, out: &mu
     let client = connect.open().await?;
     match command {
         KeyCommand::Create(Named { name, grants }) => {
-            note_unknown_keyspaces(&client, &grants).await;
+            note_doubtful_grants(&client, &grants).await;
             let key = SigningKey::generate()?;
             client.register(key.credential(name, grants)).await?;
             note("store this key safely; it is not shown again");
@@ -94,11 +95,23 @@ pub(super) async fn signing_key(command: KeyCommand, connect: &Connect, out: &mu
     }
 }
 
-/// Points out grants for keyspaces that do not exist. Such a grant is valid, because the keyspace can be created later.
-async fn note_unknown_keyspaces(client: &Client, grants: &[Grant]) {
-    for name in grants.iter().filter_map(Grant::keyspace) {
-        if client.keyspace(name.as_str()).await.is_err_and(|error| error.code() == "unknown_keyspace") {
-            note(format_args!("note: there is no keyspace `{name}`; the grant has no effect until one is created"));
+/// Points out grants that are valid, but probably do not give what was meant.
+async fn note_doubtful_grants(client: &Client, grants: &[Grant]) {
+    for grant in grants {
+        let (Some(name), text) = (grant.keyspace(), grant.to_string()) else { continue };
+        if text.contains("%2A") {
+            note(format_args!(
+                "note: `*` in the collection of `{text}` is no wildcard; `{name}` alone covers all collections"
+            ));
+        }
+        match client.show_keyspace(name.as_str()).await {
+            Err(error) if error.code() == "unknown_keyspace" => {
+                note(format_args!("note: there is no keyspace `{name}`; the grant has no effect until one is created"));
+            }
+            Ok(info) if info.spec.layout == KeyspaceLayout::Key && text.contains('/') => {
+                note(format_args!("note: `{name}` has no collections, so `{text}` has no effect"));
+            }
+            Ok(_) | Err(_) => {}
         }
     }
 }

@@ -105,6 +105,10 @@ impl Args {
         }
         if self.keyspaces.is_empty() {
             chosen = client.list_keyspaces().await?;
+            // The layouts need the same grant as a list of all keyspaces.
+            if client.layouts().await.is_err_and(|error| error.code() == "forbidden") {
+                note("note: the token lacks `read:*`, so the backup has only the keyspaces that its grants name");
+            }
         }
         chosen.sort_by(|a, b| a.name.cmp(&b.name));
         chosen.dedup_by(|a, b| a.name == b.name);

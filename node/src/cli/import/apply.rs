@@ -14,6 +14,7 @@ use shoal_client::{Batch, BatchAnswer, BoundOperation, Client, Error, Key, Keysp
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{BATCH_COUNT_MAX, SessionGrant};
 use shoal_protocol::conditional::{Condition, Unmet};
+use shoal_protocol::error::RequestError;
 use shoal_protocol::object::{Conflict, Operation, View};
 use shoal_protocol::time::{Instant, Now};
 use tokio::sync::Mutex;
@@ -23,7 +24,7 @@ use super::ledger::{CountId, Counted, ImportProgress, Ledger};
 use super::plan::{Counters, ImportStep, is_blind, steps};
 use super::{LineChunk, RETRY_FOR};
 use crate::cli::connect::Connect;
-use crate::cli::failure::Failure;
+use crate::cli::failure::{CONFIG, Failure};
 use crate::host::record::JsonRecord;
 
 /// A line with a valid record.
@@ -107,7 +108,7 @@ impl<'a> Applier<'a> {
 
         loop {
             let tried = self.attempt(&open).await?;
-            let mut left = Vec::new();
+            let (mut left, open_count) = (Vec::new(), open.len());
             let mut reason = None;
             for (open, tried) in open.into_iter().zip(tried) {
                 match tried {
@@ -123,6 +124,8 @@ impl<'a> Applier<'a> {
 
             match reason {
                 None => break,
+                // The cluster answers, and only slows the import down.
+                Some(error) if open.len() < open_count || error.code() == "rate_limited" => waited = Duration::ZERO,
                 Some(error) if waited >= RETRY_FOR => return Err(error.into()),
                 Some(_) => {}
             }
@@ -264,7 +267,7 @@ impl<'a> Applier<'a> {
             }
             self.ledger().bind(fresh)?;
 
-            let answers = join_all(sending.iter().map(|(_, _, bound)| self.client.repeat(bound))).await;
+            let answers = join_all(sending.iter().map(|(_, _, bound)| self.client.offer(bound))).await;
             let mut done = Vec::new();
             for ((at, id, bound), answer) in sending.into_iter().zip(answers) {
                 let verdict = if answer.is_ok() { Verdict::Applied } else { Verdict::Unknown };
@@ -275,6 +278,13 @@ impl<'a> Applier<'a> {
                 }
                 match answer {
                     Ok(_) => done.push(id),
+                    Err(Error::Request(RequestError::SessionExpired | RequestError::ForeignSession)) => {
+                        return Err(foreign_session());
+                    }
+                    // An earlier attempt may be stored, and later totals of the session include this addition.
+                    Err(error) if is_the_lines(&error) => {
+                        tried[at] = Some(Tried::Bad(format!("{}; the addition counts at most once", coded(&error))))
+                    }
                     Err(error) => note_error(&mut tried[at], Some(error))?,
                 }
             }
@@ -311,7 +321,12 @@ impl<'a> Applier<'a> {
         if self.counting.borrow().as_ref().map(Session::grant) != over {
             return Ok(());
         }
-        let stored = self.connect.open().await?.suspend();
+        let stored = loop {
+            match self.connect.open().await {
+                Err(failure) if failure.code() == "rate_limited" => sleep(PAUSE_FIRST).await,
+                opened => break opened?.suspend(),
+            }
+        };
         *self.counting.borrow_mut() = stored.map(StoredSession::resume);
         Ok(())
     }
@@ -384,19 +399,27 @@ fn note_error(tried: &mut Option<Tried>, error: Option<Error>) -> Result<(), Fai
     Ok(())
 }
 
+/// Creates the error for increments of an earlier run that this one cannot repeat.
+fn foreign_session() -> Failure {
+    Failure::new(CONFIG, "the cluster refuses the session in which the interrupted import has changed counters")
+        .hint("continue with a token of the same name as before; a session lasts for two days")
+}
+
 fn coded(error: &Error) -> String {
     format!("error[{}]: {error}", error.code())
 }
 
-/// Whether the error concerns only this line.
+/// Whether the error concerns only this line. It must not end the import: the writer of one key could then stop every restore.
 fn is_the_lines(error: &Error) -> bool {
-    ["wrong_type", "type_conflict", "limit", "value", "bad_request", "config", "context_lost", "forbidden"]
-        .contains(&error.code())
+    let of_the_record = ["wrong_type", "type_conflict", "limit", "value", "bad_request", "config", "forbidden"];
+    let of_the_key = ["context_lost", "context_invalid", "context_mismatch", "forged_context", "crowded"];
+    of_the_record.contains(&error.code()) || of_the_key.contains(&error.code())
 }
 
 /// Whether a later attempt may succeed.
 fn may_pass(error: &Error) -> bool {
-    ["unavailable", "overloaded", "not_serving", "timeout", "connect", "unknown", "stale"].contains(&error.code())
+    ["unavailable", "overloaded", "rate_limited", "hints_full", "not_serving", "timeout", "connect", "unknown", "stale"]
+        .contains(&error.code())
 }
 
 const PAUSE_FIRST: Duration = Duration::from_millis(100);

@@ -120,6 +120,68 @@ fn an_import_continues_after_lines_that_its_token_must_not_write() {
 }
 
 #[test]
+fn an_import_continues_after_a_refused_counter() {
+    let servers = Servers::start_first(1);
+    while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww"]).code != Some(0) {}
+    let grants = ["--grant", "read:app", "--grant", "write:app/own"];
+    let token = servers.run(0, &[&["token", "create", "ada"], &grants[..]].concat()).ok();
+    let place = Place::new();
+    let counter =
+        |collection| format!("{{\"collection\":\"{collection}\",\"key\":\"n\",\"type\":\"counter\",\"value\":3}}\n");
+    let done = run_as(
+        &servers,
+        token.trim(),
+        &["import", "app", &place.write("counters", &["other", "own"].map(counter).concat())],
+    );
+    done.fails("import", 1);
+    assert!(done.err.contains("line 1: error[forbidden]") && done.err.contains("1 of 2 lines"), "{done:?}");
+}
+
+#[test]
+fn a_token_for_one_keyspace_explains_its_keys_and_is_told_what_its_backup_lacks() {
+    let servers = Servers::start_first(1);
+    while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww", "--layout", "key"]).code != Some(0) {}
+    let grants = ["--grant", "write:app", "--grant", "read:app/*"];
+    let created = servers.run(0, &[&["token", "create", "ada"], &grants[..]].concat());
+    assert!(created.err.contains("no wildcard") && created.err.contains("has no collections"), "{created:?}");
+    let token = created.ok();
+
+    run_as(&servers, token.trim(), &["put", "app/k", "1"]).ok();
+    assert!(run_as(&servers, token.trim(), &["explain", "app/k"]).ok().contains("is in partition"));
+    let directory = tempfile::tempdir().unwrap();
+    let saved = run_as(&servers, token.trim(), &["backup", "create", directory.path().to_str().unwrap()]);
+    assert!(saved.code == Some(0) && saved.err.contains("lacks `read:*`"), "{saved:?}");
+}
+
+#[test]
+fn an_import_above_the_rate_limit_is_slow_but_complete() {
+    let servers = Servers::start_with(1, &[("SHOAL_TOKEN_OPERATIONS_PER_S", "100"), ("SHOAL_TOKEN_BURST", "100")]);
+    while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww"]).code != Some(0) {}
+    let token = servers.run(0, &["token", "create", "slow", "--grant", "write:app"]).ok();
+    let place = Place::new();
+    let line = |n| format!("{{\"collection\":\"c\",\"key\":\"{n}\",\"type\":\"counter\",\"value\":3}}\n");
+    let records = place.write("records", &(0..500).map(line).collect::<String>());
+
+    run_as(&servers, token.trim(), &["import", "app", &records]).ok();
+    let exported = servers.run(0, &["export", "app"]).ok();
+    assert_eq!(exported.matches("\"value\":3").count(), 500, "{exported}");
+}
+
+#[test]
+fn a_listing_of_a_keyspace_ends_its_page_after_many_deleted_rows() {
+    let servers = Servers::start_first(1);
+    while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww"]).code != Some(0) {}
+    let token = servers.run(0, &["token", "create", "ada", "--grant", "write:app"]).ok();
+    let place = Place::new();
+    let line = |n| format!("{{\"collection\":\"c\",\"key\":\"{n}\",\"value\":{{\"json\":1}}}}\n");
+    servers.run(0, &["import", "app", &place.write("records", &(0..21_000).map(line).collect::<String>())]).ok();
+    servers.run(0, &["clear", "app/c", "--yes"]).ok();
+
+    let (_, page) = http(&servers, "GET /v1/data/app/?timeout_ms=30000", Some(token.trim()), "");
+    assert!(page.starts_with(r#"{"rows":[],"cursor":"#), "{page}");
+}
+
+#[test]
 fn a_batch_without_a_valid_token_is_refused_as_a_whole() {
     let servers = Servers::start_first(1);
     while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww"]).code != Some(0) {}
