@@ -296,6 +296,11 @@ impl<T: Copy> Coordinator<T> {
                     // Until now, the client's connection has counted these bytes.
                     held.set(OP_BYTES + write.payload_bytes());
                 }
+                Some(&mut RunningOp { origin: Some(Origin::Write(write)), .. }) => {
+                    // The write has asked no replica, and would wait for this read until its deadline.
+                    self.remove(now, write);
+                    self.remove(now, id);
+                }
                 Some(_) | None => self.remove(now, id),
             }
         }

@@ -89,6 +89,17 @@ fn a_client_that_left_holds_nothing_but_its_writes_go_on() {
 }
 
 #[test]
+fn a_removal_that_still_reads_its_key_ends_when_its_client_leaves() {
+    let mut scene = Scene::new();
+    let removal =
+        client::Operate { place: place(), operation: Operation::Delete, context: None, w: None, quorum: None };
+    scene.start(DataRequest::Operate(removal.clone()));
+    scene.start_batch(vec![BatchItem::Operate(removal)]);
+    scene.coordinator.forget(scene.now.instant, |_| true);
+    assert_eq!((scene.coordinator.in_flight(), scene.held()), (0, 0));
+}
+
+#[test]
 fn short_removals_count_with_the_context_that_they_have_read() {
     let context: Context = (1..2_000).map(|actor| Dot { actor: Actor(actor), n: 1 }).collect();
     let (context_bytes, object) = (context.weight(), Object::of_context(context));
