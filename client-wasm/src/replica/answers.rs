@@ -86,7 +86,7 @@ impl Replica {
                 out.push(Effect::Reconnect);
             }
             Err(RequestError::Crowded) => self.crowded_out(now.instant, id),
-            Err(error) => self.not_taken(now.instant, id, error, out),
+            Err(error) => self.not_taken(now, id, error, out),
         }
     }
 
@@ -121,20 +121,28 @@ impl Replica {
     }
 
     /// Handles an error: another attempt follows, or the write is given up.
-    fn not_taken(&mut self, now: Instant, id: EntryId, error: RequestError, out: &mut Vec<Effect>) {
+    fn not_taken(&mut self, now: Now, id: EntryId, error: RequestError, out: &mut Vec<Effect>) {
         if error.may_have_happened() {
             self.delivery.doubt(id);
         }
         let is_replaced = matches!(&error, RequestError::KeyspaceGone { id } if self.keyspace(*id).is_none());
-        if is_passing(&error) && !is_replaced {
+        let may_pass = is_passing(&error) || (is_gapped(&error) && !self.holds_up_renewal(now, id));
+        if may_pass && !is_replaced {
             let at_least = if matches!(error, RequestError::KeyspaceGone { .. }) {
                 LOOK_UP_PAUSE
             } else {
                 Duration::from_millis(error.retry_after_ms().unwrap_or(0).into())
             };
-            return self.delivery.pause(now, id, at_least);
+            return self.delivery.pause(now.instant, id, at_least);
         }
         self.refused(id, error, out);
+    }
+
+    /// Returns whether writes wait for the next session, and no earlier write can close the gaps before this one. Other
+    /// writers of a shared key can cause such gaps, which must not stop the writes to all keys.
+    fn holds_up_renewal(&self, now: Now, id: EntryId) -> bool {
+        let is_first = |entry: &Entry| self.outbox.bound_at(&entry.place).first() == Some(&id);
+        self.needs_session(now) && self.outbox.entry(id).is_some_and(is_first)
     }
 
     /// Gives up a write that nodes will never accept. It is `Uncertain` if an earlier attempt may have been stored.
@@ -238,11 +246,15 @@ impl Replica {
 }
 
 /// Returns whether the same write may be accepted later. A full disk can get space again, and an offline write can
-/// be sent nowhere else. Gaps close when earlier writes arrive. A node may not have heard of a new keyspace yet.
+/// be sent nowhere else. A node may not have heard of a new keyspace yet.
 fn is_passing(error: &RequestError) -> bool {
-    let is_gapped = matches!(error, RequestError::Limit { limit, .. } if limit == "ranges" || limit == "removals");
     let is_unheard_of = matches!(error, RequestError::KeyspaceGone { .. });
-    error.is_retryable() || is_gapped || is_unheard_of || *error == RequestError::DiskFull
+    error.is_retryable() || is_unheard_of || *error == RequestError::DiskFull
+}
+
+/// Returns whether a write was refused for gaps, which usually close when earlier writes arrive.
+fn is_gapped(error: &RequestError) -> bool {
+    matches!(error, RequestError::Limit { limit, .. } if limit == "ranges" || limit == "removals")
 }
 
 /// Pause after `KeyspaceGone`. Meanwhile `tab` looks the name up again, and the result decides. Guess.

@@ -292,6 +292,31 @@ fn an_expired_session_delivers_its_bound_writes_before_it_is_replaced() {
 }
 
 #[test]
+fn a_write_that_is_refused_for_gaps_waits_until_other_writes_need_a_new_session() {
+    let (mut server, mut browser) = pair();
+    browser.settle(&mut server);
+    browser.write(&note(), add(1));
+    let refuse = |browser: &mut Browser| {
+        browser.settle_store();
+        let (request, _) = browser.flying.pop_front().unwrap();
+        let answer = Err(RequestError::Limit { limit: "ranges".into(), actual: 65, max: 64 });
+        browser.give(Input::Answered { request, answer });
+        browser.replica.given_up().len()
+    };
+    assert_eq!(refuse(&mut browser), 0);
+
+    browser.disconnect();
+    browser.now.wall.0 += 40 * DAY_MS;
+    browser.now.instant = browser.now.instant + std::time::Duration::from_secs(60);
+    let private = place("notes", "private");
+    browser.write(&private, add(2));
+    browser.connect(&mut server);
+    assert_eq!(refuse(&mut browser), 1);
+    browser.settle(&mut server);
+    assert_eq!(server.object(&private).view(Conflict::Siblings, browser.now.wall), View::Counter(2));
+}
+
+#[test]
 fn writes_sent_under_a_refused_session_are_uncertain_and_later_ones_are_sent() {
     let (mut server, mut browser) = pair();
     browser.settle(&mut server);

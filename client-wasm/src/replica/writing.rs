@@ -116,11 +116,15 @@ impl Replica {
 
     /// Requests a new session when the old one can bind nothing more and all its bound writes are acknowledged.
     fn renew(&mut self, now: Now, out: &mut Vec<Effect>) {
-        let is_over = !self.minter.may_bind(now.wall) && self.outbox.is_waiting();
-        if is_over && !self.outbox.iter().any(|(_, entry)| entry.is_bound()) {
+        if self.needs_session(now) && !self.outbox.iter().any(|(_, entry)| entry.is_bound()) {
             self.disconnected();
             out.push(Effect::Reconnect);
         }
+    }
+
+    /// Returns whether writes wait that the session cannot bind any more.
+    pub(super) fn needs_session(&self, now: Now) -> bool {
+        !self.minter.may_bind(now.wall) && self.outbox.is_waiting()
     }
 
     /// Gives a write up: no view shows it any more, and the outbox keeps it for the application.
