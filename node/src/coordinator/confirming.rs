@@ -5,6 +5,9 @@
 //! These reads take turns like those of the client itself, and only a few are under way at a time.
 //! Invariant: a client sees only values that a linearizable read has returned.
 
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
 use shoal_protocol::access::Rights;
 use shoal_protocol::address::Place;
 use shoal_protocol::client::{ClientResponse, DataRequest, Get, Page, Row};
@@ -28,6 +31,8 @@ pub(super) struct Confirming {
     begun_count: usize,
     /// Rows whose read has begun and not ended.
     reading_count: usize,
+    /// The indexes of the rows of a page that are absent.
+    absent: BTreeSet<usize>,
     bytes: usize,
 }
 
@@ -52,7 +57,14 @@ impl<T: Copy> Coordinator<T> {
             return self.deliver(around, reply, Ok(response), out);
         }
         let bytes = bytes_of(&response);
-        let confirming = Confirming { response: Some(response), keyspace, begun_count: 0, reading_count: 0, bytes };
+        let confirming = Confirming {
+            response: Some(response),
+            keyspace,
+            begun_count: 0,
+            reading_count: 0,
+            absent: BTreeSet::new(),
+            bytes,
+        };
         let op = self.insert(around, reply, deadline, Op::Confirming(Box::new(confirming)));
         self.confirm_more(around, op, out);
     }
@@ -94,19 +106,24 @@ impl Confirming {
             Err(error) => return self.fail(error),
         };
 
+        // A page has no absent rows, and no objects if it has no contexts.
+        let is_page = matches!(response, ClientResponse::Page(_));
+        if is_page && Object::is_absent_in(&got.object, Conflict::Refuse, WallTime(0)) != Ok(false) {
+            self.absent.insert(index);
+        }
         let row = &mut rows_of(response)[index];
-        self.bytes += got.object.len().saturating_sub(row.object.len());
-        row.object = got.object;
+        let object = if is_page && row.context.is_none() { Bytes::new() } else { got.object };
+        self.bytes += object.len().saturating_sub(row.object.len());
+        row.object = object;
         row.context = row.context.as_ref().map(|_| got.context);
         self.reading_count -= 1;
         if self.reading_count > 0 || self.begun_count < rows_of(response).len() {
             return Step::Pending;
         }
 
-        // A page has no absent rows, and no objects if it has no contexts.
         if let ClientResponse::Page(page) = response {
-            page.rows.retain(|row| Object::is_absent_in(&row.object, Conflict::Refuse, WallTime(0)) == Ok(false));
-            page.rows.iter_mut().filter(|row| row.context.is_none()).for_each(|row| row.object.clear());
+            let mut indexes = 0..;
+            page.rows.retain(|_| indexes.next().is_some_and(|index| !self.absent.contains(&index)));
         }
         self.response.take().map_or(Step::Pending, |response| Step::Answer(Ok(response)))
     }
@@ -134,3 +151,43 @@ fn rows_of(response: &mut ClientResponse) -> &mut [Row] {
 
 /// Most rows in one answer that must be confirmed.
 pub(super) const CONFIRMED_ROWS_MAX: usize = 256;
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::causality::{Dot, EncodedContext};
+    use shoal_protocol::client::Got;
+    use shoal_protocol::object::{Mint, Operation, Value, bind};
+    use shoal_protocol::time::{Day, Hlc};
+
+    use super::*;
+
+    #[test]
+    fn a_page_of_keys_keeps_no_value_while_it_is_confirmed() {
+        let row =
+            |key: &'static str| Row { collection: "c".into(), key: key.into(), object: Bytes::new(), context: None };
+        let page = |rows| {
+            ClientResponse::Page(Page { rows, cursor: None, complete: true, left_out: None, horizon: Day::NONE })
+        };
+        let got = |object: Object| {
+            let context = EncodedContext(Bytes::new());
+            Ok(ClientResponse::Got(Got {
+                object: object.encode(),
+                context,
+                replies: 2,
+                weak: false,
+                horizon: Day::NONE,
+            }))
+        };
+        let mint = Mint { dot: Dot { actor: Actor(1), n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+        let long =
+            bind(&Operation::Put { value: Value::json("1".repeat(100_000)) }, &mint, &Object::default()).unwrap();
+
+        let (response, absent) = (Some(page(vec![row("absent"), row("long")])), BTreeSet::new());
+        let mut confirming =
+            Confirming { response, keyspace: KeyspaceId(1), begun_count: 2, reading_count: 2, absent, bytes: 0 };
+        confirming.record(1, got(long));
+        assert_eq!(confirming.held_bytes(), 0);
+        let step = confirming.record(0, got(Object::default()));
+        assert!(matches!(step, Step::Answer(Ok(answer)) if answer == page(vec![row("long")])));
+    }
+}
