@@ -38,6 +38,7 @@ mod shows;
 mod size;
 mod stand_ins;
 mod step;
+mod timers;
 mod unanswered;
 mod validate;
 mod waiting;
@@ -60,7 +61,7 @@ use self::backlog::Backlog;
 use self::call::ReplySlot;
 pub use self::call::{Call, OpId, Origin};
 pub use self::cluster_view::ClusterView;
-use self::deferred::{DeferredAnswers, PORTION_BYTES};
+use self::deferred::DeferredAnswers;
 pub use self::effect::{Ask, Effect, MissedWrite};
 use self::figures::StepCounters;
 pub use self::figures::{CoordinatorFigures, Times};
@@ -324,38 +325,7 @@ impl<T: Copy> Coordinator<T> {
         self.serve_deferred(around, out);
         self.serve_backlog(around, out);
         self.start_waiting(around, out);
-
-        // A read that has merged long objects takes milliseconds to end. Further timers then wait for the next turn.
-        let mut work_bytes = 0;
-        while work_bytes < PORTION_BYTES
-            && let Some(&(at, id)) = self.timers.first().filter(|(at, _)| *at <= around.now.instant)
-        {
-            self.timers.remove(&(at, id));
-            let Some(entry) = self.ops.get_mut(&id) else { continue };
-
-            let acks_until = entry.began + ACKS_WITHIN;
-            if entry.deadline <= around.now.instant
-                && acks_until > around.now.instant
-                && matches!(entry.op, Op::Write(_))
-            {
-                // The client gets its answer now. The write goes on, because each missing ack is noted for handoff.
-                entry.deadline = acks_until;
-                self.timers.insert((acks_until, id));
-                self.step(around, id, out, Op::out_of_time);
-            } else if entry.deadline <= around.now.instant {
-                let joined_bytes = if let Op::Read(read) = &entry.op { read.joined_bytes() } else { 0 };
-                self.heaviest.note(entry.held.account().id(), joined_bytes);
-                work_bytes += joined_bytes;
-
-                // A scan without memory has waited for it until now, and has asked no replica.
-                let waits = matches!(entry.op, Op::Scan(_)) && entry.held.bytes() == 0;
-                self.step(around, id, out, |op, cx| if waits { overloaded() } else { op.expired(cx) });
-                self.remove(around.now.instant, id);
-            } else {
-                entry.wake = None;
-                self.step(around, id, out, Op::woken);
-            }
-        }
+        self.fire_timers(around, out);
     }
 
     /// Returns the operations of the selected client requests, the oldest first.
@@ -513,9 +483,6 @@ const RETRY_AFTER_MS: u32 = 1_000;
 /// write are noted for handoff as soon as it is answered. Guess: the writes that a node answers in the second or so
 /// before a hung replica is noticed.
 const LINGERING_MAX: usize = 10_000;
-/// The least time that a write waits for missing acks, however short the client's deadline is. Guess: much longer than
-/// a sync of the log takes.
-const ACKS_WITHIN: Duration = Duration::from_secs(1);
 /// Pause before a question is repeated that was refused because of a differing view. Guess: a few round
 /// trips, in which the two nodes exchange their views.
 pub(crate) const VIEW_RETRY: Duration = Duration::from_millis(25);

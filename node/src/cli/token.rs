@@ -101,7 +101,7 @@ async fn note_doubtful_grants(client: &Client, grants: &[Grant]) {
         let (Some(name), text) = (grant.keyspace(), grant.to_string()) else { continue };
         if text.contains("%2A") {
             note(format_args!(
-                "note: `*` in the collection of `{text}` is no wildcard; `{name}` alone covers all collections"
+                "note: `*` in the collection of `{text}` is not a wildcard; `{name}` alone covers all collections"
             ));
         }
         match client.show_keyspace(name.as_str()).await {

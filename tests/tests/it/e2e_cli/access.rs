@@ -143,7 +143,7 @@ fn a_token_for_one_keyspace_explains_its_keys_and_is_told_what_its_backup_lacks(
     while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww", "--layout", "key"]).code != Some(0) {}
     let grants = ["--grant", "write:app", "--grant", "read:app/*"];
     let created = servers.run(0, &[&["token", "create", "ada"], &grants[..]].concat());
-    assert!(created.err.contains("no wildcard") && created.err.contains("has no collections"), "{created:?}");
+    assert!(created.err.contains("not a wildcard") && created.err.contains("has no collections"), "{created:?}");
     let token = created.ok();
 
     run_as(&servers, token.trim(), &["put", "app/k", "1"]).ok();
