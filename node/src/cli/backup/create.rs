@@ -181,5 +181,5 @@ async fn same(client: &Client, saved: &Saved) -> Result<Keyspace, Failure> {
 }
 
 const GOES_ON: &str = "nothing is lost; run the same command again to continue";
-/// An interrupted restore stores its progress per file, which takes up to five times the size of the file.
+/// An interrupted restore stores its progress per file, which usually takes a few times the size of the file.
 const PART_BYTES: u64 = 128 << 20;
