@@ -117,8 +117,7 @@ test('the client inside the program works, and a page without the link of `shoal
 test('a value that is no item does not hide the list', async (t) => {
   const plain = await Cluster.startPlain();
   t.after(() => plain.stop());
-  const headers = { 'content-type': 'application/json' };
-  assert.ok((await fetch(`${plain.url(0)}/v1/data/app/groceries/item%2Fodd`, { method: 'PUT', headers, body: 'null' })).ok);
+  await plain.run(['put', 'app/groceries/item%2Fodd', 'null']);
   const page = await phone(0, `${plain.url(0)}/demo/`);
   await add(page, 'Milk');
   await until(page, () => document.querySelectorAll('li:not(.pending)').length, 1);
