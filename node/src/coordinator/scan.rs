@@ -392,7 +392,7 @@ impl ScanPages {
         let object = first.filter(|_| is_same).unwrap_or_else(|| self.merge(cx, &next, &shown));
 
         self.examined += 1;
-        self.examined_bytes += object.len();
+        self.examined_bytes += next.0.len() + next.1.len() + object.len();
         self.position = Some(next.clone());
 
         if !next.1.starts_with(&self.scan.prefix) {

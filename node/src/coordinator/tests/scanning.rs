@@ -50,6 +50,21 @@ fn a_page_of_keys_ends_when_it_has_examined_many_bytes() {
 }
 
 #[test]
+fn the_names_of_deleted_rows_count_as_examined_bytes() {
+    let mut scene = Scene::new();
+    scene.start(keys(1));
+
+    let deleted = Object::of_context(put(1).context().clone()).encode();
+    for (ask, _) in std::mem::take(&mut scene.asks) {
+        let rows = (0..19_000).map(|key| ("c".into(), format!("{key:0500}").into(), deleted.clone())).collect();
+        scene.run(|coordinator, around, out| {
+            coordinator.answered(around, ask, PeerResponse::Rows { rows, finished: false }, out)
+        });
+    }
+    assert!(scene.trace.ends_with("answer 9 0 rows, complete true\n"), "{}", scene.trace);
+}
+
+#[test]
 fn a_page_ends_when_it_has_merged_heavy_rows() {
     let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
     let heavy = Operation::AddSibling { value: Value::json("1".repeat(1 << 20)) };
