@@ -202,19 +202,33 @@ async fn each_of_many_concurrent_requests_is_answered_with_its_own_id() {
 async fn above_its_request_limit_a_connection_gets_overloaded_and_can_continue() {
     let node = Lone::start_with(LinkLimits { in_flight_count_max: 2, ..LinkLimits::default() }).await;
     let mut caller = Caller::client(node.address()).await;
-    caller.ask_at_once(&[1, 2, 3]).await;
-    let mut answers = [caller.answer().await, caller.answer().await, caller.answer().await];
-    answers.sort_by_key(|(request, _)| *request);
-    let [(1, Ok(_)), (2, Ok(_)), (3, Err(RequestError::Overloaded { .. }))] = answers else { panic!("{answers:?}") };
-    caller.status().await;
+    for _ in 0..AT_ONCE_ATTEMPTS {
+        caller.ask_at_once(&[1, 2, 3]).await;
+        let mut answers = [caller.answer().await, caller.answer().await, caller.answer().await];
+        answers.sort_by_key(|(request, _)| *request);
+        match answers {
+            [(1, Ok(_)), (2, Ok(_)), (3, Err(RequestError::Overloaded { .. }))] => return drop(caller.status().await),
+            [(1, Ok(_)), (2, Ok(_)), (3, Ok(_))] => {}
+            _ => panic!("{answers:?}"),
+        }
+    }
+    panic!("no request was refused");
 }
 
 #[tokio::test]
 async fn the_id_of_an_unanswered_request_cannot_be_reused() {
     let node = Lone::start().await;
     let mut caller = Caller::client(node.address()).await;
-    caller.ask_at_once(&[1, 1]).await;
-    assert!(matches!(caller.goodbye().await, RequestError::BadRequest { .. }));
+    for _ in 0..AT_ONCE_ATTEMPTS {
+        caller.ask_at_once(&[1, 1]).await;
+        for _ in 0..2 {
+            let frame = caller.frame().await;
+            if frame.kind == FrameKind::Goodbye {
+                return assert!(matches!(codec::decode(&frame.body), Ok(RequestError::BadRequest { .. })));
+            }
+        }
+    }
+    panic!("the id was accepted twice");
 }
 
 #[tokio::test]
@@ -258,3 +272,6 @@ async fn a_one_way_stream_ends_the_connection_of_a_native_client() {
     assert!(matches!(connection.closed().await, ConnectionError::ApplicationClosed(_)));
     node.goes_on().await;
 }
+
+/// On a busy machine a client's turn can end between two requests of one write. The first one is then answered before the second.
+const AT_ONCE_ATTEMPTS: usize = 100;
