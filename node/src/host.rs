@@ -53,6 +53,7 @@ pub mod storage_threads;
 mod time_shares;
 pub mod tls;
 pub mod tracer;
+mod watch_shares;
 mod web_certificate;
 mod web_transport;
 mod windows;

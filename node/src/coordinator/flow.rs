@@ -314,10 +314,11 @@ fn weight(request: &ReplicaRequest) -> usize {
         ReplicaRequest::Propose(proposal) => written(proposal.written_bytes()),
         // The proposer limits its questions itself.
         ReplicaRequest::Vote { .. } => 0,
+        // These can wait for minutes. The host limits them and their reports, in `watch_shares`.
         ReplicaRequest::Watch(
             WatchAsk::Changes { .. } | WatchAsk::PartitionChanges { .. } | WatchAsk::Cancel { .. },
-        )
-        | ReplicaRequest::Held { .. } => 0,
+        ) => 0,
+        ReplicaRequest::Held { .. } => 0,
     }
 }
 

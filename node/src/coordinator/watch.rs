@@ -10,6 +10,7 @@
 //! had acknowledged before. The coordinator keeps nothing after the answer.
 
 mod cursor;
+mod replicas;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,10 +26,11 @@ use shoal_protocol::time::Day;
 use shoal_protocol::watch::{self, Changes, Mark, WatchAnswer, WatchAsk};
 
 use self::cursor::{Marks, ReplicaProgress};
+use self::replicas::askable;
 use super::confirming::CONFIRMED_ROWS_MAX;
 use super::flow::{MEDIUM_BYTES, room_for};
 use super::quorum::{QuorumVerdict, Tally};
-use super::{ClusterView, Step, StepContext, validate};
+use super::{ClusterView, OVERLOADED, Step, StepContext, validate};
 
 /// One request of a watching client, in flight; see docs/design/requests.md#watches.
 #[derive(Debug)]
@@ -204,6 +206,9 @@ impl Watch {
         // If this node's view is the outdated one, `view_changed` will ask all replicas again.
         if response == PeerResponse::Refused(Refusal::UnknownView) {
             cx.exchange(from);
+        }
+        if response == PeerResponse::Refused(Refusal::Overloaded) && self.would_miss_changes_without(cx, from) {
+            return self.answer(Err(OVERLOADED));
         }
         self.lost(cx, from)
     }
@@ -478,36 +483,6 @@ impl Watch {
         self.stage = WatchStage::Answered;
         Step::Answer(result.map(ClientResponse::Changes))
     }
-
-    /// Returns a tally that needs enough replicas of each active layout to include one with every
-    /// acknowledged write. The client's first request needs more replicas: the client reads all data after it, and each
-    /// of these reads must ask one of the replicas that the cursor has a mark for.
-    fn quorum(&self, cx: &StepContext<'_>) -> Tally {
-        let layout = |ring: &crate::ring::Ring| {
-            let numbers = ring.numbers(self.partition.class);
-            let met_by_reads = if self.seen.is_none() { numbers.n - numbers.r + 1 } else { 0 };
-            let primaries = ring.preference(self.partition).primaries.iter().copied().collect();
-            (primaries, saturating_u8(numbers.pulls()).max(met_by_reads))
-        };
-        Tally::new(cx.around.rings.iter().map(layout).collect())
-    }
-
-    /// Returns whether, in some layout, enough replicas were followed without a gap to report every
-    /// acknowledged write.
-    fn leads_on(&self, cx: &StepContext<'_>, marks: &Marks) -> bool {
-        cx.around.rings.iter().any(|ring| {
-            let primaries = &ring.preference(self.partition).primaries;
-            let followed = primaries.iter().filter(|node| marks.get(*node).is_some_and(|seen| seen.is_whole));
-            followed.count() >= ring.numbers(self.partition.class).pulls()
-        })
-    }
-}
-
-/// Returns the replicas that can be read from now.
-fn askable(around: ClusterView<'_>, partition: Partition) -> Vec<NodeId> {
-    let mut owners = around.rings.owners(partition);
-    owners.retain(|node| around.alive.contains(node) && !around.replaced.contains_key(node));
-    owners
 }
 
 /// Watches that may wait at one node. A replica has room for the watches of ten nodes.

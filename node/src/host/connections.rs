@@ -13,8 +13,9 @@ use shoal_protocol::client::ClientResponse;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::{FrameKind, PEER_FRAME_BYTES_MAX};
 use shoal_protocol::id::{NodeId, RequestId};
-use shoal_protocol::peer::{PeerCall, PeerResponse, Refusal};
+use shoal_protocol::peer::{PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::trace::TraceParent;
+use shoal_protocol::watch::{WatchAnswer, WatchAsk};
 use tokio::sync::oneshot;
 use tracing::warn;
 
@@ -33,6 +34,9 @@ pub(super) struct Connections {
     /// HTTP requests that wait for an answer. Each has a connection id of its own.
     http_requests: BTreeMap<ConnectionId, oneshot::Sender<Answered>>,
     http_requests_count: u64,
+    /// The questions for changes that `call` has refused lately. Their watches may have ended before they learn this, and
+    /// the cancellations must not fill the link instead.
+    unsent_tickets: BTreeSet<u64>,
 }
 
 struct IncomingLink {
@@ -48,8 +52,8 @@ struct OutgoingLink {
 
 impl Connections {
     pub(super) fn new(worker: WorkerId) -> Self {
-        let (clients, links, peers, http_requests) = Default::default();
-        Self { worker, clients, links, peers, http_requests, http_requests_count: 0 }
+        let (clients, links, peers, http_requests, unsent_tickets) = Default::default();
+        Self { worker, clients, links, peers, http_requests, http_requests_count: 0, unsent_tickets }
     }
 
     pub(super) fn add_client(&mut self, connection: ConnectionId, outbox: Rc<Outbox>) {
@@ -133,16 +137,20 @@ impl Connections {
     /// Sends another node the answer to its request.
     pub(super) fn answer_peer(&self, link: LinkId, request: RequestId, response: &PeerResponse) {
         let Some(asker) = self.links.get(&link) else { return };
-        asker.outbox.settle(request);
-        // If the asking node reads too slowly, it gets a refusal and asks another replica. Normally its own
-        // flow control prevents that.
-        let refusal = PeerResponse::Refused(Refusal::Overloaded);
-        let response =
-            if asker.outbox.is_behind() && response.shown_bytes() > SHORT_ANSWER_BYTES { &refusal } else { response };
-        if let Err(FrameTooLong { bytes }) = asker.outbox.queue(FrameKind::Response, request, response) {
-            let refusal = PeerResponse::Refused(Refusal::Request(frame_limit(bytes, PEER_FRAME_BYTES_MAX)));
-            let _ = asker.outbox.queue(FrameKind::Response, request, &refusal);
+        let outbox = &asker.outbox;
+        let is_sent = if matches!(response, PeerResponse::Watch(WatchAnswer::Changed { .. })) {
+            outbox.for_watch(outbox.watcher(request), || queue_response(outbox, request, response))
+        } else if outbox.is_behind() && response.shown_bytes() > SHORT_ANSWER_BYTES {
+            // The asking node reads too slowly, and will ask another replica. Normally its own flow control prevents that.
+            false
+        } else {
+            queue_response(outbox, request, response);
+            true
+        };
+        if !is_sent {
+            queue_response(outbox, request, &PeerResponse::Refused(Refusal::Overloaded));
         }
+        outbox.settle(request);
     }
 
     /// Frees the place of another node's request that gets no answer.
@@ -153,15 +161,43 @@ impl Connections {
     }
 
     /// Sends a request to another node. `parent` is the trace span that the request belongs to.
-    pub(super) fn call(&self, to: NodeId, request: RequestId, call: &PeerCall, parent: Option<TraceParent>) {
-        let Some(peer) = self.peers.get(&to) else { return };
-        if let Some(parent) = parent {
-            // A short line always fits into a frame.
-            let _ = peer.outbox.queue(FrameKind::Trace, request, &parent.to_string());
+    ///
+    /// # Errors
+    /// `Overloaded` if the request asks for changes, and its principal has used its share of the link.
+    pub(super) fn call(
+        &mut self,
+        to: NodeId,
+        request: RequestId,
+        call: &PeerCall,
+        parent: Option<TraceParent>,
+    ) -> Result<(), Refusal> {
+        let Some(peer) = self.peers.get(&to) else { return Ok(()) };
+        let queue = || {
+            if let Some(parent) = parent {
+                // A short line always fits into a frame.
+                let _ = peer.outbox.queue(FrameKind::Trace, request, &parent.to_string());
+            }
+            if let Err(FrameTooLong { bytes }) = peer.outbox.queue(FrameKind::Request, request, call) {
+                warn!(node = %to, bytes, "a request does not fit into a frame; it was not sent and will time out");
+            }
+        };
+        let watch = if let PeerRequest::Replica(ReplicaRequest::Watch(ask)) = &call.request { Some(ask) } else { None };
+        match watch {
+            Some(WatchAsk::Changes { ticket, .. } | WatchAsk::PartitionChanges { ticket, .. }) => {
+                if !peer.outbox.for_watch(call.principal, queue) {
+                    self.unsent_tickets.insert(*ticket);
+                    return Err(Refusal::Overloaded);
+                }
+            }
+            Some(WatchAsk::Cancel { ticket, .. }) if self.unsent_tickets.contains(ticket) => {}
+            Some(WatchAsk::Cancel { .. } | WatchAsk::Show { .. }) | None => queue(),
         }
-        if let Err(FrameTooLong { bytes }) = peer.outbox.queue(FrameKind::Request, request, call) {
-            warn!(node = %to, bytes, "a request does not fit into a frame; it was not sent and will time out");
-        }
+        Ok(())
+    }
+
+    /// Forgets the refused questions. Call it once the node knows of these refusals, and all its effects are performed.
+    pub(super) fn forget_unsent(&mut self) {
+        self.unsent_tickets.clear();
     }
 
     /// Closes all connections to these nodes at once.
@@ -194,8 +230,103 @@ impl Connections {
     }
 }
 
+/// Queues an answer for another node, or a refusal if the answer does not fit into a frame.
+fn queue_response(outbox: &Outbox, request: RequestId, response: &PeerResponse) {
+    if let Err(FrameTooLong { bytes }) = outbox.queue(FrameKind::Response, request, response) {
+        let refusal = PeerResponse::Refused(Refusal::Request(frame_limit(bytes, PEER_FRAME_BYTES_MAX)));
+        let _ = outbox.queue(FrameKind::Response, request, &refusal);
+    }
+}
+
 /// An answer with objects of up to this size is sent even to a node that reads too slowly. So long answers for one
 /// client cannot make the usual reads of other clients fail.
 const SHORT_ANSWER_BYTES: usize = 4 << 10;
 /// The bit that distinguishes HTTP requests from connections.
 const HTTP_CONNECTION_BIT: u64 = 1 << 63;
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use bytes::Bytes;
+    use futures_util::FutureExt;
+    use shoal_protocol::address::Place;
+    use shoal_protocol::codec;
+    use shoal_protocol::frame::FrameReader;
+    use shoal_protocol::id::{Actor, KeyspaceId, Lsn, PrincipalId};
+    use shoal_protocol::watch::Mark;
+
+    use super::*;
+    use crate::host::limits::{LinkLimits, LoadLimits};
+    use crate::host::load::{Load, RemoteKind};
+
+    const NODE: NodeId = NodeId(2);
+    const LINK: LinkId = LinkId(1);
+    const HOG: Option<PrincipalId> = Some(PrincipalId(1));
+    const OTHER: Option<PrincipalId> = Some(PrincipalId(2));
+
+    /// Returns connections with one outbox in both directions. Nothing leaves that outbox until `drain` is called.
+    fn connected() -> (Connections, Rc<Outbox>) {
+        let load = Arc::new(Load::new(LoadLimits::default()));
+        let outbox = Rc::new(Outbox::new(LinkLimits::default(), load, RemoteKind::Peer));
+        let mut connections = Connections::new(WorkerId::FIRST);
+        connections.add_link(LINK, NODE, 0, Rc::clone(&outbox));
+        connections.add_peer(NODE, 0, Rc::clone(&outbox));
+        (connections, outbox)
+    }
+
+    /// Returns the bodies of the waiting frames.
+    fn drain(outbox: &Outbox) -> Vec<Bytes> {
+        let mut written = Vec::new();
+        assert!(tokio::task::unconstrained(outbox.drain_into(&mut written)).now_or_never().is_none());
+        let mut frames = FrameReader::new(PEER_FRAME_BYTES_MAX);
+        frames.buffer().extend_from_slice(&written);
+        std::iter::from_fn(|| Some(frames.next_frame().unwrap()?.body)).collect()
+    }
+
+    #[tokio::test]
+    async fn the_reports_for_one_principal_cannot_fill_a_link() {
+        let (connections, outbox) = connected();
+        let (keys, through) = (vec![(vec![0; 512].into(), Lsn(1)); 32], Mark { store: Actor(1), lsn: Lsn(1) });
+        let report =
+            PeerResponse::Watch(WatchAnswer::Changed { keys, through, is_gap: false, collections: Vec::new() });
+        let answer = |request, principal| {
+            outbox.add_watcher(RequestId(request), principal);
+            connections.answer_peer(LINK, RequestId(request), &report);
+            assert_eq!(outbox.watcher(RequestId(request)), None);
+        };
+        let answers = || drain(&outbox).iter().map(|body| codec::decode(body).unwrap()).collect::<Vec<PeerResponse>>();
+
+        (0..2_000).for_each(|request| answer(request, HOG));
+        answer(2_000, OTHER);
+        let sent = answers();
+        assert!((50..70).contains(&sent.iter().filter(|sent| **sent == report).count()));
+        assert_eq!(sent[1_999..], [PeerResponse::Refused(Refusal::Overloaded), report.clone()]);
+
+        answer(2_001, HOG);
+        assert_eq!(answers(), std::slice::from_ref(&report));
+    }
+
+    #[tokio::test]
+    async fn questions_for_changes_and_cancellations_cannot_fill_a_link() {
+        let (mut connections, outbox) = connected();
+        let place = Place { keyspace: KeyspaceId(1), collection: vec![0; 512].into(), key: vec![0; 512].into() };
+        // Asks and cancels in one turn.
+        let mut watch = |principal, ticket| {
+            let changes = WatchAsk::Changes { place: place.clone(), after: None, wait_ms: 1, ticket };
+            let cancel = WatchAsk::Cancel { place: place.clone(), ticket, partition: None };
+            let [asked, _] = [(principal, changes), (None, cancel)].map(|(principal, ask)| {
+                let call = PeerCall::new(Duration::ZERO, None, PeerRequest::Replica(ReplicaRequest::Watch(ask)));
+                connections.call(NODE, RequestId(ticket), &PeerCall { principal, ..call }, None)
+            });
+            asked.is_ok()
+        };
+
+        let sent_count = (0..10_000).filter(|ticket| watch(HOG, *ticket)).count();
+        assert!((500..1_000).contains(&sent_count), "{sent_count}");
+        assert!(watch(OTHER, 10_000));
+        assert_eq!(drain(&outbox).len(), 2 * (sent_count + 1), "each question that was sent is cancelled");
+        assert!(watch(HOG, 10_001));
+    }
+}

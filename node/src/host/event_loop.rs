@@ -22,6 +22,7 @@ use quinn::Endpoint;
 use shoal_protocol::client::{ClientResponse, Status};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{NodeId, RequestId};
+use shoal_protocol::peer::PeerResponse;
 use shoal_protocol::time::Now;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{spawn_local, yield_now};
@@ -389,6 +390,7 @@ impl EventLoop<'_> {
             std::mem::swap(&mut self.node.effects, &mut effects);
             effects.drain(..).for_each(|effect| self.perform_one(effect));
         }
+        self.connections.forget_unsent();
         effects.shrink_to(BATCH_COUNT_MAX);
         self.performed = effects;
         for (cell, threads) in &mut self.storage {
@@ -402,7 +404,9 @@ impl EventLoop<'_> {
                 self.answer(connection, request, &result, held);
             }
             Effect::Call { to, request, call } => {
-                self.connections.call(to, request, &call, self.tracer.parent_of(request));
+                if let Err(refusal) = self.connections.call(to, request, &call, self.tracer.parent_of(request)) {
+                    self.handle(Input::PeerAnswer { from: to, request, response: PeerResponse::Refused(refusal) });
+                }
             }
             Effect::AnswerPeer { link, request, response } => {
                 self.tracer.peer_answered((link, request), &response, &self.common.node.clock);

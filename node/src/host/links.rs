@@ -265,13 +265,11 @@ async fn take_peer_call(
     };
 
     // Watches wait for long and have a limit of their own, so they leave the places of the link to reads and writes.
-    let is_watch = matches!(
-        call.request,
-        PeerRequest::Replica(ReplicaRequest::Watch(
-            WatchAsk::Changes { .. } | WatchAsk::PartitionChanges { .. } | WatchAsk::Cancel { .. }
-        ))
-    );
-    if !is_watch && admit(&frame, call.principal, outbox)? != Capacity::Yes {
+    let watch = if let PeerRequest::Replica(ReplicaRequest::Watch(ask)) = &call.request { Some(ask) } else { None };
+    if watch.is_some_and(WatchAsk::waits_for_changes) {
+        outbox.add_watcher(request, call.principal);
+    } else if !matches!(watch, Some(WatchAsk::Cancel { .. })) && admit(&frame, call.principal, outbox)? != Capacity::Yes
+    {
         return refuse(Refusal::Overloaded);
     }
     sender.reserve().await?.send(Event::Input(Input::PeerCall { link, from, request, call }));

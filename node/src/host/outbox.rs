@@ -28,6 +28,7 @@ use tokio::time::timeout;
 
 use super::limits::LinkLimits;
 use super::load::{Load, RemoteKind};
+use super::watch_shares::WatchShares;
 use crate::budget::{Account, Hold, admits};
 use crate::table::Table;
 
@@ -61,6 +62,9 @@ struct Inner {
     in_flight_bytes: usize,
     /// The open request that was accepted although the share had no room.
     beyond_share: Option<RequestId>,
+    /// The principal of each open question for changes. These questions take no place in `in_flight`.
+    watchers: Table<RequestId, Option<PrincipalId>>,
+    watch_shares: WatchShares,
     state: OutboxState,
     /// Why the connection must end, until `until_dead` has returned it.
     end: Option<LinkEnd>,
@@ -211,6 +215,16 @@ impl Outbox {
         *self.inner.borrow_mut().beyond_share.get_or_insert(request) == request
     }
 
+    /// Notes for which principal a node asks for changes. `settle` must be called with the question's id later.
+    pub(super) fn add_watcher(&self, request: RequestId, principal: Option<PrincipalId>) {
+        self.inner.borrow_mut().watchers.insert(request, principal);
+    }
+
+    /// Returns the principal of an open question for changes.
+    pub(super) fn watcher(&self, request: RequestId) -> Option<PrincipalId> {
+        self.inner.borrow().watchers.get(&request).copied().flatten()
+    }
+
     /// Waits while the client has unread answers and no room in its share for more.
     pub(super) async fn until_answers_fit(&self) {
         let is_blocked = |inner: &Inner| {
@@ -242,7 +256,10 @@ impl Outbox {
     pub(super) fn settle(&self, request: RequestId) {
         let mut inner = self.inner.borrow_mut();
         inner.beyond_share.take_if(|open| *open == request);
-        let Some((bytes, principal)) = inner.in_flight.remove(&request) else { return };
+        let Some((bytes, principal)) = inner.in_flight.remove(&request) else {
+            inner.watchers.remove(&request);
+            return;
+        };
         inner.in_flight_bytes -= bytes;
         let left = inner.in_flight_bytes;
         match &mut inner.share {
@@ -315,6 +332,21 @@ impl Outbox {
         Ok(())
     }
 
+    /// Lets `queue` add a message of a watch, if its principal has room in its share of this link. Returns whether it had.
+    pub(super) fn for_watch(&self, principal: Option<PrincipalId>, queue: impl FnOnce()) -> bool {
+        if !self.inner.borrow().watch_shares.has_room(principal) {
+            return false;
+        }
+        let before = self.inner.borrow().waiting_bytes;
+        queue();
+        let Inner { watch_shares, waiting_bytes, .. } = &mut *self.inner.borrow_mut();
+        // A connection that is ending takes no frames.
+        if *waiting_bytes > before {
+            watch_shares.queued(principal, *waiting_bytes - before, *waiting_bytes);
+        }
+        true
+    }
+
     /// Queues a goodbye as the last frame.
     pub(super) fn end_with(&self, error: &RequestError) {
         // An error is far below the limit of a frame.
@@ -362,6 +394,7 @@ impl Outbox {
                 let mut inner = self.inner.borrow_mut();
                 let left = inner.waiting_bytes.saturating_sub(chunk.len());
                 inner.waits(left);
+                inner.watch_shares.written(chunk.len());
                 drop(inner);
                 self.written.notify_one();
                 chunk.clear();

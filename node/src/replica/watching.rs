@@ -144,8 +144,8 @@ fn shorten(keys: &mut Vec<(RowKey, Lsn)>) -> Option<Lsn> {
     Some(through)
 }
 
-/// Bytes of names after which a report ends. Flow control does not count reports, so those of all watches of a node must
-/// fit into what its link buffers.
+/// Bytes of names after which a report ends. Dozens of reports must fit into a principal's share of a link
+/// (`host::watch_shares`).
 const REPORT_BYTES_MAX: usize = 16 << 10;
 /// Most questions that wait at once. Each takes about 300 bytes, and is compared with every delta of its
 /// partition.

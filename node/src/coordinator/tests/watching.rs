@@ -95,6 +95,17 @@ fn a_key_that_one_replica_reports_is_read_from_all() {
     assert!(cursor.is_some());
 }
 
+#[test]
+fn a_watch_that_too_many_replicas_refuse_ends_at_once() {
+    let mut scene = Scene::new();
+    let cursor = scene.cursor();
+    scene.watch(cursor);
+    scene.answer(2, PeerResponse::Refused(Refusal::Overloaded));
+    assert_eq!(scene.answered, None);
+    scene.answer(3, PeerResponse::Refused(Refusal::Overloaded));
+    assert!(matches!(scene.answered, Some(Err(RequestError::Overloaded { .. }))), "{:?}", scene.answered);
+}
+
 /// Returns the number of buffers that the objects of these rows take.
 fn buffers_count(rows: &[Row]) -> usize {
     rows.iter().map(|row| row.object.as_ptr()).collect::<BTreeSet<_>>().len()
