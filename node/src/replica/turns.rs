@@ -4,7 +4,7 @@
 //! this gate when they arrive and whenever they continue. A request waits in the line of its principal while the
 //! principal pauses, has used its work of this turn, or has too many reads, unsynced answers or unsynced writes under way.
 //! Source: docs/decisions/0043. Units: bytes of objects in memory. A turn is one reading of the clock.
-//! Invariants: requests of one principal for one key stay in order, unless they are `Need::Shown`. No request waits for another principal.
+//! Invariants: requests of one principal for one key stay in order, unless they are for a watch or a vote. No request waits for another principal.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -31,7 +31,7 @@ pub(super) struct Turns<T> {
 #[derive(Debug)]
 struct PrincipalLine<T> {
     /// One queue for each kind of `Need`, so that no kind waits for another.
-    queues: [VecDeque<Queued<T>>; 3],
+    queues: [VecDeque<Queued<T>>; 4],
     /// The number of queued requests for each key.
     keys: BTreeMap<RowKey, usize>,
     /// The memory of the queued requests.
@@ -55,8 +55,10 @@ struct Queued<T> {
 #[derive(Debug)]
 pub(super) enum Need {
     Object(RowKey),
-    /// An object for a watch or for a vote. Other principals can share the answer, so it does not wait for a pause.
+    /// An object for a watch. Watches of other principals that share the answer ask again if it is late.
     Shown(RowKey),
+    /// The state of a consistent key. The rounds of other principals wait for the answer, so it does not wait for a pause.
+    Vote(RowKey),
     Scan,
 }
 
@@ -82,9 +84,10 @@ impl Need {
     /// A delta that was admitted elsewhere must not wait across a change of the view.
     pub(super) fn of<T>(question: &Question<T>) -> Option<Self> {
         match &question.request {
-            ReplicaRequest::Watch(WatchAsk::Show { place, .. }) | ReplicaRequest::Vote { place, .. } => {
+            ReplicaRequest::Watch(WatchAsk::Show { place, .. }) => {
                 Some(Self::Shown(RowKey::new(question.partition, place)))
             }
+            ReplicaRequest::Vote { place, .. } => Some(Self::Vote(RowKey::new(question.partition, place))),
             ReplicaRequest::Get { place, .. }
             | ReplicaRequest::Admit { place, .. }
             | ReplicaRequest::Mint { place, .. }
@@ -104,7 +107,8 @@ impl Need {
         match self {
             Self::Object(_) => 0,
             Self::Shown(_) => 1,
-            Self::Scan => 2,
+            Self::Vote(_) => 2,
+            Self::Scan => 3,
         }
     }
 }
@@ -131,7 +135,7 @@ impl<T> Turns<T> {
         let is_behind_others = match &need {
             Need::Object(key) => line.keys.contains_key(key),
             // The key's next round waits for this one, and may be that of another principal.
-            Need::Shown(_) if matches!(question.request, ReplicaRequest::Vote { .. }) => false,
+            Need::Vote(_) => false,
             Need::Shown(_) | Need::Scan => !line.queues[need.queue()].is_empty(),
         };
         let at = line.ready_at(gate, principal, &need, &question.request);
@@ -281,7 +285,7 @@ impl<T> PrincipalLine<T> {
         let is_new_write = matches!(request, ReplicaRequest::Admit { .. } | ReplicaRequest::Mint { .. });
         let waits_for_store = match need {
             Need::Scan => self.scans_count >= SCANS_COUNT_MAX,
-            Need::Object(key) | Need::Shown(key) => {
+            Need::Object(key) | Need::Shown(key) | Need::Vote(key) => {
                 self.unsynced.1 >= UNSYNCED_BYTES_MAX
                     || (gate.lacks_row)(principal, key)
                     || is_new_write && gate.log_shares.is_full_for(gate.now, principal)
@@ -290,8 +294,8 @@ impl<T> PrincipalLine<T> {
         let next_turn = if self.work.1 >= TURN_BYTES { self.work.0 + PAST } else { Instant(0) };
         match need {
             _ if waits_for_store => NEVER,
-            Need::Shown(_) => next_turn,
-            Need::Object(_) | Need::Scan => self.paused_until.max(next_turn),
+            Need::Vote(_) => next_turn,
+            Need::Object(_) | Need::Shown(_) | Need::Scan => self.paused_until.max(next_turn),
         }
     }
 

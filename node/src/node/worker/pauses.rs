@@ -60,7 +60,8 @@ impl WorkerRun<'_> {
 
 /// Returns whether only the request's own client waits for it.
 const fn may_wait(request: &PeerRequest) -> bool {
-    // Watches and rounds share their answers, and an unused delta keeps an author from other clients.
+    // Rounds share their answers, and an unused delta keeps an author from other clients. The replica itself lets a watch
+    // wait before it reads an object.
     !matches!(
         request,
         PeerRequest::Replica(

@@ -125,3 +125,22 @@ fn a_vote_does_not_wait_for_a_pause() {
     bench.ask(HOG, ReplicaRequest::Vote { place: place(0), ask });
     assert_eq!(bench.replica.turns.len(), 0);
 }
+
+#[test]
+fn a_watch_loads_no_row_during_a_pause_and_holds_up_no_vote() {
+    let mut bench = Bench::new();
+    let until = bench.now.instant + Duration::from_millis(100);
+    bench.replica.pause(bench.now.instant, PrincipalId(HOG), until);
+
+    bench.ask(HOG, ReplicaRequest::Watch(WatchAsk::Show { place: place(0), bytes_max: None }));
+    (1..=200).for_each(|key| {
+        bench.ask(HOG, ReplicaRequest::Vote { place: place(key), ask: VoteAsk::Read { have: Ballot(0) } });
+    });
+    while !bench.complete(&Object::default()).is_empty() {}
+    assert_eq!(bench.replica.turns.len(), 1);
+
+    while bench.replica.turns.len() > 0 {
+        bench.next_turn();
+    }
+    assert_eq!((bench.now.instant, bench.complete(&Object::default()).len()), (until, 1));
+}
