@@ -2,8 +2,9 @@
 //!
 //! Shape: a watch reads the change feed of its partition after an lsn. If there is no change of its key or
 //! collection, it sleeps until a matching delta is joined, and reads the feed again once that delta is
-//! synced. So an idle watch costs no reads, and nothing for the deltas of other places. It ends with the
-//! first changes that it finds. An ingestion can wait for a long flush, so it holds back only the watches of its own rows.
+//! synced. So an idle watch costs no reads, and nothing for the deltas of other places. A delta visits only the watches
+//! that sleep, because its writer pays for that time. A watch ends with the first changes that it finds.
+//! An ingestion can wait for a long flush, so it holds back only the watches of its own rows.
 //! Invariants: reported changes are synced; the report has all changes of the place between the requested lsn
 //! and `through`.
 
@@ -52,7 +53,7 @@ pub struct Changed {
 pub(super) struct FeedWatches {
     next: u64,
     by_id: BTreeMap<WatchId, FeedWatch>,
-    by_scope: BTreeMap<Vec<u8>, BTreeSet<WatchId>>,
+    by_scope: BTreeMap<Vec<u8>, ScopeWatches>,
     /// Watches that will read their feed once it is complete up to an lsn.
     due: BTreeSet<(Lsn, WatchId)>,
     /// Entries of `due` that wait for an ingestion.
@@ -63,6 +64,15 @@ pub(super) struct FeedWatches {
     ready: BTreeMap<Option<PrincipalId>, ReadyWatches>,
     last_principal: Option<PrincipalId>,
     reading: BTreeMap<FeedId, WatchId>,
+}
+
+/// The watches of one keyspace, collection or key.
+#[derive(Debug)]
+struct ScopeWatches {
+    count: usize,
+    asleep: BTreeSet<WatchId>,
+    /// Lsn of the last matching delta since the first of these watches began.
+    joined: Lsn,
 }
 
 /// The watches of one principal that can read now.
@@ -85,9 +95,8 @@ struct FeedWatch {
     is_expiring: bool,
     /// There was no matching change between the requested lsn and this one.
     through: Lsn,
-    /// Lsn of the last matching delta, or an upper bound of it.
+    /// An upper bound of the lsns of matching deltas when the watch began.
     joined: Lsn,
-    is_asleep: bool,
 }
 
 impl FeedWatches {
@@ -96,12 +105,13 @@ impl FeedWatches {
         if self.by_id.is_empty() {
             return;
         }
-        for id in key.scopes().into_iter().filter_map(|scope| self.by_scope.get(scope)).flatten() {
-            let Some(watch) = self.by_id.get_mut(id) else { continue };
-            watch.joined = lsn;
-            if std::mem::take(&mut watch.is_asleep) {
+        for scope in key.scopes() {
+            let Some(watches) = self.by_scope.get_mut(scope) else { continue };
+            watches.joined = lsn;
+            for id in std::mem::take(&mut watches.asleep) {
+                let Some(watch) = self.by_id.get_mut(&id) else { continue };
                 watch.through = watch.through.max(Lsn(lsn.0 - 1));
-                self.due.insert((lsn, *id));
+                self.due.insert((lsn, id));
             }
         }
     }
@@ -153,8 +163,9 @@ impl FeedWatches {
         let id = WatchId { partition, number: self.next };
         self.next += 1;
         let scope = scope_of(partition, place);
-        self.by_scope.entry(scope.clone()).or_default().insert(id);
-        self.by_id.insert(id, FeedWatch { principal, scope, is_expiring, through: after, joined, is_asleep: false });
+        let first = ScopeWatches { count: 0, asleep: BTreeSet::new(), joined: Lsn(0) };
+        self.by_scope.entry(scope.clone()).or_insert(first).count += 1;
+        self.by_id.insert(id, FeedWatch { principal, scope, is_expiring, through: after, joined });
         self.due.insert((joined, id));
         id
     }
@@ -165,11 +176,17 @@ impl FeedWatches {
             ready.by_cursor.remove(&(watch.through, id));
         }
         let neighbours = self.by_scope.get_mut(&watch.scope)?;
-        neighbours.remove(&id);
-        if neighbours.is_empty() {
+        neighbours.asleep.remove(&id);
+        neighbours.count -= 1;
+        if neighbours.count == 0 {
             self.by_scope.remove(&watch.scope);
         }
         Some(watch)
+    }
+
+    fn is_asleep(&self, id: WatchId) -> bool {
+        let neighbours = self.by_id.get(&id).and_then(|watch| self.by_scope.get(&watch.scope));
+        neighbours.is_some_and(|neighbours| neighbours.asleep.contains(&id))
     }
 
     /// Returns the watch that reads next, if the log is complete up to `synced`.
@@ -213,15 +230,18 @@ impl FeedWatches {
             return Some(Changed { id, keys, through: page.next, is_gap });
         }
 
-        if page.finished && watch.joined > page.next {
+        let neighbours = self.by_scope.get_mut(&watch.scope)?;
+        let joined = watch.joined.max(neighbours.joined);
+        if page.finished && joined > page.next {
             // An unsynced delta hides an earlier delta of the same key. After a crash only the earlier one
             // may be left, so this part of the feed must be read again.
-            self.due.insert((watch.joined, id));
+            self.due.insert((joined, id));
             return None;
         }
         watch.through = page.next;
-        watch.is_asleep = page.finished;
-        if !page.finished {
+        if page.finished {
+            neighbours.asleep.insert(id);
+        } else {
             self.make_ready(id);
         }
         None
@@ -270,8 +290,9 @@ impl Store {
 
     /// Ends a watch. Returns the lsn up to which it found no change.
     pub fn unwatch(&mut self, id: WatchId) -> Option<Lsn> {
+        let is_asleep = self.watches.is_asleep(id);
         let watch = self.watches.remove(id)?;
-        Some(if watch.is_asleep { watch.through.max(self.synced()) } else { watch.through })
+        Some(if is_asleep { watch.through.max(self.synced()) } else { watch.through })
     }
 
     /// Returns the lsn up to which all changes of a watched place are synced and in the feed.
@@ -354,6 +375,11 @@ mod tests {
         Place { keyspace: KeyspaceId(1), collection: collection.into(), key: key.into() }
     }
 
+    fn empty_page(next: u64) -> FeedPage {
+        let (changes, damaged, next) = (Vec::new(), Vec::new(), Lsn(next));
+        FeedPage { changes, damaged, next, limit: next, floor: Lsn(0), finished: true }
+    }
+
     #[test]
     fn a_delta_touches_only_the_watches_of_its_key_its_collection_and_its_keyspace() {
         let partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 1 };
@@ -364,10 +390,25 @@ mod tests {
             .each_ref()
             .map(|place| watches.add(WatchRequest { partition, place, after: Lsn(0), principal: None }, Lsn(1), false));
 
+        while let Some(id) = watches.take_next(Lsn(1)) {
+            assert_eq!(watches.read(id, &empty_page(1), Lsn(0)), None);
+        }
+
         watches.joined(&RowKey::new(partition, &places[0]), Lsn(2));
-        let removed = ids.map(|id| watches.remove(id).map(|watch| watch.joined.0));
-        assert_eq!(removed, [2, 2, 2, 1, 1, 1].map(Some));
+        assert_eq!(ids.map(|id| watches.is_asleep(id)), [false, false, false, true, true, true]);
+        assert!(ids.iter().all(|id| watches.remove(*id).is_some()));
         assert!(watches.by_scope.is_empty());
+    }
+
+    #[test]
+    fn a_watch_that_was_awake_during_a_delta_does_not_sleep_before_it_has_read_that_delta() {
+        let mut watches = FeedWatches::default();
+        add(&mut watches, 1, 0, 8);
+        let id = watches.take_next(Lsn(9)).unwrap();
+        watches.joined(&RowKey::new(id.partition, &place("c", "key")), Lsn(10));
+
+        assert_eq!(watches.read(id, &empty_page(9), Lsn(0)), None);
+        assert_eq!([9, 10].map(|synced| watches.take_next(Lsn(synced))), [None, Some(id)]);
     }
 
     #[test]
