@@ -11,7 +11,7 @@ use crate::address::KeyspaceName;
 use crate::codec::{self, CodecError};
 use crate::conditional::Ticket;
 use crate::id::{CredentialId, KeyspaceId};
-use crate::object::{AdmitError, TypeTag};
+use crate::object::{AdmitError, CROWDED_GAPS_MAX, TypeTag};
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -193,8 +193,8 @@ pub enum RequestError {
         /// The node's name.
         name: String,
     },
-    /// The key has no room for another session. Nothing changed. Send the operation again without a session. Only a
-    /// `Write` with `can_fall_back` gets this answer.
+    /// The key has no room for another session, or for another gap of this one. Nothing changed. Send the operation again
+    /// without a session. Only a `Write` with `can_fall_back` gets this answer.
     #[error("the key is crowded; write without a session")]
     Crowded,
     /// The key cannot tell whether the write with this ticket was made: the stamp is too old or too far ahead. This attempt
@@ -245,6 +245,13 @@ impl RequestError {
     #[must_use]
     pub fn is_frame_limit(&self) -> bool {
         matches!(self, Self::Limit { limit, .. } if limit == "frame")
+    }
+
+    /// Returns whether a write was refused because its key has many gaps of other sessions. A write without a session
+    /// leaves no such gap, so a client that can fall back is told `Crowded` instead.
+    #[must_use]
+    pub fn is_crowding_by_gaps(&self) -> bool {
+        matches!(self, Self::Limit { limit, max, .. } if limit == "ranges" && *max == CROWDED_GAPS_MAX as u64)
     }
 
     /// Returns the stable code for programs. docs/errors.md lists all codes.

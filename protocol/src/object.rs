@@ -40,6 +40,7 @@ mod versioned;
 #[cfg(test)]
 mod work;
 
+pub(crate) use admit::CROWDED_GAPS_MAX;
 pub use admit::{AdmitError, Limits, admit};
 pub use author::{AuthorError, floors_known};
 pub use bind::{BindError, Mint, bind, bind_seen, own_total};

@@ -328,7 +328,12 @@ impl<T: Clone> Replica<T> {
 
         // The delta stays encoded while it waits, because a decoded one can take many times the memory.
         let delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
-        check(object, &delta, &self.limits, cx.now.wall, self.calendar)?;
+        match check(object, &delta, &self.limits, cx.now.wall, self.calendar) {
+            Err(Refusal::Request(error)) if visitor.is_some() && error.is_crowding_by_gaps() => {
+                return Err(Refusal::Request(RequestError::Crowded).into());
+            }
+            verdict => verdict?,
+        }
         self.last_space.admit(write, object, &delta)?;
 
         let lsn = self.store.apply(key, &delta, take(bytes), &mut self.store_effects);

@@ -1,5 +1,6 @@
 //! A replica over a store whose engine the test plays.
 
+mod crowding;
 mod flush_work;
 mod reading;
 

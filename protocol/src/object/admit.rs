@@ -255,7 +255,7 @@ fn admit_history(
     let all_gaps_count = current.context.all_gaps_count() - known.all_gaps_count() + joined.context.all_gaps_count();
     let is_crowded = all_gaps_count > with_reserve(limits.gaps_max.saturating_mul(OBJECT_GAPS_FACTOR));
     for actor in joined.context.actors() {
-        let count_max = if is_crowded && actor.is_session() { 1 } else { limits.gaps_max };
+        let count_max = if is_crowded && actor.is_session() { CROWDED_GAPS_MAX } else { limits.gaps_max };
         let count = joined.context.gaps_count(actor);
         if count > with_reserve(count_max) && (count > known.gaps_count(actor) || opens_gap(&known, delta, actor)) {
             return Err(AdmitError::TooManyGaps { count, count_max });
@@ -451,6 +451,8 @@ const RESERVE_DIVISOR: usize = 4;
 const GONE_DIVISOR: usize = 2;
 /// An object can have this many times the gaps of one actor. Beyond that, each session can have one.
 const OBJECT_GAPS_FACTOR: usize = 32;
+/// Gaps of one session in an object that has too many of them.
+pub(crate) const CROWDED_GAPS_MAX: usize = 1;
 /// A delta may have this many more gaps than its object, even if the limit of gaps is low.
 const CLOSED_GAPS_MIN: usize = 4_096;
 /// Most expired values that are passed over in search of live content of another type. If there are more, none is

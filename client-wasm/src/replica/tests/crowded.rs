@@ -130,3 +130,24 @@ fn a_refused_write_stays_in_its_session_if_the_key_takes_a_later_one() {
     assert_eq!(on_server(&server), set(&[1]));
     assert_eq!(browser.outcomes[&write], [Outcome::Durable, Outcome::Acked]);
 }
+
+/// A key with many gaps refuses the writes of a session that it knows.
+#[test]
+fn writes_that_fall_back_between_exact_ones_count_once() {
+    let (mut server, mut browser) = pair();
+    browser.write(&note(), add(1));
+    browser.settle(&mut server);
+
+    let write = browser.write(&note(), add(10));
+    browser.settle_store();
+    let (request, _) = browser.flying.pop_front().unwrap();
+    browser.give(Input::Answered { request, answer: Err(RequestError::Crowded) });
+    browser.settle(&mut server);
+    assert_eq!(browser.outcomes[&write], [Outcome::Durable, Outcome::AckedAtLeastOnce]);
+
+    let write = browser.write(&note(), add(100));
+    browser.settle(&mut server);
+    assert_eq!(browser.outcomes[&write], [Outcome::Durable, Outcome::Acked]);
+    assert_eq!(on_server(&server), View::Counter(111));
+    assert_eq!(browser.view(&note()), Ok(View::Counter(111)));
+}
