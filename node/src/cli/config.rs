@@ -1,7 +1,7 @@
 //! A server's configuration from a file, `SHOAL_*` and flags; and what client commands derive from it without
 //! a running server.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use shoal_client::url::ClusterUrl;
 
@@ -53,6 +53,13 @@ pub(super) fn operator_of_environment() -> Result<Option<Operator>, Failure> {
     let named = ["SHOAL_SECRET", "SHOAL_SECRET_FILE", "SHOAL_CA_FILE"];
     let given = named.into_iter().filter_map(|name| Some((name.to_owned(), variable(name)?.into_string().ok()?)));
     operator_of(&Settings::from_env(given)?)
+}
+
+/// Returns the operator's credentials from the file that `SHOAL_CONFIG` names. A user who may not read that file, or its
+/// secret, can still use other clusters.
+pub(super) fn operator_of_config_file() -> Option<Operator> {
+    let settings = Settings::from_file(Path::new(&variable("SHOAL_CONFIG")?)).ok()?;
+    operator_of(&settings).ok()?
 }
 
 /// Returns the operator's credentials if these settings of a node contain a secret.

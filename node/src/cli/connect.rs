@@ -17,7 +17,7 @@ use shoal_client::url::ClusterUrl;
 use shoal_protocol::address::Address;
 use tokio::time::timeout;
 
-use super::config::{operator_of, operator_of_environment, url_of_environment};
+use super::config::{operator_of, operator_of_config_file, operator_of_environment, url_of_environment};
 use super::environment::variable;
 use super::failure::{CONFIG, Failure};
 use super::output::note;
@@ -177,7 +177,8 @@ impl Connect {
         let dev =
             Some(DevInfo::secret_file(Path::new(DEV_DIR_DEFAULT))).filter(|file| self.url.is_none() && file.exists());
         let dev = operator_of(&Settings { secret_file: dev, ..Settings::default() })?;
-        for operator in [self.operator.clone(), operator_of_environment()?, dev].into_iter().flatten() {
+        let known = [self.operator.clone(), operator_of_environment()?, operator_of_config_file(), dev];
+        for operator in known.into_iter().flatten() {
             if operator.token_for(url)?.is_some() {
                 return Ok(Some(operator));
             }

@@ -29,3 +29,17 @@ fn the_secret_can_be_replaced_in_three_rounds_without_a_failed_write() {
     let stranger = stranger.with("SHOAL_SECRET_FILE", secret);
     stranger.run(&["--url", servers.url(0), "counter", "get", "app/c/n"]).fails("unauthenticated", 7);
 }
+
+#[test]
+fn commands_take_the_secret_that_the_configuration_file_names() {
+    let servers = Servers::start_first(3);
+    servers.until_all_agree();
+    let place = Place::new();
+    let config = place.write("shoal.toml", &format!("secret_file = {:?}", place.path("secret")));
+    let place = place.with("SHOAL_CONFIG", config);
+    let list = || place.run(&["--url", servers.url(0), "token", "list"]);
+
+    list().fails("unauthenticated", 7);
+    place.write("secret", &"07".repeat(32));
+    list().ok();
+}
