@@ -18,6 +18,7 @@ use shoal_protocol::client::{AccessRequest, ClientRequest, ClientResponse, Clust
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::RequestId;
 use shoal_protocol::time::Instant;
+use tracing::field::display;
 use tracing::{info, warn};
 
 use super::access::Auth;
@@ -97,24 +98,24 @@ impl Audit {
         result: &Result<ClientResponse, RequestError>,
         now: Instant,
     ) {
-        let Some(AuditedRequest { by, change, name }) = self.under_way.remove(&of) else { return };
+        let Some(AuditedRequest { by: principal, change, name }) = self.under_way.remove(&of) else { return };
         if change.is_none() && refusal(result).is_none() {
             return;
         }
         // Requests of native clients are named by their connection and number.
         let name = name.unwrap_or_else(|| format!("{}/{}", of.0.0, of.1.0).into());
         let request = Some(&*name);
-        let by = logged_name(&by);
+        let (by, credential) = (logged_name(&principal), principal.credential.map(display));
         match (refusal(result), result, change) {
-            (Some(error), _, _) => self.refused(now, by, request, error),
-            (None, Ok(_), Some(change)) => info!(target: "audit", by, request, "{change}"),
+            (Some(error), _, _) => self.refused(now, Some(&principal), request, error),
+            (None, Ok(_), Some(change)) => info!(target: "audit", by, credential, request, "{change}"),
             (None, Err(error), Some(change)) if error.may_have_happened() => {
-                info!(target: "audit", by, request, %error, "{change}");
+                info!(target: "audit", by, credential, request, %error, "{change}");
             }
             (None, Err(error), Some(change)) => match self.take_line(now, by) {
                 None => {}
-                Some(0) => info!(target: "audit", by, request, %error, "{change}"),
-                Some(others) => info!(target: "audit", by, request, %error, others, "{change}"),
+                Some(0) => info!(target: "audit", by, credential, request, %error, "{change}"),
+                Some(others) => info!(target: "audit", by, credential, request, %error, others, "{change}"),
             },
             (None, _, None) => {}
         }
@@ -124,22 +125,30 @@ impl Audit {
     pub(super) fn gone(&mut self, connections: &BTreeSet<ConnectionId>) {
         for (_, AuditedRequest { by, change, name }) in self.under_way.extract(|(of, _), _| connections.contains(of)) {
             if let Some(change) = change {
-                let by = logged_name(&by);
+                let (by, credential) = (logged_name(&by), by.credential.map(display));
                 let request = name.as_deref();
-                info!(target: "audit", by, request, "{change}; the client disconnected before the answer");
+                info!(target: "audit", by, credential, request, "{change}; the client disconnected before the answer");
             }
         }
     }
 
-    /// Logs and counts a refusal. `request` is the id of the request, if it has one.
-    pub(super) fn refused(&mut self, now: Instant, by: &str, request: Option<&str>, error: &RequestError) {
+    /// Logs and counts a refusal. `by` is `None` if the client is not authenticated. `request` is the id of the request, if
+    /// it has one.
+    pub(super) fn refused(
+        &mut self,
+        now: Instant,
+        by: Option<&Principal>,
+        request: Option<&str>,
+        error: &RequestError,
+    ) {
         self.refusals.get_or_create(&[("code", error.code())]).inc();
+        let (by, credential) = (by.map_or("unknown client", logged_name), by.and_then(|by| by.credential).map(display));
         let Some(others) = self.take_line(now, by) else { return };
         let error = excerpt(error);
         if others == 0 {
-            warn!(target: "audit", by, request, %error, "refused");
+            warn!(target: "audit", by, credential, request, %error, "refused");
         } else {
-            warn!(target: "audit", by, request, %error, others, "refused; earlier ones were only counted");
+            warn!(target: "audit", by, credential, request, %error, others, "refused; earlier ones were only counted");
         }
     }
 
@@ -217,6 +226,7 @@ const LINES_PER_S: NonZeroU32 = NonZeroU32::new(10).expect("ten is not zero");
 mod tests {
     use shoal_protocol::access::{Credential, Proof, Rights};
     use shoal_protocol::address::KeyspaceName;
+    use shoal_protocol::id::CredentialId;
 
     use super::*;
 
@@ -226,7 +236,7 @@ mod tests {
         let mut audit = Audit::new(Auth::On, &mut registry);
         let error = RequestError::Unauthenticated { reason: "a token is needed".into() };
         for ms in 0..3_000 {
-            audit.refused(Instant(ms * 1_000), "unknown client", None, &error);
+            audit.refused(Instant(ms * 1_000), None, None, &error);
         }
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
@@ -249,14 +259,16 @@ mod tests {
     }
 
     #[test]
-    fn a_long_name_in_a_refusal_does_not_make_a_long_line() {
+    fn the_line_of_a_refusal_names_the_credential_and_is_short() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let log = tracing_subscriber::fmt().with_writer(file.reopen().unwrap()).finish();
         let error = RequestError::Forbidden { grant: format!("write:app/{}", "ö".repeat(10_000)) };
         let mut audit = Audit::new(Auth::On, &mut Registry::default());
-        tracing::subscriber::with_default(log, || audit.refused(Instant(0), "token ada", None, &error));
+        let ada = Principal { name: "token ada".into(), credential: Some(CredentialId(7)), ..Principal::operator() };
+        tracing::subscriber::with_default(log, || audit.refused(Instant(0), Some(&ada), None, &error));
         let line = std::fs::read_to_string(file).unwrap();
         assert!(line.contains("write:app/ö") && line.len() < 1_000, "{line}");
+        assert!(line.contains(&CredentialId(7).to_string()), "{line}");
     }
 
     #[test]

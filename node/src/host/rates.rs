@@ -3,7 +3,7 @@
 //! Shape: there is a leaky bucket (GCRA) for each principal's name, so a new token of the same name continues
 //! with the old bucket. Each item of a batch counts as an operation, and so do a hello, a new session and a request
 //! for the metrics or for `/v1/collections`. Operators have no limit, because they must be able to repair a cluster
-//! under load.
+//! under load. The audit log names a principal that is refused, once a minute.
 //! Units: operations, milliseconds.
 //! Invariants: a request is refused before any work is done for it. Buckets of idle principals are removed.
 
@@ -19,6 +19,7 @@ use governor::{Quota, RateLimiter};
 use shoal_protocol::client::{ClientRequest, KeyspaceRequest};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::time::Instant;
+use tracing::warn;
 
 use super::limits::RateLimits;
 use crate::node::Principal;
@@ -34,6 +35,8 @@ pub(super) struct Rates {
 #[derive(Debug)]
 struct Buckets {
     limiter: Limiter<String, HashMapStateStore<String>>,
+    /// Limits the lines in the log.
+    lines: Limiter<String, HashMapStateStore<String>>,
     /// When there are this many buckets, those of idle principals are removed.
     sweep_at: usize,
 }
@@ -44,7 +47,8 @@ impl Rates {
         let burst = per_s.max(count(limits.burst));
         let quota = Quota::per_second(per_s).allow_burst(burst);
         let limiter = RateLimiter::hashmap_with_clock(quota, ManualClock::default());
-        Self { buckets: Mutex::new(Buckets { limiter, sweep_at: BUCKETS_COUNT_MIN }), burst: burst.get() }
+        let lines = RateLimiter::hashmap_with_clock(Quota::per_minute(NonZeroU32::MIN), ManualClock::default());
+        Self { buckets: Mutex::new(Buckets { limiter, lines, sweep_at: BUCKETS_COUNT_MIN }), burst: burst.get() }
     }
 
     /// Counts a client's request, if the limit allows it now.
@@ -70,19 +74,22 @@ impl Rates {
     }
 
     fn take(&self, now: Instant, principal: &Principal, count: NonZeroU32) -> Result<(), RequestError> {
-        if principal.credential.is_none() {
-            return Ok(());
-        }
-        let Buckets { limiter, sweep_at } = &mut *self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(credential) = principal.credential else { return Ok(()) };
+        let Buckets { limiter, lines, sweep_at } = &mut *self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
         limiter.clock().set(now);
+        lines.clock().set(now);
         if limiter.len() >= *sweep_at {
             limiter.retain_recent();
+            lines.retain_recent();
             *sweep_at = (2 * limiter.len()).max(BUCKETS_COUNT_MIN);
         }
         let actual = count.get().into();
         let max = self.burst.into();
         let too_long = |_| RequestError::Limit { limit: "batch".into(), actual, max };
         limiter.check_key_n(&principal.name, count).map_err(too_long)?.map_err(|not_until| {
+            if lines.check_key(&principal.name).is_ok() {
+                warn!(target: "audit", by = principal.name, %credential, "rate limited");
+            }
             let wait = not_until.wait_time_from(limiter.clock().now());
             let retry_after_ms = u32::try_from(wait.as_micros().div_ceil(1_000)).unwrap_or(u32::MAX).max(1);
             RequestError::RateLimited { retry_after_ms }
@@ -176,6 +183,21 @@ mod tests {
         assert_eq!(rates.admit(at(0), &ada, &batch(15)), Err(RequestError::RateLimited { retry_after_ms: 1_000 }));
         let never = RequestError::Limit { limit: "batch".into(), actual: 21, max: 20 };
         assert_eq!(rates.admit(at(60_000), &ada, &batch(21)), Err(never));
+    }
+
+    #[test]
+    fn the_log_names_each_limited_principal_once_a_minute() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let log = tracing_subscriber::fmt().with_writer(file.reopen().unwrap()).finish();
+        let rates = Rates::new(RateLimits { operations_per_s: 10, burst: 10 });
+        tracing::subscriber::with_default(log, || {
+            for (name, pause_ms) in [("user ada", 10), ("user bob", 50), ("user eve", 100)] {
+                let principal = named(name);
+                (0..90_000).step_by(pause_ms).for_each(|ms| drop(rates.admit_one(at(ms), &principal)));
+            }
+        });
+        let lines = std::fs::read_to_string(file).unwrap();
+        assert_eq!(["ada", "bob", "eve"].map(|name| lines.matches(name).count()), [2, 2, 0], "{lines}");
     }
 
     #[test]

@@ -83,7 +83,7 @@ impl EventLoop<'_> {
         let found = found.and_then(|principal| self.node.read().check_proof(now, &principal).map(|()| principal));
         found
             .inspect(|principal| credentials.belongs_to(principal))
-            .inspect_err(|error| self.audit.refused(now.instant, "unknown client", None, error))
+            .inspect_err(|error| self.audit.refused(now.instant, None, None, error))
     }
 
     /// Checks that a caller has `right` on every keyspace, and returns its account. `None` only checks that
@@ -100,7 +100,7 @@ impl EventLoop<'_> {
         let Some(right) = right else { return Ok(account) };
         self.common.rates.admit_one(now.instant, &known)?;
         let permitted = known.rights.check_everywhere(right);
-        permitted.inspect_err(|error| self.audit.refused(now.instant, &known.name, None, error))?;
+        permitted.inspect_err(|error| self.audit.refused(now.instant, Some(&known), None, error))?;
         Ok(account)
     }
 
