@@ -207,10 +207,12 @@ impl Watch {
         if response == PeerResponse::Refused(Refusal::UnknownView) {
             cx.exchange(from);
         }
-        if response == PeerResponse::Refused(Refusal::Overloaded) && self.would_miss_changes_without(cx, from) {
+        let is_overloaded = response == PeerResponse::Refused(Refusal::Overloaded);
+        if is_overloaded && self.would_miss_changes_without(cx, from) {
             return self.answer(Err(OVERLOADED));
         }
-        self.lost(cx, from)
+        let step = self.lost(cx, from);
+        if is_overloaded && matches!(step, Step::Answer(Err(_))) { Step::Answer(Err(OVERLOADED)) } else { step }
     }
 
     /// Asks `node` once more for the object at `place`, if that object is still being read.
@@ -234,15 +236,15 @@ impl Watch {
                 self.advance(cx)
             }
             WatchStage::Reading => {
-                let is_needed = |reading: &mut KeyRead| {
-                    reading.tally.lose(node);
-                    reading.tally.verdict() == QuorumVerdict::Impossible
+                self.reading.values_mut().for_each(|reading| reading.tally.lose(node));
+                let mut tallies = self.reading.values().map(|reading| &reading.tally);
+                let Some(failed) = tallies.find(|tally| tally.verdict() == QuorumVerdict::Impossible) else {
+                    return Step::Pending;
                 };
-                if self.reading.values_mut().any(is_needed) {
-                    let (replied, needed) = self.quorum(cx).reach(|other| *other != node);
-                    return self.answer(Err(RequestError::Unavailable { replied, needed }));
-                }
-                Step::Pending
+                self.answer(Err(RequestError::Unavailable {
+                    replied: failed.answered_count(),
+                    needed: failed.needed(),
+                }))
             }
         }
     }

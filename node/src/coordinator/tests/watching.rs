@@ -106,6 +106,17 @@ fn a_watch_that_too_many_replicas_refuse_ends_at_once() {
     assert!(matches!(scene.answered, Some(Err(RequestError::Overloaded { .. }))), "{:?}", scene.answered);
 }
 
+#[test]
+fn a_watch_is_overloaded_if_too_many_replicas_refuse_to_show_a_key() {
+    let mut scene = Scene::new();
+    let cursor = scene.cursor();
+    scene.watch(cursor);
+    (1..=3).for_each(|node| scene.answer(node, changed(&[("k", 11)], 11, false)));
+    scene.wait(5);
+    scene.answer(1, PeerResponse::Refused(Refusal::Overloaded));
+    assert!(matches!(scene.answered, Some(Err(RequestError::Overloaded { .. }))), "{:?}", scene.answered);
+}
+
 /// Returns the number of buffers that the objects of these rows take.
 fn buffers_count(rows: &[Row]) -> usize {
     rows.iter().map(|row| row.object.as_ptr()).collect::<BTreeSet<_>>().len()
