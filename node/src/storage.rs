@@ -273,6 +273,15 @@ impl Store {
         dot
     }
 
+    /// Returns the same as `mint`, but does not use the counter up.
+    pub fn peek_mint(&mut self, out: &mut Vec<StoreEffect>) -> Option<u64> {
+        if !self.progress.serving {
+            return None;
+        }
+        self.renew_leases(out);
+        self.leases.peek_dot()
+    }
+
     /// Returns the durable incarnation and lease ends.
     #[must_use]
     pub fn leases(&self) -> StoreLeases {

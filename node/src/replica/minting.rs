@@ -56,9 +56,7 @@ impl<T: Clone> Replica<T> {
         operation: &Operation,
         basis: Basis<'_>,
     ) -> Result<(), Unserved> {
-        // A dot is taken only once the object is in memory.
-        cx.load(&mut self.store, key, &mut self.store_effects)?;
-        let n = self.store.mint(&mut self.store_effects);
+        let n = self.store.peek_mint(&mut self.store_effects);
         let incarnation = self.store.leases().incarnation;
         let dot = Dot { actor: incarnation.until(self.last_day(cx.now.wall)), n: n.ok_or(Unserved::Unleased)? };
 
@@ -88,6 +86,9 @@ impl<T: Clone> Replica<T> {
         check(visible, &delta, &self.limits, cx.now.wall, self.calendar)?;
         self.last_space.admit(write, visible, &delta)?;
 
+        // A refused operation uses no dot, because a lease cannot be extended without a majority.
+        let minted = self.store.mint(&mut self.store_effects);
+        debug_assert_eq!(minted, n);
         let bytes = delta.encode();
         let lsn = self.store.apply(key, &delta, bytes.clone(), &mut self.store_effects);
         let ack = ReplicaEffect::Ack { to: cx.from, partition: cx.partition, lsn, minted: Some(bytes) };

@@ -50,14 +50,15 @@ impl LeaseBook {
 
     /// Returns the next dot. `None` if its lease is not durable or not confirmed, or while the incarnation
     /// changes.
-    pub(super) fn dot(&mut self) -> Option<u64> {
+    pub(super) fn peek_dot(&self) -> Option<u64> {
         let confirmed = self.confirmed.filter(|store| store.incarnation == self.durable.incarnation)?;
         let end = self.durable.dots_end.min(confirmed.lease_end);
-        if self.asked.incarnation != self.durable.incarnation || self.dot_next >= end {
-            return None;
-        }
-        self.dot_next += 1;
-        Some(self.dot_next - 1)
+        (self.asked.incarnation == self.durable.incarnation && self.dot_next < end).then_some(self.dot_next)
+    }
+
+    /// Uses up the dot that `peek_dot` returns.
+    pub(super) fn dot(&mut self) -> Option<u64> {
+        self.peek_dot().inspect(|_| self.dot_next += 1)
     }
 
     pub(super) fn lsn(&mut self) -> Lsn {
