@@ -53,6 +53,7 @@ use self::rate_limit::RateLimit;
 use self::schedule::Schedule;
 use self::scrub::Scrub;
 use self::yielding::Yielding;
+use crate::rules::Rule;
 
 pub use self::handoff::Handoff;
 pub use self::handoff_effect::{
@@ -221,6 +222,21 @@ impl Repair {
         self.let_damage_go(&held);
         self.states.keyspaces = held.keyspaces;
         self.held = held.partitions;
+
+        let mut exchanges = std::mem::take(&mut self.exchanges);
+        for (node, exchange) in &mut exchanges {
+            exchange.abandon_unless(|partition| self.is_needed(partition, *node));
+        }
+        self.exchanges = exchanges;
+    }
+
+    /// Returns false if this node has given `partition` up. A comparison with `peer` would copy all its rows back.
+    fn is_needed(&self, partition: Partition, peer: NodeId) -> bool {
+        self.held.contains_key(&partition)
+            || !self.states.keyspaces.contains_key(&partition.class)
+            || self.states.behind.contains(&partition)
+            || self.schedule.is_wanted(partition, peer)
+            || Rule::CopiesNothingBack.is_broken()
     }
 
     fn want(&mut self, pulls: &BTreeSet<(Partition, NodeId)>) {
@@ -429,7 +445,8 @@ impl Repair {
     }
 
     /// Collects what an exchange needs to know about the partitions to compare.
-    fn plan(&mut self, node: NodeId, partitions: Vec<Partition>) -> Plan {
+    fn plan(&mut self, node: NodeId, mut partitions: Vec<Partition>) -> Plan {
+        partitions.retain(|partition| self.is_needed(*partition, node));
         let is_mutual = |partition: &Partition| {
             let is_shared =
                 self.held.get(partition).is_some_and(|held| !held.is_leftover && held.others.contains(&node));

@@ -33,6 +33,8 @@ pub enum Rule {
     NeverAbsent,
     /// A former owner keeps a partition while any active layout lists it as a holder.
     PastOwner,
+    /// A former owner ends its comparisons of a partition when it drops the partition.
+    CopiesNothingBack,
     /// All members of a first layout vote for it.
     AllVote,
     /// The writes of an actor that has ended are refused.

@@ -1,9 +1,10 @@
 //! Connects `crate::forgetting` with the system state, repair, handoff and this node's stores.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use shoal_protocol::healing::ForgettingReport;
-use shoal_protocol::id::NodeId;
+use shoal_protocol::healing::{Amount, ForgettingReport};
+use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::time::{Instant, Now};
 
 use super::cluster::ClusterState;
@@ -12,8 +13,9 @@ use super::work::Turn;
 use super::{Effect, Node};
 use crate::forgetting::{self, ForgettingView, StoreReadiness};
 use crate::repair::RepairInput;
-use crate::storage::{PersistTicket, Store, StoreEffect};
+use crate::storage::{CellId, PersistTicket, Store, StoreEffect};
 use crate::system::SystemInput;
+use crate::transition;
 
 impl Node {
     /// Passes an input to forgetting, and delivers everything that follows from it.
@@ -52,6 +54,18 @@ impl Node {
             }
             forgetting::Effect::StopForgetting => self.each_store(turn, Store::set_barrier),
         }
+    }
+
+    /// Handles the sizes of a store's partitions, which forgetting has asked for.
+    pub(super) fn listed_at_horizon(&mut self, turn: &mut Turn<'_>, cell: CellId, sizes: &BTreeMap<Partition, Amount>) {
+        let rings = self.cluster.rings.as_ref();
+        let is_kept = |partition| rings.is_none_or(|rings| rings.is_owner(self.config.node, partition));
+        // A partition that was given away keeps its counts. It has rows only if a merge of repair came after the drop.
+        let filled = sizes.iter().filter(|(partition, size)| size.keys > 0 || is_kept(**partition));
+        let partitions: BTreeSet<Partition> = filled.map(|(partition, _)| *partition).collect();
+
+        self.notify_transition(turn, transition::Input::Listed(partitions.clone()));
+        self.notify_forgetting(turn, forgetting::Input::Listed { cell, partitions });
     }
 
     /// Handles a blob that has become durable, if it is the record.

@@ -244,16 +244,7 @@ impl Node {
                 Some(ListedFor::Transition) => {
                     self.notify_transition(turn, transition::Input::Listed(partitions.into_keys().collect()));
                 }
-                Some(ListedFor::Forgetting) => {
-                    // A partition that was given away keeps its counts, and has no rows.
-                    let is_kept = |partition| {
-                        self.cluster.rings.as_ref().is_none_or(|rings| rings.is_owner(self.config.node, partition))
-                    };
-                    let filled =
-                        partitions.into_iter().filter(|(partition, size)| size.keys > 0 || is_kept(*partition));
-                    let partitions = filled.map(|(partition, _)| partition).collect();
-                    self.notify_forgetting(turn, forgetting::Input::Listed { cell, partitions });
-                }
+                Some(ListedFor::Forgetting) => self.listed_at_horizon(turn, cell, &partitions),
                 Some(ListedFor::Repair) | None => server.listed(cell, partitions, &mut effects),
             },
             RepairEvent::Keys { id, keys } => server.keys_read(id.0, keys, &mut effects),

@@ -3,7 +3,7 @@
 //! Shape: both sides are asked for the roots of up to `ROOTS_MAX` partitions. Where the roots differ, a
 //! descent compares the partition; a few descents run at once. For the roots, each side first writes its
 //! memtables to the rows, so a comparison includes everything that was synced when it began.
-//! Invariant: every partition gets exactly one verdict.
+//! Invariant: every partition gets exactly one verdict, unless it is abandoned.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -38,6 +38,8 @@ pub(super) struct Exchange {
     behind: BTreeSet<Partition>,
     /// Partitions that are complete at the peer.
     complete: BTreeSet<Partition>,
+    /// Partitions that were abandoned after their roots were asked for.
+    abandoned: BTreeSet<Partition>,
     /// Roots of the partitions that were equal on both sides, in this exchange or in an earlier one with the
     /// same peer.
     pub(super) equal: BTreeMap<Partition, u64>,
@@ -123,6 +125,7 @@ impl Exchange {
             mutual,
             behind,
             complete: BTreeSet::new(),
+            abandoned: BTreeSet::new(),
             equal,
             todo: partitions.into(),
             roots: None,
@@ -237,6 +240,15 @@ impl Exchange {
         self.verdicts.extend(left.chain(roots).chain(descents).map(|partition| (partition, PartitionVerdict::Failed)));
     }
 
+    /// Stops comparing the partitions for which `is_needed` is false.
+    pub(super) fn abandon_unless(&mut self, is_needed: impl Fn(Partition) -> bool) {
+        self.todo.retain(|partition| is_needed(*partition));
+        self.differing.retain(|partition| is_needed(*partition));
+        self.descents.retain(|partition, _| is_needed(*partition));
+        let asked = self.roots.iter().flat_map(|roots| &roots.partitions);
+        self.abandoned.extend(asked.filter(|partition| !is_needed(**partition)));
+    }
+
     /// Returns the partitions that descents are comparing now.
     pub(super) fn open(&self) -> impl Iterator<Item = Partition> {
         self.descents.keys().copied()
@@ -263,6 +275,9 @@ impl Exchange {
     fn compare_roots(&mut self, here: &[Option<Root>], there: &[Option<Root>]) {
         let Some(Roots { partitions, .. }) = self.roots.take() else { return };
         for (partition, (here, there)) in partitions.into_iter().zip(here.iter().zip(there)) {
+            if self.abandoned.remove(&partition) {
+                continue;
+            }
             let is_behind = self.behind.contains(&partition);
             let is_complete = there.is_some_and(|root| root.is_complete || Rule::TakesFromComplete.is_broken());
             self.complete.extend(is_complete.then_some(partition));

@@ -40,6 +40,8 @@ struct Rig {
     /// Answers of the second node for which this is true get lost.
     lost: Option<fn(&PeerResponse) -> bool>,
     losses: usize,
+    /// The partitions that the first node drops as soon as they are equal to those of a peer.
+    leftovers: HeldData,
 }
 
 fn place(number: u32) -> Place {
@@ -76,6 +78,7 @@ impl Rig {
             bytes: 0,
             lost: None,
             losses: 0,
+            leftovers: HeldData::default(),
         };
         for index in 0..COUNT {
             let holding = Holding { others: rig.others(index).collect(), heal_count: 1, is_leftover: false };
@@ -150,6 +153,11 @@ impl Rig {
             }
             RepairEffect::Refill(_) => self.inputs.push_back((index, RepairInput::Refilled)),
             RepairEffect::Pulled { partition, from } => self.sides[index].pulled.push((partition, from)),
+            RepairEffect::Equal { partition, .. } if self.leftovers.partitions.remove(&partition).is_some() => {
+                self.inputs.push_front((index, RepairInput::Held(self.leftovers.clone())));
+                self.sides[index].objects.retain(|key, _| key.partition() != partition);
+                self.sides[index].server.changed(crate::storage::CellId::HOME, None);
+            }
             RepairEffect::NotPulled { .. } | RepairEffect::Equal { .. } | RepairEffect::NoSource(_) => {}
         }
     }
@@ -306,6 +314,26 @@ fn rows_that_several_peers_have_are_copied_from_one_of_them() {
     assert_eq!(rig.sides[0].objects, all());
     assert_eq!(rig.sides[0].repair.figures().streamed.objects, 300);
     assert_eq!(rig.sides[0].repair.never_clean_count(), 0);
+}
+
+#[test]
+fn a_partition_that_was_handed_over_to_one_peer_is_not_copied_back_from_another() {
+    let with_dots = |dots| objects((0..300).map(|number| (number, dots)));
+    let mut rig = Rig::new([with_dots(1), with_dots(2), with_dots(2)]);
+    let holding = Holding { others: rig.others(0).collect(), heal_count: 2, is_leftover: true };
+    let partitions: BTreeSet<Partition> = with_dots(1).keys().map(RowKey::partition).collect();
+    rig.leftovers = HeldData {
+        partitions: partitions.iter().map(|partition| (*partition, holding.clone())).collect(),
+        keyspaces: [(CLASS, KEYSPACES.into())].into(),
+    };
+    rig.inputs.push_back((0, RepairInput::Held(rig.leftovers.clone())));
+    rig.inputs.push_back((0, RepairInput::Compare(rig.others(0).map(|node| (node, partitions.clone())).collect())));
+    rig.come(0);
+    assert_eq!(rig.sides[0].objects.len(), 0);
+
+    rig.inputs.push_back((0, RepairInput::Lost { peer: NODES[1], partitions }));
+    rig.run();
+    assert_eq!(rig.sides[0].objects.len(), 0, "also if a peer has missed writes");
 }
 
 #[test]

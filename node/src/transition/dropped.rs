@@ -1,7 +1,7 @@
 //! Past owners: drops the partitions that this node gave away, once no active layout lists the node as a
 //! holder.
 //!
-//! Shape: when only one layout is left, every store lists its partitions. Those that this node no longer owns,
+//! Shape: every store lists its partitions when only one layout is left, and at each new horizon. Those that this node no longer owns,
 //! the *leftovers*, are compared with one of their owners until both have the same content. Otherwise a late hint, or
 //! a write that only this node has acknowledged, would be lost. Then the partition is noted as lost, so that this
 //! store never continues its old dots there if the partition comes back (docs/design/data-model.md#actors).

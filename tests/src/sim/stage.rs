@@ -54,6 +54,11 @@ impl Stage {
         self.pause(3);
     }
 
+    /// Asks for a layout without a node, and does not wait for it.
+    pub fn begin_leave(&mut self, node: usize) {
+        assert!(self.0.let_leave(0, node));
+    }
+
     /// Lets a node give its partitions away. It keeps running.
     pub fn let_leave(&mut self, node: usize) {
         self.0.scenario.leavers = vec![node];

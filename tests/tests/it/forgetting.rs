@@ -164,6 +164,36 @@ fn partitions_that_were_given_away_stay_away_at_later_horizons() {
     assert_eq!(stage.sum("live_rows"), 3 * KEYS.len() as u64);
 }
 
+/// Lets a node leave, whose partitions differ from those of the owners when it compares them.
+fn cluster_after_a_late_handover() -> Stage {
+    let (mut stage, keyspace) = cluster(4, USUAL);
+    stage.write(keyspace, KEYS, None);
+    stage.act(Act::Hush(3, Talk::Repair));
+    stage.begin_leave(3);
+    stage.pause(60);
+    stage.write(keyspace, KEYS, None);
+    stage.act(Act::Hear(3));
+    stage.let_leave(3);
+    stage.pause(3);
+    stage
+}
+
+#[test]
+fn a_node_does_not_copy_back_the_partitions_that_it_has_dropped() {
+    assert_eq!(cluster_after_a_late_handover().sum("live_rows"), 3 * KEYS.len() as u64);
+}
+
+#[test]
+fn rows_that_have_returned_to_a_dropped_partition_are_dropped_at_a_later_horizon() {
+    Rule::break_only(Some(Rule::CopiesNothingBack));
+    let mut stage = cluster_after_a_late_handover();
+    assert!(stage.sum("live_rows") > 3 * KEYS.len() as u64);
+
+    Rule::break_only(None);
+    stage.forget(3);
+    assert_eq!(stage.sum("live_rows"), 3 * KEYS.len() as u64);
+}
+
 /// A node returns after values that it holds were deleted and forgotten. At first it cannot take over.
 fn a_returning_node_brings_nothing_back() -> bool {
     let (mut stage, keyspace) = cluster(3, USUAL);
