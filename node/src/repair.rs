@@ -25,6 +25,7 @@ mod missed_writes;
 mod notices;
 mod objects;
 mod pace;
+mod planning;
 mod rate_limit;
 mod schedule;
 mod scrub;
@@ -47,13 +48,12 @@ use shoal_protocol::time::Instant;
 
 use self::calls::{CallPurpose, ExchangeId, RepairCall, RepairCalls};
 use self::descent::{DescentQuestion, ExchangeSide};
-use self::exchange::{Exchange, ExchangeAction, PartitionStates, PartitionVerdict, Plan, Tag};
+use self::exchange::{Exchange, ExchangeAction, PartitionStates, PartitionVerdict, Tag};
 use self::heal::Heals;
 use self::rate_limit::RateLimit;
 use self::schedule::Schedule;
 use self::scrub::Scrub;
 use self::yielding::Yielding;
-use crate::rules::Rule;
 
 pub use self::handoff::Handoff;
 pub use self::handoff_effect::{
@@ -207,36 +207,6 @@ impl Repair {
     pub fn clean_age_max(&self) -> Duration {
         let age = |clean: Clean| self.now.since(clean.at.unwrap_or(clean.since));
         self.clean().map(|(_, _, clean)| age(clean)).max().unwrap_or_default()
-    }
-
-    fn hold(&mut self, held: HeldData) {
-        let mut shared: BTreeMap<NodeId, BTreeSet<Partition>> = BTreeMap::new();
-        for (partition, holding) in &held.partitions {
-            for node in &holding.others {
-                shared.entry(*node).or_default().insert(*partition);
-            }
-        }
-        self.schedule.hold(self.now, &shared);
-        let index = self.rng.next_u32() as usize % held.partitions.len().max(1);
-        self.scrub.begin(self.now, held.partitions.keys().nth(index).copied());
-        self.let_damage_go(&held);
-        self.states.keyspaces = held.keyspaces;
-        self.held = held.partitions;
-
-        let mut exchanges = std::mem::take(&mut self.exchanges);
-        for (node, exchange) in &mut exchanges {
-            exchange.abandon_unless(|partition| self.is_needed(partition, *node));
-        }
-        self.exchanges = exchanges;
-    }
-
-    /// Returns false if this node has given `partition` up. A comparison with `peer` would copy all its rows back.
-    fn is_needed(&self, partition: Partition, peer: NodeId) -> bool {
-        self.held.contains_key(&partition)
-            || !self.states.keyspaces.contains_key(&partition.class)
-            || self.states.behind.contains(&partition)
-            || self.schedule.is_wanted(partition, peer)
-            || Rule::CopiesNothingBack.is_broken()
     }
 
     fn want(&mut self, pulls: &BTreeSet<(Partition, NodeId)>) {
@@ -442,21 +412,6 @@ impl Repair {
         if let Some(partition) = self.scrub.next(now, self.held.keys().copied()) {
             out.push(RepairEffect::Verify(partition));
         }
-    }
-
-    /// Collects what an exchange needs to know about the partitions to compare.
-    fn plan(&mut self, node: NodeId, mut partitions: Vec<Partition>) -> Plan {
-        partitions.retain(|partition| self.is_needed(*partition, node));
-        let is_mutual = |partition: &Partition| {
-            let is_shared =
-                self.held.get(partition).is_some_and(|held| !held.is_leftover && held.others.contains(&node));
-            is_shared && !self.schedule.is_wanted(*partition, node)
-        };
-        let mutual = partitions.iter().copied().filter(is_mutual).collect();
-        let mut equal = self.equal.remove(&node).unwrap_or_default();
-        equal.retain(|partition, _| self.held.contains_key(partition));
-        let behind = partitions.iter().copied().filter(|partition| self.states.behind.contains(partition)).collect();
-        Plan { partitions, mutual, equal, behind }
     }
 
     fn act(&mut self, with: ExchangeId, action: ExchangeAction, out: &mut Vec<RepairEffect>) {

@@ -2,20 +2,20 @@
 
 mod crowding;
 mod flush_work;
+mod minting;
 mod reading;
 
 use shoal_protocol::causality::Dot;
 use shoal_protocol::conditional::{Ballot, Epoch, VoteAsk};
 use shoal_protocol::id::{Actor, Class, KeyspaceId};
-use shoal_protocol::member::StoreLease;
 use shoal_protocol::object::{Digest, DigestKey, Mint, Operation, Totals, Value, Versioned, bind, merge};
 use shoal_protocol::peer::PeerScan;
 use shoal_protocol::watch::{Mark, WatchAnswer, WatchAsk};
 
 use super::*;
 use crate::storage::{
-    DOTS_BLOCK, DiskSpace, FLUSH_DELAY, LoadedRow, Memtable, ReadEffect, Recovered, RowRead, RowTally, RowsAt,
-    ScannedRow, ScannedRows, Stock, StoreBudget, StoreLeases, StoredRow, Swept, Visible,
+    DiskSpace, FLUSH_DELAY, LoadedRow, Memtable, ReadEffect, Recovered, RowRead, RowTally, RowsAt, ScannedRow,
+    ScannedRows, Stock, StoreBudget, StoreLeases, StoredRow, Swept, Visible,
 };
 
 const PARTITION: Partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 0 };
@@ -140,24 +140,6 @@ fn large() -> Object {
 fn delta(n: u64, operation: &Operation, seen: &Object) -> Object {
     let total = Some(Totals { p: 1, n: 0 });
     bind(operation, &Mint { dot: Dot { actor: Actor(1), n }, prev: n - 1, hlc: Hlc(n), total }, seen).unwrap()
-}
-
-#[test]
-fn a_refused_operation_uses_no_dot_of_the_lease() {
-    let mut bench = Bench::new();
-    let leases = StoreLeases { dots_end: DOTS_BLOCK + 1, lsns_end: 1 << 20, ..bench.replica.store.leases() };
-    bench.replica.stored(bench.now, StoreDone::Leased(leases), &mut bench.out);
-    bench.replica.store.confirm_lease(StoreLease { incarnation: leases.incarnation, lease_end: leases.dots_end });
-    bench.replica.limits.object_bytes_max = 1 << 10;
-
-    let next_dots = [2_000, 10].map(|bytes| {
-        let operation = Box::new(Operation::Put { value: Value::json("1".repeat(bytes)) });
-        let (place, dated_after) = (place(1), Hlc::default());
-        bench.ask(HOG, ReplicaRequest::Mint { place, operation, expires_at: None, observed: None, dated_after });
-        bench.complete(&Object::default());
-        bench.replica.store.next_dot().n
-    });
-    assert_eq!(next_dots, [1, 2]);
 }
 
 #[test]
