@@ -47,6 +47,17 @@ def setUpModule() -> None:
     assert servers.run("--timeout", TIMEOUT, "keyspace", "create", "core", "--consistent") is not None
 
 
+def start_again(node: int) -> None:
+    """Starts a node, and waits until it sees all members. Before that, its listings can be incomplete."""
+    servers.start(node)
+    deadline = time.monotonic() + TIMEOUT
+    while True:
+        members = servers.run("--via", f"127.0.0.1:{servers.ports[node]}", "members") or [[]]
+        if [member["state"] for member in members[0]] == ["alive"] * servers.count:
+            return
+        assert time.monotonic() < deadline, members
+
+
 class Lossy(httpx.HTTPTransport):
     """Loses the answers to those writes for which `loses` returns true. The nodes have stored them."""
 
@@ -331,7 +342,7 @@ class Blocking(unittest.TestCase):
 
         node = self.shoal._cluster.node
         servers.end(node, signal.SIGKILL)
-        self.addCleanup(servers.start, node)
+        self.addCleanup(start_again, node)
         self.shoal.delete("watched/c7/key")
         self.assertEqual(next(change.entry.collection for change in changes if change.kind != "changed"), "c7")
 
@@ -340,7 +351,7 @@ class Blocking(unittest.TestCase):
         self.assertEqual(next(changes).kind, "caught_up")
         node = self.shoal._cluster.node
         servers.end(node, signal.SIGKILL)
-        self.addCleanup(servers.start, node)
+        self.addCleanup(start_again, node)
 
         self.shoal.put(self.key, "a\u2028b")
         self.assertEqual(next(change.entry.value for change in changes if change.kind == "changed"), "a\u2028b")
