@@ -77,7 +77,9 @@ impl LastSpace {
             return self.grow(principal, ROW_BYTES + after);
         }
         let before = current.encode().len();
-        self.grow(principal, after.saturating_sub(before).max(doubled_bytes(key, before, after)))
+        // The row's entry in the table of expiries can move to another page.
+        let moved = if merged.expiring().is_empty() { 0 } else { 2 * key.as_bytes().len() };
+        self.grow(principal, moved + after.saturating_sub(before).max(doubled_bytes(key, before, after)))
     }
 
     /// Counts the bytes by which a row becomes longer. Refuses them if the principal has added its share.
@@ -108,7 +110,7 @@ mod tests {
     use shoal_protocol::causality::Dot;
     use shoal_protocol::id::{Actor, Class, KeyspaceId, Partition};
     use shoal_protocol::object::{Mint, Operation, Totals, Value, bind};
-    use shoal_protocol::time::Hlc;
+    use shoal_protocol::time::{Hlc, WallTime};
 
     use super::*;
 
@@ -164,6 +166,21 @@ mod tests {
                 space.admit(write_to(&key(), DiskSpace::Low, 1), &merge(&live, &delete), &delete).is_err()
             })
         );
+    }
+
+    #[test]
+    fn removals_that_move_the_expiry_of_a_row_are_limited() {
+        let put = |n, field: &str| {
+            let value = Value { expires_at: Some(WallTime(n)), ..Value::json("1".repeat(100)) };
+            let update = Operation::MapUpdate { field: field.into(), operation: Box::new(Operation::Put { value }) };
+            delta(n, &update, &Object::default())
+        };
+        let (map, mut space) = (merge(&put(1, "a"), &put(2, "b")), LastSpace::default());
+        let mut is_taken = |removal: &Operation| {
+            space.admit(write_to(&key(), DiskSpace::Scarce, 1), &map, &delta(3, removal, &map)).is_ok()
+        };
+        assert!((0..100_000).any(|_| !is_taken(&Operation::MapRemove { field: "a".into() })));
+        assert!(is_taken(&Operation::Delete));
     }
 
     #[test]

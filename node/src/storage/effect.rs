@@ -124,6 +124,8 @@ pub struct Flush {
     pub lww: Arc<LwwKeyspaces>,
     /// Key of the rows' digests.
     pub digest_key: DigestKey,
+    /// If space is scarce, changed rows do not make the feed longer.
+    pub room: DiskSpace,
 }
 
 /// Sorted objects that go into the rows without the log: transfers and restores.
@@ -137,6 +139,8 @@ pub struct Ingest {
     pub lww: Arc<LwwKeyspaces>,
     /// Key of the rows' digests.
     pub digest_key: DigestKey,
+    /// If space is scarce, changed rows do not make the feed longer.
+    pub room: DiskSpace,
 }
 
 /// Identifies an `Ingest` of one store.

@@ -98,7 +98,7 @@ impl Store {
         self.watches.ingest(&rows);
         self.renew_leases(out);
         let lww = Arc::clone(&self.rules.lww);
-        out.push(StoreEffect::Rows(RowsEffect::Ingest(Ingest { id, rows, lww, digest_key })));
+        out.push(StoreEffect::Rows(RowsEffect::Ingest(Ingest { id, rows, lww, digest_key, room: self.room })));
         Some(id)
     }
 

@@ -84,7 +84,8 @@ impl Store {
         let Some(digest_key) = self.rules.digest_key.clone() else { return };
         if let Some(Piece { rows, replay_from, is_first }) = self.memtables.next_piece(self.synced()) {
             let lww = Arc::clone(&self.rules.lww);
-            let flush = Flush { rows, replay_from, is_first, is_urgent: self.memtables.is_urgent(), lww, digest_key };
+            let (is_urgent, room) = (self.memtables.is_urgent(), self.room);
+            let flush = Flush { rows, replay_from, is_first, is_urgent, lww, digest_key, room };
             out.push(StoreEffect::Rows(RowsEffect::Flush(flush)));
         }
     }

@@ -38,6 +38,8 @@ pub struct Sweep {
     pub may_compact: bool,
     /// The next part of a pass that forgets.
     pub pass: Option<Pass>,
+    /// If space is scarce, a row keeps expired values whose removal could take more space than it frees.
+    pub room: DiskSpace,
 }
 
 /// The result of a sweep.
@@ -166,7 +168,7 @@ impl Store {
                 sweeper.stock.compaction = Compaction::Running;
             }
             let (dropped, lww) = (Arc::clone(&sweeper.dropped), Arc::clone(&self.rules.lww));
-            let sweep = Sweep { dropped, expired_by, lww, may_compact, pass };
+            let sweep = Sweep { dropped, expired_by, lww, may_compact, pass, room: self.room };
             out.push(StoreEffect::Rows(RowsEffect::Sweep(sweep)));
         }
     }

@@ -248,12 +248,12 @@ fn ingest(rows: &mut RowsWriter, loads: Vec<Ingest>, rest: &mut Rest) -> Result<
     let mut written = Vec::new();
     match loads.last() {
         // No key is in two of the loads.
-        Some(Ingest { lww, digest_key, .. }) if all.is_sorted_by(|a, b| a.key < b.key) => {
-            written.push(rows.ingest(&all, RowRules { lww, digest_key }, rest)?);
+        Some(Ingest { lww, digest_key, room, .. }) if all.is_sorted_by(|a, b| a.key < b.key) => {
+            written.push(rows.ingest(&all, RowRules { lww, digest_key, room: *room }, rest)?);
         }
         Some(_) | None => {
-            for Ingest { rows: load, lww, digest_key, .. } in &loads {
-                written.push(rows.ingest(load, RowRules { lww, digest_key }, rest)?);
+            for Ingest { rows: load, lww, digest_key, room, .. } in &loads {
+                written.push(rows.ingest(load, RowRules { lww, digest_key, room: *room }, rest)?);
             }
         }
     }

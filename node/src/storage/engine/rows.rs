@@ -40,7 +40,7 @@ use redb::{Database, ReadableDatabase, ReadableTableMetadata, TableDefinition, T
 use shoal_protocol::id::Partition;
 use shoal_protocol::object::DigestKey;
 
-use crate::storage::effect::StoreFailure;
+use crate::storage::effect::{DiskSpace, StoreFailure};
 use crate::storage::key::successor;
 use crate::storage::lww::LwwKeyspaces;
 use crate::storage::progress::RowsAt;
@@ -82,6 +82,8 @@ pub(super) struct RowRules<'a> {
     pub(super) lww: &'a LwwKeyspaces,
     /// Key of the rows' digests.
     pub(super) digest_key: &'a DigestKey,
+    /// If space is scarce, changed rows do not make the feed longer.
+    pub(super) room: DiskSpace,
 }
 
 /// The snapshot for readers.

@@ -1,8 +1,8 @@
 //! What a read of rows costs, and when it is repeated.
 
 use shoal_node::storage::{
-    FeedId, FeedRequest, LwwKeyspaces, ReadEffect, RowKey, RowsEffect, StoreDone, StoreEffect, Sweep, Visible,
-    WatchRequest,
+    DiskSpace, FeedId, FeedRequest, LwwKeyspaces, ReadEffect, RowKey, RowsEffect, StoreDone, StoreEffect, Sweep,
+    Visible, WatchRequest,
 };
 use shoal_protocol::address::Place;
 use shoal_protocol::id::{KeyspaceId, Lsn};
@@ -82,7 +82,8 @@ fn a_page_of_the_feed_ends_within_a_long_run_of_outdated_entries() {
 fn a_sweep_ends_after_few_short_rows_that_share_the_pages_of_long_ones() {
     let mut rig = with_short_rows_beside_long_ones();
     let (dropped, lww) = Default::default();
-    let sweep = Sweep { dropped, expired_by: Some(WallTime(2)), lww, may_compact: false, pass: None };
+    let sweep =
+        Sweep { dropped, expired_by: Some(WallTime(2)), lww, may_compact: false, pass: None, room: DiskSpace::Enough };
     let done = rig.engine.perform(vec![StoreEffect::Rows(RowsEffect::Sweep(sweep))]);
     let [StoreDone::Swept(swept)] = &done[..] else { panic!("{done:?}") };
     assert!((1..8).contains(&swept.expired.len()) && swept.is_unfinished, "{} rows", swept.expired.len());

@@ -4,7 +4,7 @@
 //! chunk appends entries. An entry is outdated once its row has another lsn. If there are more than two
 //! entries per row (and some slack, so that a few busy rows keep some history), the oldest entries are
 //! removed and the floor rises to the last one removed. So the cost of an append is in proportion to its own
-//! size.
+//! size. While disk space is scarce, the oldest entries also make room for those of changed rows.
 //! Invariants: every row with an lsn above the floor has an entry. An unreadable entry is a gap: its reader
 //! is told a floor above the gap, as if all older entries had been removed.
 
@@ -78,24 +78,34 @@ pub(super) fn claimed_twice() -> StoreFailure {
     StoreFailure::Damaged { reason: "two rows have the same lsn".into() }
 }
 
-/// Removes the oldest entries beyond two per row and `slack` more.
+/// Returns the most space that an entry for this row takes. Pages can be half empty.
+pub(super) fn space_for(row: &RowKey) -> usize {
+    2 * (KEY_BYTES + row.as_bytes().len())
+}
+
+/// Removes the oldest entries beyond two per row and `slack` more. Removes more of them until `owed_bytes` are free, but keeps
+/// an eighth of `slack`.
 pub(super) fn trim(
     feed: &mut sorted::Bytes<'_>,
     counts: &mut RowCounts,
     partition: Partition,
     slack: u64,
+    owed_bytes: usize,
 ) -> Result<(), StoreFailure> {
     let surplus = counts.entries.saturating_sub(2 * counts.rows + slack);
-    if surplus == 0 {
+    if surplus == 0 && owed_bytes == 0 {
         return Ok(());
     }
 
-    let (mut last, mut cut) = (None, 0);
+    let cut_max = counts.entries.saturating_sub(slack / 8);
+    let (mut last, mut cut, mut freed_bytes) = (None, 0, 0);
     for entry in with_range(&encode_partition(partition), |range| feed.range::<&[u8]>(range)).map_err(failed)? {
-        if cut == surplus {
+        if cut == cut_max || cut >= surplus && freed_bytes >= owed_bytes {
             break;
         }
-        last = Some(entry.map_err(failed)?.0.value().to_vec());
+        let (key, value) = entry.map_err(failed)?;
+        freed_bytes += key.value().len() + value.value().len();
+        last = Some(key.value().to_vec());
         cut += 1;
     }
 
@@ -107,7 +117,7 @@ pub(super) fn trim(
     }
     // If there are fewer entries than counted, some were lost, and verifying will report that. They are not
     // removed a second time.
-    counts.entries -= surplus;
+    counts.entries -= surplus.max(cut);
     Ok(())
 }
 

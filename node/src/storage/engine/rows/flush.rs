@@ -13,7 +13,7 @@ use std::cell::Cell;
 use redb::{ReadableTable, WriteTransaction};
 use shoal_protocol::id::{Lsn, Partition};
 
-use crate::storage::effect::{Flush, StoreFailure};
+use crate::storage::effect::{DiskSpace, Flush, StoreFailure};
 use crate::storage::engine::failed;
 use crate::storage::key::{RowKey, encode_partition};
 use crate::storage::rowset::{CommittedChunk, IngestRow, WriteVolume};
@@ -77,7 +77,7 @@ impl RowsWriter {
         throttle: &mut dyn FnMut(CommittedChunk),
     ) -> Result<(WriteVolume, Option<RowKey>), StoreFailure> {
         let rows: Vec<_> = work.rows.iter().map(|(key, entry)| FrozenEntry { key, entry }).collect();
-        let rules = RowRules { lww: &work.lww, digest_key: &work.digest_key };
+        let rules = RowRules { lww: &work.lww, digest_key: &work.digest_key, room: work.room };
         let mut marks = vec![(PIECES, self.reader().at().pieces + 1)];
         marks.extend(work.replay_from.map(|replay_from| (REPLAY_FROM, replay_from.0)));
         let (written, left) = self.write(&rows, rules, &marks, &mut |chunk| {
@@ -196,7 +196,7 @@ fn write_chunk<T: JoinSource>(
             after: Some(change.facts),
         });
         written.feed_bytes += tallies::update(tables, partition, facts)?;
-        if !follow(tables, changes, bounds, &mut written)? {
+        if !follow(tables, changes, bounds, rules.room, &mut written)? {
             rebuild(tables, partition, &mut written)?;
         }
     }
@@ -209,6 +209,7 @@ fn follow(
     tables: &mut RowTables<'_>,
     changes: &[RowChange<'_>],
     bounds: Bounds,
+    room: DiskSpace,
     written: &mut WriteVolume,
 ) -> Result<bool, StoreFailure> {
     let partition = changes[0].key.partition();
@@ -231,9 +232,12 @@ fn follow(
 
     feed::unlist(&mut tables.feed, &mut counts, partition, changes.iter().filter_map(|change| change.unlisted))?;
     let listed = changes.iter().filter(|change| change.lsn > counts.floor);
+    // Removals and sweeps go on while space is scarce. Older entries then make room for theirs.
+    let replacing = listed.clone().filter(|change| room >= DiskSpace::Scarce && change.before != Before::Absent);
+    let owed_bytes = replacing.map(|change| feed::space_for(change.key)).sum();
     let entries = listed.map(|change| FeedEntry::new(change.key, change.lsn)).collect();
     written.feed_bytes += feed::append(&mut tables.feed, &mut counts, entries)?;
-    feed::trim(&mut tables.feed, &mut counts, partition, bounds.feed_slack)?;
+    feed::trim(&mut tables.feed, &mut counts, partition, bounds.feed_slack, owed_bytes)?;
 
     written.feed_bytes += put_counts(&mut tables.counts, partition, counts)?;
     Ok(true)

@@ -46,7 +46,7 @@ pub(super) struct RowChange<'a> {
     pub(super) digest: Digest,
     pub(super) lsn: Lsn,
     /// The lsn of the row's earlier feed entry, if that must go. In an expiring keyspace each row has one entry, so
-    /// that none is left when the row ends.
+    /// that none is left when the row ends. So has a row with a long key, because the feed is limited by its number of entries.
     pub(super) unlisted: Option<Lsn>,
     /// `None` if there was no row.
     pub(super) facts_before: Option<RowFacts>,
@@ -174,7 +174,8 @@ impl<'k, 'v> Beneath<'k, 'v> {
         let ttl_max_s = rules.lww.ttl_max_s(key.keyspace());
         // The unreadable part of a row may have a later value.
         let ends_at = ttl_max_s.filter(|_| !partial).map(|ttl_max_s| row_end(&self.object, ttl_max_s));
-        let unlisted = ttl_max_s.and(self.stored).map(|_| self.lsn);
+        let has_one_entry = ttl_max_s.is_some() || key.as_bytes().len() > SHORT_KEY_BYTES_MAX;
+        let unlisted = (has_one_entry && self.stored.is_some()).then_some(self.lsn);
         let value = Row { lsn, digest, object: bytes, partial, ends_at }.encode(key.as_bytes());
         let bucket = super::digests::bucket_of(&place);
         let facts = RowFacts::of(key, value.len(), Some(&self.object), ends_at);
@@ -182,3 +183,7 @@ impl<'k, 'v> Beneath<'k, 'v> {
         JoinedRow { value, weight: self.object.weight(), change }
     }
 }
+
+/// Longest row key whose outdated feed entries stay until the feed is trimmed. That is cheaper than removing each of them.
+/// Guess: names with a few UUIDs fit.
+const SHORT_KEY_BYTES_MAX: usize = 160;

@@ -13,7 +13,7 @@ use shoal_protocol::id::{KeyspaceId, Lsn, Partition};
 use shoal_protocol::object::{Conflict, Object};
 use shoal_protocol::time::WallTime;
 
-use crate::storage::effect::StoreFailure;
+use crate::storage::effect::{DiskSpace, StoreFailure};
 use crate::storage::engine::failed;
 use crate::storage::engine::metered::FetchMeter;
 use crate::storage::hint::{is_hint_partition, keyspace_of};
@@ -52,6 +52,18 @@ impl DueRow {
         let expiry = RowFacts::of(key, row_bytes, Some(&object), ends_at).expiry;
         // Version 0.2.0 lists some rows only at their end.
         (expiry == Some(at) || ends_at == Some(at)).then_some(Self { object, ends_at })
+    }
+
+    /// Returns the object without the values that have expired `by` this time; `None` if that is postponed. A row that is due again
+    /// gets a new entry in the expiries, which can take more space than the old one.
+    fn expired(mut self, key: &RowKey, work: &Sweep, by: WallTime) -> Option<Object> {
+        let weight = self.object.weight();
+        self.object.expire(if work.lww.contains(key.keyspace()) { Conflict::Lww } else { Conflict::Siblings }, by);
+
+        let frees_little = weight.saturating_sub(self.object.weight()) < FREED_KEYS_MIN * key.as_bytes().len();
+        let is_due_again = || self.ends_at.is_some() || !self.object.expiring().is_empty();
+        let is_postponed = work.room >= DiskSpace::Scarce && frees_little && is_due_again();
+        (!is_postponed).then_some(self.object)
     }
 }
 
@@ -154,7 +166,7 @@ impl RowsWriter {
         let snapshot = self.reader().snapshot();
         let lap = self.lap.take();
         // The next lap takes what this one leaves out.
-        swept.is_unfinished |= lap.is_some();
+        let (mut has_more, mut has_postponed) = (lap.is_some(), false);
         let newest = lap.as_ref().map(|lap| lap.newest);
         let (next, by) = lap.map_or((Vec::new(), by), |lap| (lap.next, lap.by.min(by)));
 
@@ -171,7 +183,7 @@ impl RowsWriter {
             {
                 let newest = newest.unwrap_or(snapshot.at.replay_from.max(snapshot.at.ingested));
                 self.lap = Some(ExpiryLap { next: entry, by, newest });
-                swept.is_unfinished = true;
+                has_more = true;
                 break;
             }
 
@@ -184,19 +196,24 @@ impl RowsWriter {
                 continue;
             }
             let due = key.as_ref().zip(row).and_then(|(key, row)| DueRow::of(key, &row, value.len(), at));
-            let Some((key, DueRow { mut object, ends_at })) = key.zip(due) else {
+            let Some((key, due)) = key.zip(due) else {
                 stale.push(entry);
                 continue;
             };
-            bytes += object.weight();
-            if ends_at.is_some_and(|end| end <= by) {
+            bytes += due.object.weight();
+            if due.ends_at.is_some_and(|end| end <= by) {
                 swept.ended.push(key);
-                continue;
+            } else if let Some(object) = due.expired(&key, work, by) {
+                swept.expired.push((key, object.encode()));
+            } else {
+                bytes += key.as_bytes().len();
+                has_postponed = true;
             }
-            object.expire(if work.lww.contains(key.keyspace()) { Conflict::Lww } else { Conflict::Siblings }, by);
-            swept.expired.push((key, object.encode()));
         }
 
+        // Postponed rows stay due, so laps would follow each other without a pause.
+        let is_futile = has_postponed && swept.expired.is_empty() && swept.ended.is_empty();
+        swept.is_unfinished |= has_more && !is_futile;
         if stale.is_empty() {
             return Ok(());
         }
@@ -263,3 +280,5 @@ fn purge(
 const EXAMINED_ENTRIES_MAX: u64 = 1 << 16;
 /// A sweep skips this many times as many bytes as it handles. Guess: reading a row is that much quicker than rewriting it.
 const SKIP_FACTOR: usize = 16;
+/// While space is scarce, a row that is due again must lose this many times the length of its key. Guess: values of 1 KB under usual keys do.
+const FREED_KEYS_MIN: usize = 16;

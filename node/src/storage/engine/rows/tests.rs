@@ -7,6 +7,7 @@
 mod cases;
 mod checks;
 mod compactions;
+mod space;
 mod sweeps;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,6 +58,8 @@ enum Step {
     Sweep(u8, Option<bool>),
     /// Copies one chunk of rows, and replaces the file after the last one.
     Compact,
+    /// The disk has this room from now on.
+    Room(DiskSpace),
     SpoilRow(usize, usize),
     SpoilDigests(u8, usize),
     SpoilCounts(u8, usize),
@@ -73,6 +76,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         2 => (0..2u16, any::<Option<bool>>(), 0..8u64, 0..3usize).prop_map(|(at, lww, kept, chunks)| Step::Drop(at, lww, kept, chunks)),
         3 => (any::<u8>(), any::<Option<bool>>()).prop_map(|(by, lww)| Step::Sweep(by, lww)),
         8 => Just(Step::Compact),
+        2 => prop_oneof![Just(DiskSpace::Enough), Just(DiskSpace::Scarce)].prop_map(Step::Room),
         1 => (0..KEYS_COUNT, any::<usize>()).prop_map(|(row, bit)| Step::SpoilRow(row, bit)),
         1 => (any::<u8>(), any::<usize>()).prop_map(|(which, bit)| Step::SpoilDigests(which, bit)),
         1 => (any::<u8>(), any::<usize>()).prop_map(|(which, bit)| Step::SpoilCounts(which, bit)),
@@ -122,6 +126,7 @@ struct World {
     /// Partitions with damage outside of the rows.
     spoiled: BTreeSet<Partition>,
     last_flush: Option<Flush>,
+    room: DiskSpace,
     dots: u64,
     lsn: u64,
 }
@@ -136,7 +141,7 @@ impl World {
         let damaged = BTreeSet::new();
         let spoiled = BTreeSet::new();
         let lww = Arc::new(LwwKeyspaces([(LWW, None)].into()));
-        Self { writer, lww, model, damaged, spoiled, last_flush: None, dots: 0, lsn: 0 }
+        Self { writer, lww, model, damaged, spoiled, last_flush: None, room: DiskSpace::Enough, dots: 0, lsn: 0 }
     }
 
     /// Creates a world in which every row was written once.
@@ -187,6 +192,7 @@ impl World {
                 self.check_swept(by.into(), &stock);
             }
             Step::Compact => _ = self.compact(),
+            Step::Room(room) => self.room = room,
             Step::SpoilRow(row, bit) => {
                 // The model cannot tell whether the copy has the row from before the damage.
                 self.writer.repeat_in_copy(None).unwrap();
@@ -252,7 +258,7 @@ impl World {
     }
 
     fn ingest(&mut self, rows: &[IngestRow]) -> WriteVolume {
-        let rules = RowRules { lww: &self.lww, digest_key: &DIGEST_KEY };
+        let rules = RowRules { lww: &self.lww, digest_key: &DIGEST_KEY, room: self.room };
         self.writer.ingest(rows, rules, &mut |_| ()).unwrap()
     }
 
@@ -294,6 +300,7 @@ impl World {
 
     fn frozen(&mut self, frozen: Memtable) -> Flush {
         Flush {
+            room: self.room,
             rows: Arc::new(frozen),
             replay_from: Some(Lsn(self.lsn)),
             is_first: true,

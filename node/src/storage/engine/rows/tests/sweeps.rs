@@ -14,6 +14,7 @@ impl World {
             lww,
             may_compact,
             pass: None,
+            room: DiskSpace::Enough,
         };
         for _ in 0..SWEEPS_MAX {
             let swept = self.writer.sweep(&work, &mut |_| ()).unwrap();
@@ -82,7 +83,14 @@ fn values_lose_their_bytes_at_their_expiry_and_not_before() {
 fn rows_that_keep_getting_early_expiries_do_not_hold_up_the_others() {
     let mut world = expiring();
     let lww = Arc::clone(&world.lww);
-    let work = Sweep { dropped: Arc::default(), expired_by: Some(WallTime(204)), lww, may_compact: false, pass: None };
+    let work = Sweep {
+        dropped: Arc::default(),
+        expired_by: Some(WallTime(204)),
+        lww,
+        may_compact: false,
+        pass: None,
+        room: world.room,
+    };
     let last = (0..KEYS_COUNT).max_by_key(|row| row_key(*row)).unwrap();
 
     // Nothing is ingested, so the first rows stay due. The last row is written again during the lap.
