@@ -42,13 +42,15 @@ pub(super) struct Compactor {
     files: Box<dyn RowsFiles>,
     /// The least gain for which a file is copied.
     gain_min: u64,
+    /// Space that a copy is expected to need, compared with its rows. It doubles when a copy runs out of room.
+    file_factor: u64,
     copy: Option<RowsCopy>,
 }
 
 impl RowsWriter {
     /// Lets sweeps compact the file, if that frees at least `gain_min` bytes of rows.
     pub(in crate::storage::engine) fn compacting(self, files: Box<dyn RowsFiles>, gain_min: u64) -> Self {
-        Self { compactor: Some(Compactor { files, gain_min, copy: None }), ..self }
+        Self { compactor: Some(Compactor { files, gain_min, file_factor: FILE_FACTOR, copy: None }), ..self }
     }
 
     pub(super) fn is_compacting(&self) -> bool {
@@ -67,9 +69,18 @@ impl RowsWriter {
         swept.stock.reclaimable_bytes = freed;
         let Some(compactor) = &mut self.compactor else { return Ok(()) };
 
+        // A copy must end before its next chunk takes the reserve, because that would stop all writers.
+        let chunk_bytes = CHUNK_FACTOR * u64::min(bytes, self.bounds.bytes_max as u64);
+        if compactor.copy.is_some() && !compactor.files.has_room(chunk_bytes) {
+            tracing::warn!(rows_bytes = bytes, "the disk has too little room for a copy of the rows");
+            compactor.file_factor = (2 * compactor.file_factor).min(LEN_FACTOR_MAX);
+            swept.stock.compaction = Compaction::Needless;
+            return compactor.give_up();
+        }
+
         // While a sweep still removes rows, a copy would take them along.
         let is_due = freed >= bytes.max(compactor.gain_min) && !swept.is_unfinished;
-        let is_wanted = compactor.copy.is_some() || is_due && compactor.files.has_room(bytes * FILE_FACTOR);
+        let is_wanted = compactor.copy.is_some() || is_due && compactor.files.has_room(bytes * compactor.file_factor);
         if !is_wanted || !may_compact {
             swept.stock.compaction = if is_wanted { Compaction::Wanted } else { Compaction::Needless };
             return compactor.give_up();
@@ -116,7 +127,10 @@ impl RowsWriter {
 
     fn replace_by(&mut self, copy: RowsCopy, bytes: u64) -> Result<(), StoreFailure> {
         let database = copy.finish(&self.database, bytes.max(1))?;
-        self.compactor.iter().try_for_each(|compactor| compactor.files.install_copy())?;
+        if let Some(compactor) = &mut self.compactor {
+            compactor.files.install_copy()?;
+            compactor.file_factor = FILE_FACTOR;
+        }
         tracing::info!(rows_bytes = bytes, "the rows were copied into a smaller file");
 
         // This thread closes the old file unless a reader still uses it, because freeing its blocks takes time.
@@ -134,5 +148,7 @@ impl Compactor {
 
 /// Space that a new file needs, compared with its rows. Guess: short rows have a feed entry and an expiry of their size.
 const FILE_FACTOR: u64 = 2;
+/// Most space that a chunk takes, compared with its rows: a long key is also in the feed and the expiries, and pages have unused room.
+const CHUNK_FACTOR: u64 = 4;
 /// Greatest length of a file, compared with the peak of its rows. Pages can be half empty, and redb doubles a file.
 const LEN_FACTOR_MAX: u64 = 8;

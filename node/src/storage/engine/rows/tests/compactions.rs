@@ -1,5 +1,8 @@
 //! Compactions: as a step of random histories, and in single cases.
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
 use super::*;
 use crate::storage::stock::Compaction;
 use crate::storage::sweeping::Swept;
@@ -26,6 +29,37 @@ impl RowsFiles for InMemory {
     }
 
     fn remove_copy(&self) -> Result<(), StoreFailure> {
+        Ok(())
+    }
+}
+
+/// Files on a disk that the first chunk of a copy fills.
+#[derive(Debug)]
+struct Cramped {
+    free_bytes: u64,
+    has_copy: AtomicBool,
+}
+
+impl RowsFiles for Cramped {
+    fn rows_len(&self) -> Result<u64, StoreFailure> {
+        Ok(0)
+    }
+
+    fn has_room(&self, bytes: u64) -> bool {
+        !self.has_copy.load(Relaxed) && bytes <= self.free_bytes
+    }
+
+    fn create_copy(&self) -> Result<Database, StoreFailure> {
+        self.has_copy.store(true, Relaxed);
+        InMemory.create_copy()
+    }
+
+    fn install_copy(&self) -> Result<(), StoreFailure> {
+        unreachable!("the copy does not fit")
+    }
+
+    fn remove_copy(&self) -> Result<(), StoreFailure> {
+        self.has_copy.store(false, Relaxed);
         Ok(())
     }
 }
@@ -70,4 +104,21 @@ fn a_compaction_is_wanted_when_the_rows_have_shrunk_to_half() {
     let stock = world.sweep(0, Some(LWW));
     assert!(stock.compaction == Compaction::Needless && stock.reclaimable_bytes > 0);
     assert_eq!(world.sweep(0, Some(keyspace(false))).compaction, Compaction::Wanted);
+}
+
+#[test]
+fn a_copy_that_runs_out_of_room_ends_and_does_not_begin_again() {
+    let mut world = World::new();
+    world.step(Step::Flush((0..KEYS_COUNT).map(|row| (row, 199)).collect()));
+    world.sweep(0, None);
+    let stock = world.sweep(0, Some(keyspace(false)));
+    let files = Cramped { free_bytes: 3 * stock.keyspaces[&LWW].bytes, has_copy: AtomicBool::new(false) };
+    let mut writer = world.writer.compacting(Box::new(files), 0);
+
+    let states = [(); 3].map(|()| {
+        let mut swept = Swept { stock: stock.clone(), ..Swept::default() };
+        writer.compact(true, &mut swept, &mut |_| ()).unwrap();
+        swept.stock.compaction
+    });
+    assert_eq!(states, [Compaction::Running, Compaction::Needless, Compaction::Needless]);
 }
