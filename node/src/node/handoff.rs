@@ -147,7 +147,7 @@ impl Node {
             return Err(Refusal::Full);
         }
 
-        let bytes = HINT_BYTES + place.collection.len() + place.key.len() + delta.len();
+        let bytes = hint_bytes(&key, delta);
         if self.repairs.handoff.admit(turn.now.instant, (target, partition), of, bytes) {
             self.repairs.handoff.note_hint_bytes(digest, delta.len());
             Ok(partition)
@@ -360,8 +360,7 @@ impl Node {
         self.repairs.handoff_calls.searches.remove(&cell);
         for row in &page.rows {
             let HintGroup { target, partition } = HintGroup::of(&row.key);
-            let bytes = HINT_BYTES + row.key.as_bytes().len() + row.object.len();
-            self.repairs.handoff.found(now.instant, target, partition, bytes);
+            self.repairs.handoff.found(now.instant, target, partition, hint_bytes(&row.key, &row.object));
         }
         if let Some(last) = page.rows.last().filter(|_| !page.finished) {
             self.search_hints(cell, Some(&last.key), out);
@@ -384,6 +383,11 @@ impl Node {
         let call = self.without_view(DELIVERY_DEADLINE, PeerRequest::Replica(request));
         turn.out.push(Effect::Call { to, request: request_id, call });
     }
+}
+
+/// Returns the size with which a hint counts against the limit, when it is admitted and when it is found after a restart.
+fn hint_bytes(key: &RowKey, delta: &[u8]) -> usize {
+    HINT_BYTES + key.as_bytes().len() + delta.len()
 }
 
 /// Returns the request to apply a row, or to keep it as a hint for `hold_for`.
@@ -442,6 +446,17 @@ mod tests {
         let place = place_in(rig.keyspace(), 0, 1);
         assert!(!holds(&mut rig, &place, 1, 5 << 20), "no primary would take it");
         assert_eq!([2, 3, 4].map(|n| holds(&mut rig, &place, n, 3 << 20)), [true, true, false]);
+    }
+
+    #[test]
+    fn a_hint_counts_with_its_name_as_it_is_stored() {
+        let counted = |byte: u8| {
+            let mut rig = Rig::start(1);
+            let place = Place { keyspace: rig.keyspace(), collection: vec![byte; 100].into(), key: "key".into() };
+            assert!(holds(&mut rig, &place, 1, 1));
+            rig.node.repairs.handoff.figures(super::super::rig::now().instant).hints_bytes
+        };
+        assert_eq!(counted(0), counted(1) + 100, "a zero is stored as two bytes");
     }
 
     #[test]
