@@ -6,9 +6,11 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+use shoal_protocol::conditional::{Ballot, Standing};
 use shoal_protocol::healing::{Explanation, Held, HintView, ReplicaRole, ReplicaView};
 use shoal_protocol::id::{Actor, NodeId, Partition};
-use shoal_protocol::object::Object;
+use shoal_protocol::object::{Object, Versioned, merge};
 use shoal_protocol::peer::{PeerResponse, Refusal};
 
 use super::OperatorView;
@@ -62,7 +64,9 @@ impl OperatorView<'_> {
 
 fn held(answer: Option<&PeerResponse>) -> Result<Held, String> {
     match answer {
-        Some(PeerResponse::State { object, digest }) => Ok(Held { object: object.clone(), digest: *digest }),
+        Some(PeerResponse::State { object, digest }) => {
+            Ok(Held { object: without_receipts(object).unwrap_or_else(|| object.clone()), digest: *digest })
+        }
         Some(PeerResponse::Refused(Refusal::NotSynced)) => Err("catching up".into()),
         Some(PeerResponse::Refused(Refusal::OtherEpoch)) => Err("busy; ask again".into()),
         Some(PeerResponse::Refused(why)) => Err(why.to_string()),
@@ -70,8 +74,39 @@ fn held(answer: Option<&PeerResponse>) -> Result<Held, String> {
     }
 }
 
+/// Returns the state of a consistent key as a read shows it, and its promise; `None` for other objects. With the lane in a
+/// receipt, a writer could replace that receipt.
+fn without_receipts(object: &Bytes) -> Option<Bytes> {
+    let standing = Standing::of(&Object::context_in(object).ok()?);
+    if standing.accepted == Ballot(0) {
+        return None;
+    }
+    let state = Versioned::of(&Object::decode_shared(object).ok()?)?;
+    Some(merge(&state.shown(), &standing.promised.promise()).encode())
+}
+
 fn hint(respondent: Respondent, answer: &PeerResponse) -> Option<HintView> {
     let (Some(target), PeerResponse::State { object, .. }) = (respondent.kept_for, answer) else { return None };
     let is_there = Object::decode(object).is_ok_and(|delta| delta != Object::default());
     is_there.then(|| HintView { holder: respondent.node, target, delta: object.clone() })
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::conditional::{Epoch, Stamp, Ticket, Unmet, Version};
+    use shoal_protocol::object::{Digest, Receipt, Value};
+
+    use super::*;
+
+    #[test]
+    fn the_state_of_a_consistent_key_is_shown_with_its_promise_and_without_receipts() {
+        let bare = Versioned { ballot: Epoch(1).start(), value: Some(Value::json("1")), ..Versioned::default() };
+        let mut stored = bare.clone();
+        let outcome = Err(Unmet::Exists { version: Version(1) });
+        stored.ledger.receipts.push(Receipt { ticket: Ticket { lane: 7, stamp: Stamp(1) }, digest: 0, outcome });
+
+        let [stored, bare] = [stored, bare].map(|state| merge(&state.object(), &Epoch(5).promise()).encode());
+        let shown = held(Some(&PeerResponse::State { object: stored, digest: Digest(1) }));
+        assert_eq!(shown.unwrap().object, bare);
+    }
 }
