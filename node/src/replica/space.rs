@@ -88,7 +88,7 @@ impl LastSpace {
             return Ok(());
         }
         let grown = self.grown.entry(principal).or_default();
-        (*grown < GROWN_BYTES_MAX).then(|| *grown += bytes).ok_or(Refusal::Full)
+        (*grown < GROWN_BYTES_MAX).then(|| *grown += bytes.max(GROWTH_BYTES_MIN)).ok_or(Refusal::Full)
     }
 }
 
@@ -101,7 +101,9 @@ pub(super) fn check_space(room: DiskSpace, delta: &Object) -> Result<(), Refusal
 pub(super) const ROW_BYTES: usize = 256;
 /// The least space that a write can take in the log.
 const LOG_BLOCK_BYTES: usize = 4_096;
-/// A principal's share of the last space: the deletes of about 50,000 counters, and a thirtieth of the default ballast.
+/// The least bytes that a growing row counts. One byte can split a full page, and a share of such splits must fit into the default ballast.
+const GROWTH_BYTES_MIN: usize = 128;
+/// A principal's share of the last space: the deletes of about 8,000 counters, and a thirtieth of the default ballast.
 const GROWN_BYTES_MAX: usize = 1 << 20;
 
 #[cfg(test)]
@@ -192,7 +194,7 @@ mod tests {
         let mut deletes = |room, principal, live: &Object| {
             space.admit(write_to(&key(), room, principal), live, &delta(2, &Operation::Delete, live)).is_ok()
         };
-        assert!((0..GROWN_BYTES_MAX).any(|_| !deletes(DiskSpace::Scarce, 1, &counter)));
+        assert!((0..=GROWN_BYTES_MAX / GROWTH_BYTES_MIN).any(|_| !deletes(DiskSpace::Scarce, 1, &counter)));
         assert!(deletes(DiskSpace::None, 1, &value), "this delete frees space");
         assert!(deletes(DiskSpace::None, 2, &counter));
         assert!(deletes(DiskSpace::Enough, 1, &counter) && deletes(DiskSpace::Scarce, 1, &counter));

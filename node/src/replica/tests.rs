@@ -4,6 +4,7 @@ mod crowding;
 mod flush_work;
 mod minting;
 mod reading;
+mod voting;
 
 use shoal_protocol::causality::Dot;
 use shoal_protocol::conditional::{Ballot, Epoch, VoteAsk};

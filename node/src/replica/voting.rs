@@ -66,7 +66,10 @@ impl<T: Clone> Replica<T> {
         if room >= DiskSpace::Low && (is_new || bytes.len() > held.len() + RECEIPTS_BYTES) {
             return Err(Refusal::Full.into());
         }
-        if room >= DiskSpace::Low {
+        // While space is only scarce, other writes are limited by their senders' shares, but deletes are not.
+        let deletes =
+            || !is_new && delta.has_only_ledger() && Object::decode(&held).is_ok_and(|held| !held.has_only_ledger());
+        if room >= DiskSpace::Low || room == DiskSpace::Scarce && deletes() {
             let doubled = doubled_bytes(key, held.len(), bytes.len());
             self.last_space.grow(cx.principal, bytes.len().saturating_sub(held.len()).max(doubled))?;
         }
