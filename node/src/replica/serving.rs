@@ -359,7 +359,12 @@ impl<T: Clone> Replica<T> {
         let delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
         let is_write = cause == ApplyCause::Write;
         // A hint without a principal was accepted earlier, and is handed on by a node that departs.
-        if is_write || is_hint_partition(partition) && principal.is_some() {
+        let is_new_hint = is_hint_partition(partition) && principal.is_some();
+        if is_new_hint && self.store.room() >= DiskSpace::Scarce && delta.is_removal() {
+            // A hint takes space whether or not it will remove anything.
+            self.last_space.grow(principal, ROW_BYTES + 2 * key.as_bytes().len() + bytes.len())?;
+        }
+        if is_write || is_new_hint {
             check_actor(&delta, self.calendar)?;
             if self.oversize.suspects(key, &delta, &self.limits) {
                 let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;

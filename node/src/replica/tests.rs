@@ -2,6 +2,7 @@
 
 mod crowding;
 mod flush_work;
+mod hints;
 mod minting;
 mod reading;
 mod voting;
