@@ -68,17 +68,15 @@ impl AccessConfig {
         Self { auth: Auth::Off, trusted_proxies: Vec::new(), token_audience: None }
     }
 
-    /// Returns the address that identifies a client, or `None` for a proxy, which stands for many clients.
-    pub(super) fn client_address(&self, from: IpAddr) -> Option<IpAddr> {
-        let is_proxy = self.trusted_proxies.iter().any(|network| network.contains(&from.to_canonical()));
-        (!is_proxy).then_some(from)
+    /// Returns whether this is the address of a trusted proxy, which stands for many clients.
+    pub(super) fn is_proxy(&self, from: IpAddr) -> bool {
+        self.trusted_proxies.iter().any(|network| network.contains(&from.to_canonical()))
     }
 
     /// Whether unencrypted data from this address is safe from eavesdroppers: it comes from this machine or a
     /// trusted proxy.
     pub(super) fn is_private(&self, from: IpAddr) -> bool {
-        let from = from.to_canonical();
-        from.is_loopback() || self.trusted_proxies.iter().any(|network| network.contains(&from))
+        from.to_canonical().is_loopback() || self.is_proxy(from)
     }
 }
 

@@ -121,7 +121,8 @@ pub struct Settings {
     #[cfg_attr(feature = "cli", arg(long, value_name = "on|off"))]
     pub auth: Option<Auth>,
     /// Networks (`172.16.0.0/12`) from which tokens are accepted over HTTP and WebSockets without encryption,
-    /// in addition to loopback. Meant for reverse proxies that speak TLS with clients; comma-separated.
+    /// in addition to loopback. Meant for reverse proxies that speak TLS with clients and set `X-Forwarded-For`;
+    /// comma-separated.
     #[cfg_attr(feature = "cli", arg(long, value_name = "NETWORK", value_delimiter = ','))]
     pub trusted_proxies: Option<Vec<IpNet>>,
     /// Name that signed tokens must contain in `aud` [default: `aud` is not checked].

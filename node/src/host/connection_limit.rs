@@ -51,10 +51,16 @@ struct PermitEntry {
 /// A client, as far as the node can tell it from others.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ClientKey {
-    /// A client that is not authenticated, with its address. A proxy's address stands for many clients, so each
-    /// connection of a proxy gets a number of its own.
+    /// A client that is not authenticated, with its address. If a proxy has not forwarded that address, the
+    /// connection gets a number of its own.
     Stranger(Option<IpAddr>, u64),
     Principal(Arc<str>),
+}
+
+impl ClientKey {
+    fn stranger(address: Option<IpAddr>, permit_number: u64) -> Self {
+        Self::Stranger(address.map(network), if address.is_some() { 0 } else { permit_number })
+    }
 }
 
 /// The permit of one connection. Dropping it frees the permit.
@@ -62,7 +68,8 @@ pub(super) enum ClientKey {
 pub(super) struct ConnectionPermit {
     limit: ConnectionLimit,
     number: u64,
-    stranger: ClientKey,
+    /// The client's address. On the connection of a proxy, it changes with each request.
+    address: Mutex<Option<IpAddr>>,
     principal: OnceLock<Arc<str>>,
     is_nodes: AtomicBool,
     lost: Arc<Notify>,
@@ -74,7 +81,7 @@ impl ConnectionLimit {
     }
 
     /// Takes a permit, if necessary from another connection. Returns `None` if no connection has to give way.
-    /// `address` is `None` for a proxy.
+    /// `address` is `None` if the client is behind a proxy and its address is not known.
     pub(super) fn enter(&self, address: Option<IpAddr>) -> Option<ConnectionPermit> {
         let mut permits = self.permits();
         if permits.taken.len() >= self.0.count_max {
@@ -86,11 +93,9 @@ impl ConnectionLimit {
         permits.last += 1;
         let number = permits.last;
         let lost = Arc::<Notify>::default();
-        let own = if address.is_some() { 0 } else { number };
-        let holder = ClientKey::Stranger(address.map(network), own);
-        permits.insert(number, PermitEntry { holder: holder.clone(), lost: Arc::clone(&lost) });
+        permits.insert(number, PermitEntry { holder: ClientKey::stranger(address, number), lost: Arc::clone(&lost) });
         let (principal, is_nodes) = Default::default();
-        Some(ConnectionPermit { limit: self.clone(), number, stranger: holder, principal, is_nodes, lost })
+        Some(ConnectionPermit { limit: self.clone(), number, address: Mutex::new(address), principal, is_nodes, lost })
     }
 
     fn permits(&self) -> MutexGuard<'_, Permits> {
@@ -147,12 +152,24 @@ impl ConnectionPermit {
     pub(super) fn belongs_to(&self, name: &str) {
         self.principal.get_or_init(|| {
             let name: Arc<str> = name.into();
-            let mut permits = self.limit.permits();
-            if let Some(taken) = permits.remove(self.number) {
-                permits.insert(self.number, PermitEntry { holder: ClientKey::Principal(Arc::clone(&name)), ..taken });
-            }
+            self.move_to(ClientKey::Principal(Arc::clone(&name)));
             name
         });
+    }
+
+    /// Notes the address of the client whose request a proxy has sent on this connection.
+    pub(super) fn forwards_for(&self, address: Option<IpAddr>) {
+        *self.address.lock().unwrap_or_else(PoisonError::into_inner) = address;
+        if self.principal.get().is_none() {
+            self.move_to(self.stranger());
+        }
+    }
+
+    fn move_to(&self, holder: ClientKey) {
+        let mut permits = self.limit.permits();
+        if let Some(taken) = permits.remove(self.number) {
+            permits.insert(self.number, PermitEntry { holder, ..taken });
+        }
     }
 
     /// Notes that the connection is from a node of the cluster. It keeps its place, and no longer counts.
@@ -166,9 +183,14 @@ impl ConnectionPermit {
         self.principal.get().map(AsRef::as_ref)
     }
 
+    /// Returns the client's address; `None` if a proxy has not forwarded it.
+    pub(super) fn address(&self) -> Option<IpAddr> {
+        *self.address.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Returns the holder that stands for clients of this connection until they are authenticated.
     pub(super) fn stranger(&self) -> ClientKey {
-        self.stranger.clone()
+        ClientKey::stranger(self.address(), self.number)
     }
 
     /// Returns the party to which the time of this connection is charged now.

@@ -16,6 +16,7 @@ mod console;
 mod discovery;
 mod figures;
 mod files;
+mod forwarded;
 mod health;
 mod history;
 mod memory;
@@ -107,7 +108,7 @@ pub(super) struct HttpSetup {
 /// What the HTTP servers of all event loops share.
 pub(super) struct HttpServer {
     secure: Secure,
-    access: AccessConfig,
+    access: Arc<AccessConfig>,
     /// The permits for connections that are not WebSockets.
     limit: ConnectionLimit,
     /// Each loop gets a copy with its own `commands` and `short_work`.
@@ -133,7 +134,7 @@ impl HttpServer {
             history: Arc::default(),
         };
         let limit = ConnectionLimit::new(CONNECTIONS_COUNT_MAX.min(connections_max).min(open_files / 4));
-        Self { secure, access, limit, site, data_dir }
+        Self { secure, access: Arc::new(access), limit, site, data_dir }
     }
 
     /// Serves HTTP connections on this thread until the node ends.
@@ -145,7 +146,7 @@ impl HttpServer {
         }
         let shares = Rc::clone(&sender.shares);
         spawn_local(receive(receiver, sender));
-        let (secure, access, limit) = (self.secure.clone(), self.access.clone(), self.limit.clone());
+        let (secure, access, limit) = (self.secure.clone(), Arc::clone(&self.access), self.limit.clone());
         let acceptor = HttpAcceptor { secure, access, routes: routes(site), limit, shares: Rc::clone(&shares) };
         shares.spawn(Payer::Listeners, accept(listener, acceptor));
     }
@@ -154,7 +155,7 @@ impl HttpServer {
 /// What the task that accepts connections gives to each of them.
 struct HttpAcceptor {
     secure: Secure,
-    access: AccessConfig,
+    access: Arc<AccessConfig>,
     routes: Router,
     limit: ConnectionLimit,
     shares: Rc<TimeShares>,
@@ -166,14 +167,15 @@ async fn accept(listener: tokio::net::TcpListener, acceptor: HttpAcceptor) {
         step().await;
         match listener.accept().await {
             Ok((stream, from)) => {
-                let address = access.client_address(from.ip());
+                let proxies = access.is_proxy(from.ip()).then(|| Arc::clone(&access));
+                let address = proxies.is_none().then_some(from.ip());
                 let Some(permit) = limit.enter(address).map(Arc::new) else { continue };
                 let is_private = access.is_private(from.ip());
-                let link = HttpConnection { is_private, is_tls: false, address, permit: Arc::clone(&permit) };
+                let link = HttpConnection { is_private, is_tls: false, proxies, permit: Arc::clone(&permit) };
                 let (secure, routes, shares) = (secure.clone(), routes.clone(), Rc::clone(&shares));
                 spawn_local(async move {
                     let conversation = pin!(converse(stream, link, &secure, routes));
-                    let is_known = || address.is_some() || permit.principal().is_some();
+                    let is_known = || permit.principal().is_some() || permit.address().is_some();
                     let payer = || if is_known() { permit.payer() } else { Payer::Proxies };
                     let conversation = shares.charge(payer, conversation);
                     if let Either::Left((Err(error), _)) = select(pin!(conversation), pin!(permit.lost())).await {

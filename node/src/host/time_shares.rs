@@ -40,7 +40,7 @@ pub(super) struct TimeShares {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Payer {
     Client(ClientKey),
-    /// The HTTP connections of proxies, until a request on them is authenticated.
+    /// The HTTP connections of proxies, until a request on them names its client's address or is authenticated.
     Proxies,
     /// The tasks that accept connections.
     Listeners,

@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout};
 
 use super::routes::HttpConnection;
 use super::secure::HttpStream;
-use super::upload;
+use super::{forwarded, upload};
 
 /// Answers requests until the connection ends or becomes a WebSocket.
 pub(super) async fn serve(
@@ -35,6 +35,9 @@ pub(super) async fn serve(
     let routes = TowerToHyperService::new(routes);
     let begun = Instant::now();
     let routes = service_fn(move |request: Request<Incoming>| {
+        if let Some(access) = &link.proxies {
+            link.permit.forwards_for(forwarded::client(request.headers(), access));
+        }
         let mut request = upload::receive(request);
         request.extensions_mut().insert(link.clone());
         routes.call(request).map_ok(move |answer| announce(answer, begun.elapsed()))
@@ -81,7 +84,7 @@ mod tests {
     fn connected() -> (DuplexStream, impl Future<Output = Result<(), Box<dyn Error>>>) {
         let (client, server) = duplex(HEADERS_BYTES_MAX);
         let permit = Arc::new(ConnectionLimit::new(1).enter(None).unwrap());
-        let link = HttpConnection { is_private: true, is_tls: false, address: None, permit };
+        let link = HttpConnection { is_private: true, is_tls: false, proxies: None, permit };
         (client, serve(Box::new(server), link, Router::new().route("/", get(async || "answered"))))
     }
 

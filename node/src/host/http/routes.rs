@@ -2,7 +2,6 @@
 //!
 //! Invariant: every request passes `check_origin` before its handler.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use axum::extract::ws::WebSocketUpgrade;
@@ -30,6 +29,7 @@ use super::problem::Problem;
 use super::request_id;
 use super::{Web, api, console, health};
 use crate::budget::Budget;
+use crate::host::access::AccessConfig;
 use crate::host::connection_limit::{ClientKey, ConnectionLimit, ConnectionPermit};
 use crate::host::slots::FairSlots;
 use crate::node::Measures;
@@ -39,8 +39,8 @@ use crate::node::Measures;
 pub(super) struct HttpConnection {
     /// Whether no other party can read the connection.
     pub(super) is_private: bool,
-    /// The client's address; `None` behind a proxy.
-    pub(super) address: Option<IpAddr>,
+    /// The settings that name all trusted proxies, if the connection is from one of them.
+    pub(super) proxies: Option<Arc<AccessConfig>>,
     /// Whether the client uses TLS with this node, not with a proxy.
     pub(super) is_tls: bool,
     /// The permit of the connection, which it loses if others need it more.
@@ -177,7 +177,7 @@ async fn upgrade(
     Extension(link): Extension<HttpConnection>,
     socket: WebSocketUpgrade,
 ) -> Response {
-    let Some(permit) = site.limit.enter(link.address) else {
+    let Some(permit) = site.limit.enter(link.permit.address()) else {
         return Problem::from(RequestError::Overloaded { retry_after_ms: AGAIN_AFTER_MS }).into_response();
     };
     let commands = site.commands.clone();

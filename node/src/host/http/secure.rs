@@ -170,7 +170,7 @@ mod tests {
             let (stream, _) = listener.accept().await.unwrap();
             let permit = Arc::new(ConnectionLimit::new(1).enter(None).unwrap());
             secure
-                .open(stream, HttpConnection { is_private: false, is_tls: false, address: None, permit })
+                .open(stream, HttpConnection { is_private: false, is_tls: false, proxies: None, permit })
                 .await
                 .unwrap()
         };

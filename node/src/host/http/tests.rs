@@ -18,8 +18,8 @@ const UPGRADE: &str = "GET /shoal/ws HTTP/1.1\r\nHost: localhost\r\nUpgrade: web
     Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n";
 const CROWD_COUNT: usize = 100;
 
-/// Starts a server without an event loop. Returns a client, and a crowd from another address that has sent `first`.
-async fn client_and_crowd(first: &str) -> (Socket, Vec<Socket>) {
+/// Starts a server without an event loop, and returns its address.
+fn start(access: AccessConfig, connections_max: usize) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
     let address = listener.local_addr().unwrap();
@@ -27,29 +27,36 @@ async fn client_and_crowd(first: &str) -> (Socket, Vec<Socket>) {
     let config = config.resolve().unwrap();
     let setup = HttpSetup {
         secure: Secure::new(&config, address).unwrap(),
-        access: AccessConfig::open(),
+        access,
         files: Files::built_in(),
         measured: Registry::default(),
-        connections_max: 2 * CROWD_COUNT,
+        connections_max,
         data_dir: config.data_dir.clone(),
     };
     let web = Web::new(&config, Arc::new(WebCertificates::new(ClusterSecrets::public(), provider())));
     let (sender, _) = EventSender::new(WorkerId::FIRST, LinkResources::new(&config.limits));
     HttpServer::new(setup, web).serve(tokio::net::TcpListener::from_std(listener).unwrap(), sender);
+    address
+}
 
-    let connect = async |last: u8, request: &str| {
-        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-        socket.bind(&SocketAddr::from((Ipv4Addr::new(127, 0, 0, last), 0)).into()).unwrap();
-        socket.connect(&address.into()).unwrap();
-        socket.set_nonblocking(true).unwrap();
-        ask(&socket, request).await;
-        socket
-    };
+/// Connects from the address 127.0.0.`last`, and waits for the answer to `request`.
+async fn connect(server: SocketAddr, last: u8, request: &str) -> Socket {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+    socket.bind(&SocketAddr::from((Ipv4Addr::new(127, 0, 0, last), 0)).into()).unwrap();
+    socket.connect(&server.into()).unwrap();
+    socket.set_nonblocking(true).unwrap();
+    ask(&socket, request).await;
+    socket
+}
+
+/// Starts a server. Returns a client, and a crowd from another address that has sent `first`.
+async fn client_and_crowd(first: &str) -> (Socket, Vec<Socket>) {
+    let server = start(AccessConfig::open(), 2 * CROWD_COUNT);
     let mut crowd = Vec::new();
     for _ in 0..CROWD_COUNT {
-        crowd.push(connect(2, first).await);
+        crowd.push(connect(server, 2, first).await);
     }
-    (connect(1, HEALTH).await, crowd)
+    (connect(server, 1, HEALTH).await, crowd)
 }
 
 async fn ask(mut socket: &Socket, request: &str) {
@@ -91,6 +98,29 @@ async fn a_client_does_not_wait_for_the_empty_fragments_of_a_crowd_of_websockets
         assert!(count < CROWD_COUNT / 2, "{count} sockets were read up to their ping first");
     };
     LocalSet::new().run_until(test).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_crowd_with_one_forwarded_address_closes_only_its_own_connections_if_its_proxy_is_trusted() {
+    let is_closed = |mut socket: &Socket| socket.read_to_end(&mut Vec::new()).is_ok();
+    let test = async |request: &str, proxy: u8| {
+        let access = AccessConfig { trusted_proxies: vec!["127.0.0.2/32".parse().unwrap()], ..AccessConfig::open() };
+        let server = start(access, 8);
+        let from = |client: &str| request.replacen("\r\n", &format!("\r\nX-Forwarded-For: {client}\r\n"), 1);
+        let oldest = connect(server, proxy, &from("192.0.2.1")).await;
+        let mut crowd = Vec::new();
+        for _ in 0..16 {
+            crowd.push(connect(server, proxy, &from("192.0.2.2")).await);
+        }
+        while !is_closed(&crowd[4]) {
+            yield_now().await;
+        }
+        is_closed(&oldest)
+    };
+    for request in [HEALTH, UPGRADE] {
+        assert!(!LocalSet::new().run_until(test(request, 2)).await, "{request}");
+        assert!(LocalSet::new().run_until(test(request, 3)).await, "the header of another sender counts: {request}");
+    }
 }
 
 #[cfg(target_os = "linux")]
