@@ -40,6 +40,9 @@ pub(super) async fn run(args: Args) -> Result<(), Failure> {
     let is_auth_set = settings.auth.is_some();
     let mut config = settings.resolve()?;
     joining::fit(&mut config, is_auth_set).await?;
+    if let Some(network) = config.access.trusted_proxies.iter().find(|network| network.prefix_len() == 0) {
+        tracing::warn!(%network, "every client counts as a trusted proxy: it may send tokens in plain text, and choose its address");
+    }
     let name = config.name.clone();
     allow_all_open_files();
     // Before the server starts, so that no signal is missed.

@@ -99,6 +99,7 @@ pub(super) struct PresentedCredentials {
 struct PresentedToken {
     token: Option<String>,
     is_private: bool,
+    address: Option<IpAddr>,
     /// The permit of the HTTP connection that presented the token.
     permit: Option<Arc<ConnectionPermit>>,
     verdict: OnceLock<Result<Arc<Principal>, RequestError>>,
@@ -106,13 +107,26 @@ struct PresentedToken {
 
 impl PresentedCredentials {
     /// Creates credentials without an HTTP connection and without a session.
-    pub(super) fn new(token: Option<String>, is_private: bool) -> Self {
-        Self::on(None, token, is_private)
+    pub(super) fn new(token: Option<String>, is_private: bool, address: Option<IpAddr>) -> Self {
+        let shown = PresentedToken { token, is_private, address, permit: None, verdict: OnceLock::new() };
+        Self { shown: Arc::new(shown), session: None }
     }
 
     /// Creates credentials that were presented on the HTTP connection with this permit.
     pub(super) fn on(permit: Option<Arc<ConnectionPermit>>, token: Option<String>, is_private: bool) -> Self {
-        Self { shown: Arc::new(PresentedToken { token, is_private, permit, verdict: OnceLock::new() }), session: None }
+        let address = permit.as_ref().and_then(|permit| permit.address());
+        let shown = PresentedToken { token, is_private, address, permit, verdict: OnceLock::new() };
+        Self { shown: Arc::new(shown), session: None }
+    }
+
+    /// Returns the client's address, if it is known.
+    pub(super) fn address(&self) -> Option<IpAddr> {
+        self.shown.address
+    }
+
+    /// Returns the principal, if the credentials have been verified.
+    pub(super) fn principal(&self) -> Option<&Principal> {
+        self.shown.verdict.get()?.as_deref().ok()
     }
 
     /// Assigns the permit of the connection to a principal.
@@ -124,11 +138,9 @@ impl PresentedCredentials {
 
     /// Returns the client for which the credentials stand. Until they are verified, this is the client's address.
     pub(super) fn holder(&self) -> ClientKey {
-        match self.shown.verdict.get() {
-            Some(Ok(principal)) => ClientKey::Principal(principal.name.as_str().into()),
-            Some(Err(_)) | None => {
-                self.shown.permit.as_ref().map_or(ClientKey::Stranger(None, 0), |permit| permit.stranger())
-            }
+        match self.principal() {
+            Some(principal) => ClientKey::Principal(principal.name.as_str().into()),
+            None => self.shown.permit.as_ref().map_or(ClientKey::Stranger(None, 0), |permit| permit.stranger()),
         }
     }
 
@@ -143,7 +155,6 @@ impl PresentedCredentials {
 pub(super) struct Authenticator {
     /// Hashes of the operators' tokens, one for each cluster secret; `None` without access control.
     operators: Option<Vec<[u8; 32]>>,
-    operator: Arc<Principal>,
     /// See `AccessConfig::token_audience`.
     audience: Option<String>,
 }
@@ -152,7 +163,7 @@ impl Authenticator {
     pub(super) fn new(access: &AccessConfig, secrets: &ClusterSecrets) -> Self {
         let hashes = || secrets.iter().map(|secret| token_hash(&secret.operator_token())).collect();
         let operators = (access.auth == Auth::On).then(hashes);
-        Self { operators, operator: Arc::new(Principal::operator()), audience: access.token_audience.clone() }
+        Self { operators, audience: access.token_audience.clone() }
     }
 
     /// Finds the principal of some credentials, given the registered tokens and keys. The first result is
@@ -163,7 +174,9 @@ impl Authenticator {
         credential: impl FnOnce(CredentialId) -> Option<&'a Credential>,
         now: WallTime,
     ) -> Result<Arc<Principal>, RequestError> {
-        credentials.shown.verdict.get_or_init(|| self.verify(&credentials.shown, credential, now)).clone()
+        let shown = &*credentials.shown;
+        let at_address = |principal| Arc::new(Principal { address: shown.address, ..principal });
+        shown.verdict.get_or_init(|| self.verify(shown, credential, now).map(at_address)).clone()
     }
 
     fn verify<'a>(
@@ -171,8 +184,8 @@ impl Authenticator {
         shown: &PresentedToken,
         credential: impl FnOnce(CredentialId) -> Option<&'a Credential>,
         now: WallTime,
-    ) -> Result<Arc<Principal>, RequestError> {
-        let Some(operators) = &self.operators else { return Ok(Arc::clone(&self.operator)) };
+    ) -> Result<Principal, RequestError> {
+        let Some(operators) = &self.operators else { return Ok(Principal::operator()) };
 
         let refused = |reason: &str| RequestError::Unauthenticated { reason: reason.into() };
         let token = shown.token.as_ref().ok_or_else(|| refused("a token is needed"))?;
@@ -188,12 +201,12 @@ impl Authenticator {
         // A token without the prefix is a signed one.
         if !token.starts_with(TOKEN_PREFIX) {
             let found = signed::recognize(token, credential, self.audience.as_deref(), now);
-            return found.map(Arc::new).map_err(|reason| refused(&reason));
+            return found.map_err(|reason| refused(&reason));
         }
 
         let hash = token_hash(token);
         if operators.iter().any(|known| constant_time_eq_32(known, &hash)) {
-            return Ok(Arc::clone(&self.operator));
+            return Ok(Principal::operator());
         }
 
         let is_its = |known: &&Credential| matches!(&known.proof, Proof::Token(its) if constant_time_eq_32(its, &hash));
@@ -202,12 +215,13 @@ impl Authenticator {
         if known.expires_at.is_some_and(|end| end <= now) {
             return Err(refused("the token has expired"));
         }
-        Ok(Arc::new(Principal {
+        Ok(Principal {
             name: format!("token {}", known.name),
             rights: Rights::of(&known.grants),
             credential: Some(known.id()),
             expires_at: known.expires_at,
-        }))
+            address: None,
+        })
     }
 }
 
@@ -239,7 +253,7 @@ mod tests {
         let keeper = Authenticator::new(&closed(), &secrets);
         let text = token(&[1; 32]);
         let known = registered(&text, Some(WallTime(NOW.0 + 1)));
-        let credentials = |token: Option<&str>| PresentedCredentials::new(token.map(str::to_owned), true);
+        let credentials = |token: Option<&str>| PresentedCredentials::new(token.map(str::to_owned), true, None);
         let recognize = |token: Option<&str>, now| {
             keeper.recognize(&credentials(token), |id| Some(&known).filter(|k| k.id() == id), now)
         };
@@ -254,7 +268,7 @@ mod tests {
             assert_eq!(recognize(wrong, NOW).unwrap_err().code(), "unauthenticated", "{wrong:?}");
         }
         assert!(recognize(Some(&text), WallTime(NOW.0 + 1)).unwrap_err().to_string().contains("expired"));
-        let overheard = PresentedCredentials::new(Some(text.clone()), false);
+        let overheard = PresentedCredentials::new(Some(text.clone()), false, None);
         assert!(keeper.recognize(&overheard, |_| Some(&known), NOW).unwrap_err().to_string().contains("encryption"));
         let open = Authenticator::new(&AccessConfig::open(), &secrets);
         assert_eq!(*open.recognize(&credentials(None), |_| None, NOW).unwrap(), Principal::operator());
@@ -265,17 +279,18 @@ mod tests {
         let keeper = Authenticator::new(&closed(), &ClusterSecrets::parse(&"ab".repeat(32)).unwrap());
         let text = token(&[1; 32]);
         let known = registered(&text, None);
-        let credentials = PresentedCredentials::new(Some(text), true);
+        let credentials = PresentedCredentials::new(Some(text), true, None);
         let first = keeper.recognize(&credentials, |_| Some(&known), NOW).unwrap();
         let again = keeper.recognize(&credentials.clone(), |_| panic!("looked up again"), NOW).unwrap();
         assert!(Arc::ptr_eq(&first, &again));
 
-        let unknown = PresentedCredentials::new(Some(token(&[2; 32])), true);
+        let unknown = PresentedCredentials::new(Some(token(&[2; 32])), true, None);
         assert!(keeper.recognize(&unknown, |_| None, NOW).is_err());
         assert!(keeper.recognize(&unknown.clone(), |_| panic!("looked up again"), NOW).is_err());
 
         let header = URL_SAFE_NO_PAD.encode(format!(r#"{{"alg":"EdDSA","kid":"{}"}}"#, known.id()));
-        let endless = PresentedCredentials::new(Some(format!("{header}.{}.AA", "A".repeat(TOKEN_BYTES_MAX))), true);
+        let endless =
+            PresentedCredentials::new(Some(format!("{header}.{}.AA", "A".repeat(TOKEN_BYTES_MAX))), true, None);
         let refused = keeper.recognize(&endless, |_| panic!("read so far"), NOW).unwrap_err();
         assert!(refused.to_string().contains("8 KiB"), "{refused}");
     }

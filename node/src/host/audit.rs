@@ -6,6 +6,7 @@
 //! Invariant: the lines contain neither tokens nor data.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
@@ -14,12 +15,13 @@ use governor::{Quota, RateLimiter};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
+use shoal_protocol::access::Rights;
 use shoal_protocol::client::{AccessRequest, ClientRequest, ClientResponse, ClusterRequest, KeyspaceRequest};
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::RequestId;
 use shoal_protocol::time::Instant;
 use tracing::field::display;
-use tracing::{info, warn};
+use tracing::{Value, info, warn};
 
 use super::access::Auth;
 use super::rates::{Limiter, ManualClock};
@@ -105,17 +107,17 @@ impl Audit {
         // Requests of native clients are named by their connection and number.
         let name = name.unwrap_or_else(|| format!("{}/{}", of.0.0, of.1.0).into());
         let request = Some(&*name);
-        let (by, credential) = (logged_name(&principal), principal.credential.map(display));
+        let (by, credential, address) = fields(&principal);
         match (refusal(result), result, change) {
-            (Some(error), _, _) => self.refused(now, Some(&principal), request, error),
-            (None, Ok(_), Some(change)) => info!(target: "audit", by, credential, request, "{change}"),
+            (Some(error), _, _) => self.refused(now, &principal, request, error),
+            (None, Ok(_), Some(change)) => info!(target: "audit", by, credential, address, request, "{change}"),
             (None, Err(error), Some(change)) if error.may_have_happened() => {
-                info!(target: "audit", by, credential, request, %error, "{change}");
+                info!(target: "audit", by, credential, address, request, %error, "{change}");
             }
             (None, Err(error), Some(change)) => match self.take_line(now, by) {
                 None => {}
-                Some(0) => info!(target: "audit", by, credential, request, %error, "{change}"),
-                Some(others) => info!(target: "audit", by, credential, request, %error, others, "{change}"),
+                Some(0) => info!(target: "audit", by, credential, address, request, %error, "{change}"),
+                Some(others) => info!(target: "audit", by, credential, address, request, %error, others, "{change}"),
             },
             (None, _, None) => {}
         }
@@ -125,30 +127,30 @@ impl Audit {
     pub(super) fn gone(&mut self, connections: &BTreeSet<ConnectionId>) {
         for (_, AuditedRequest { by, change, name }) in self.under_way.extract(|(of, _), _| connections.contains(of)) {
             if let Some(change) = change {
-                let (by, credential) = (logged_name(&by), by.credential.map(display));
+                let (by, credential, address) = fields(&by);
                 let request = name.as_deref();
-                info!(target: "audit", by, credential, request, "{change}; the client disconnected before the answer");
+                info!(target: "audit", by, credential, address, request, "{change}; the client disconnected before the answer");
             }
         }
     }
 
-    /// Logs and counts a refusal. `by` is `None` if the client is not authenticated. `request` is the id of the request, if
-    /// it has one.
-    pub(super) fn refused(
-        &mut self,
-        now: Instant,
-        by: Option<&Principal>,
-        request: Option<&str>,
-        error: &RequestError,
-    ) {
+    /// Logs and counts the refusal of a client that is not authenticated.
+    pub(super) fn refused_unknown(&mut self, now: Instant, address: Option<IpAddr>, error: &RequestError) {
+        let name = "unknown client".to_owned();
+        let by = Principal { name, rights: Rights::of(&[]), credential: None, expires_at: None, address };
+        self.refused(now, &by, None, error);
+    }
+
+    /// Logs and counts a refusal. `request` is the id of the request, if it has one.
+    pub(super) fn refused(&mut self, now: Instant, by: &Principal, request: Option<&str>, error: &RequestError) {
         self.refusals.get_or_create(&[("code", error.code())]).inc();
-        let (by, credential) = (by.map_or("unknown client", logged_name), by.and_then(|by| by.credential).map(display));
+        let (by, credential, address) = fields(by);
         let Some(others) = self.take_line(now, by) else { return };
         let error = excerpt(error);
         if others == 0 {
-            warn!(target: "audit", by, credential, request, %error, "refused");
+            warn!(target: "audit", by, credential, address, request, %error, "refused");
         } else {
-            warn!(target: "audit", by, credential, request, %error, others, "refused; earlier ones were only counted");
+            warn!(target: "audit", by, credential, address, request, %error, others, "refused; earlier ones were only counted");
         }
     }
 
@@ -177,8 +179,10 @@ fn excerpt(error: &RequestError) -> String {
     if end < text.len() { format!("{}...", &text[..end]) } else { text }
 }
 
-fn logged_name(principal: &Principal) -> &str {
-    if principal.name.is_empty() { "operator" } else { &principal.name }
+/// Returns the name, the credential and the address by which a line identifies a client.
+fn fields(principal: &Principal) -> (&str, Option<impl Value>, Option<impl Value>) {
+    let name = if principal.name.is_empty() { "operator" } else { &principal.name };
+    (name, principal.credential.map(display), principal.address.map(|address| display(address.to_canonical())))
 }
 
 /// Returns the refusal in a result, if it is one. For a batch, this is the first refused item.
@@ -224,7 +228,7 @@ const LINES_PER_S: NonZeroU32 = NonZeroU32::new(10).expect("ten is not zero");
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::access::{Credential, Proof, Rights};
+    use shoal_protocol::access::{Credential, Proof};
     use shoal_protocol::address::KeyspaceName;
     use shoal_protocol::id::CredentialId;
 
@@ -236,7 +240,7 @@ mod tests {
         let mut audit = Audit::new(Auth::On, &mut registry);
         let error = RequestError::Unauthenticated { reason: "a token is needed".into() };
         for ms in 0..3_000 {
-            audit.refused(Instant(ms * 1_000), None, None, &error);
+            audit.refused_unknown(Instant(ms * 1_000), None, &error);
         }
         let mut text = String::new();
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
@@ -265,7 +269,7 @@ mod tests {
         let error = RequestError::Forbidden { grant: format!("write:app/{}", "ö".repeat(10_000)) };
         let mut audit = Audit::new(Auth::On, &mut Registry::default());
         let ada = Principal { name: "token ada".into(), credential: Some(CredentialId(7)), ..Principal::operator() };
-        tracing::subscriber::with_default(log, || audit.refused(Instant(0), Some(&ada), None, &error));
+        tracing::subscriber::with_default(log, || audit.refused(Instant(0), &ada, None, &error));
         let line = std::fs::read_to_string(file).unwrap();
         assert!(line.contains("write:app/ö") && line.len() < 1_000, "{line}");
         assert!(line.contains(&CredentialId(7).to_string()), "{line}");

@@ -39,12 +39,11 @@ pub(super) type Answered = (Result<ClientResponse, RequestError>, Option<Hold>);
 pub(super) enum Event {
     /// An input that is passed on to the node.
     Input(Input),
-    /// A client has sent its hello. `is_private`: no other party can read the connection. If the answer is
-    /// `Ok`, requests follow.
+    /// A client has sent its hello, with these credentials. If the answer is `Ok`, requests follow.
     ClientHello {
         connection: ConnectionId,
         hello: ClientHello,
-        is_private: bool,
+        credentials: PresentedCredentials,
         outbox: Rc<Outbox>,
         verdict: oneshot::Sender<Result<(Welcome, Arc<Principal>), RequestError>>,
     },

@@ -219,8 +219,8 @@ impl EventLoop<'_> {
         match event {
             Event::Input(input) => self.input(now, input, None),
             Event::Trace { link, request, parent } => self.tracer.peer_asked((link, request), parent, now.instant),
-            Event::ClientHello { connection, hello, is_private, outbox, verdict } => {
-                let welcomed = self.welcome(now, &hello, is_private);
+            Event::ClientHello { connection, hello, credentials, outbox, verdict } => {
+                let welcomed = self.welcome(now, &hello, &credentials);
                 if let Ok((_, principal)) = &welcomed {
                     outbox.bill(&self.node.read().budget().account(&principal.name));
                     self.token_checks.add(connection, principal, &outbox);

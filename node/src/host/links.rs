@@ -23,6 +23,7 @@ use shoal_protocol::watch::WatchAsk;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::timeout;
 
+use super::access::PresentedCredentials;
 use super::connection_limit::ConnectionPermit;
 use super::decoding::{decode_call, list_bytes};
 use super::event::{Event, EventSender};
@@ -56,9 +57,10 @@ where
         frames.allow(CLIENT_FRAME_BYTES_MAX);
 
         let features = hello.features;
+        let credentials = PresentedCredentials::new(hello.access_token.clone(), is_private, permit.address());
         let arrival = Rc::clone(&outbox);
         let verdict = sender
-            .ask(|verdict| Event::ClientHello { connection, hello, is_private, outbox: arrival, verdict })
+            .ask(|verdict| Event::ClientHello { connection, hello, credentials, outbox: arrival, verdict })
             .await?;
         let (welcome, principal) = verdict.map_err(LinkEnd::Refused)?;
         outbox.account().iter().for_each(|account| permit.belongs_to(account.name()));

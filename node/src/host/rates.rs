@@ -149,7 +149,7 @@ mod tests {
 
     fn named(name: &str) -> Principal {
         let credential = Some(CredentialId(1));
-        Principal { name: name.into(), rights: Rights::ALL, credential, expires_at: None }
+        Principal { name: name.into(), rights: Rights::ALL, credential, ..Principal::operator() }
     }
 
     fn at(ms: u64) -> Instant {

@@ -6,6 +6,7 @@
 //! coordinator checks those for data, each item of a batch separately.
 //! Source: docs/design/security.md#access. Invariant: a request has no effect before these checks.
 
+use core::net::IpAddr;
 use std::sync::Arc;
 
 use shoal_protocol::access::{Credential, Right, Rights};
@@ -28,13 +29,15 @@ pub struct Principal {
     pub credential: Option<CredentialId>,
     /// When the caller's token expires.
     pub expires_at: Option<WallTime>,
+    /// The caller's address, for the audit log. `None` if a proxy has not forwarded it.
+    pub address: Option<IpAddr>,
 }
 
 impl Principal {
     /// Returns a principal that may do everything.
     #[must_use]
     pub const fn operator() -> Self {
-        Self { name: String::new(), rights: Rights::ALL, credential: None, expires_at: None }
+        Self { name: String::new(), rights: Rights::ALL, credential: None, expires_at: None, address: None }
     }
 
     /// Checks the rights for a request that is not about data.

@@ -113,6 +113,7 @@ pub(super) fn recognize<'a>(
         rights: Rights::of(&claims.grants),
         credential: Some(known.id()),
         expires_at: Some(expires_at),
+        address: None,
     })
 }
 

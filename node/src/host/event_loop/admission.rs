@@ -30,13 +30,12 @@ impl EventLoop<'_> {
         &mut self,
         now: Now,
         hello: &ClientHello,
-        is_private: bool,
+        credentials: &PresentedCredentials,
     ) -> Result<(Welcome, Arc<Principal>), RequestError> {
         if self.stage != StopStage::Serving {
             return Err(stopping());
         }
-        let credentials = PresentedCredentials::new(hello.access_token.clone(), is_private).in_session(hello.session);
-        let principal = self.recognize(now, &credentials)?;
+        let principal = self.recognize(now, credentials)?;
         self.common.rates.admit_one(now.instant, &principal)?;
         let welcome = self.node.whole(|node, now, _| node.welcome(now, hello, &principal))?;
         Ok((welcome, principal))
@@ -83,7 +82,7 @@ impl EventLoop<'_> {
         let found = found.and_then(|principal| self.node.read().check_proof(now, &principal).map(|()| principal));
         found
             .inspect(|principal| credentials.belongs_to(principal))
-            .inspect_err(|error| self.audit.refused(now.instant, None, None, error))
+            .inspect_err(|error| self.audit.refused_unknown(now.instant, credentials.address(), error))
     }
 
     /// Checks that a caller has `right` on every keyspace, and returns its account. `None` only checks that
@@ -100,7 +99,7 @@ impl EventLoop<'_> {
         let Some(right) = right else { return Ok(account) };
         self.common.rates.admit_one(now.instant, &known)?;
         let permitted = known.rights.check_everywhere(right);
-        permitted.inspect_err(|error| self.audit.refused(now.instant, Some(&known), None, error))?;
+        permitted.inspect_err(|error| self.audit.refused(now.instant, &known, None, error))?;
         Ok(account)
     }
 

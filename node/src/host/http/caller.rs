@@ -48,6 +48,12 @@ impl HttpCaller {
         self.credentials.holder()
     }
 
+    /// Returns whether an earlier request has shown that the caller has `right` on every keyspace. Unlike `authorize`,
+    /// this writes no refusal to the audit log.
+    pub(super) fn has(&self, right: Right) -> bool {
+        self.credentials.principal().is_some_and(|principal| principal.rights.check_everywhere(right).is_ok())
+    }
+
     /// Returns the node's time.
     pub(super) fn now(&self) -> WallTime {
         self.site.web.time.now()

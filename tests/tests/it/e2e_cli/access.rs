@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use shoal_client::signing::SigningKey;
 
 use super::program::{Done, Place};
@@ -20,12 +20,16 @@ fn run_as(servers: &Servers, token: &str, arguments: &[&str]) -> Done {
 
 /// Sends a request over HTTP and returns status and body.
 pub(super) fn http(servers: &Servers, request: &str, token: Option<&str>, body: &str) -> (u16, String) {
+    let header = token.map_or_else(String::new, |token| format!("Authorization: Bearer {token}\r\n"));
+    http_with(servers, request, &header, body)
+}
+
+fn http_with(servers: &Servers, request: &str, headers: &str, body: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(servers.address(0)).unwrap();
-    let badge = token.map_or_else(String::new, |token| format!("Authorization: Bearer {token}\r\n"));
     let length = body.len();
     write!(
         stream,
-        "{request} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {length}\r\n{badge}\r\n{body}"
+        "{request} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {length}\r\n{headers}\r\n{body}"
     )
     .unwrap();
     let mut answer = String::new();
@@ -151,6 +155,27 @@ fn a_token_for_one_keyspace_explains_its_keys_and_is_told_what_its_backup_lacks(
     let directory = tempfile::tempdir().unwrap();
     let saved = run_as(&servers, token.trim(), &["backup", "create", directory.path().to_str().unwrap()]);
     assert!(saved.code == Some(0) && saved.err.contains("lacks `read:*`"), "{saved:?}");
+}
+
+#[test]
+fn the_audit_log_has_the_address_of_each_refused_client_and_no_permitted_read() {
+    let servers = Servers::start_with(1, &[("SHOAL_LOG_FORMAT", "json"), ("SHOAL_TRUSTED_PROXIES", "127.0.0.1/32")]);
+    while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww"]).code != Some(0) {}
+    let token = servers.run(0, &["token", "create", "ada", "--grant", "read:app/ada"]).ok();
+    let forwarded = |request: &str, token: &str, client: &str| {
+        http_with(&servers, request, &format!("Authorization: Bearer {token}\r\nX-Forwarded-For: {client}\r\n"), "").0
+    };
+
+    assert_eq!(forwarded("GET /v1/explain/app/ada/k", token.trim(), "192.0.2.1"), 200);
+    assert_eq!(forwarded("GET /v1/data/app/bob/k", token.trim(), "192.0.2.2"), 403);
+    assert_eq!(forwarded("GET /v1/status", "shoal_wrong", "192.0.2.3"), 401);
+    run_as(&servers, token.trim(), &["token", "list"]).fails("forbidden", 7);
+
+    let log = std::fs::read_to_string(servers.log_path(0)).unwrap();
+    let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    let refused = lines.filter(|line| line["message"] == "refused").map(|line| json!([line["by"], line["address"]]));
+    let expected = json!([["token ada", "192.0.2.2"], ["unknown client", "192.0.2.3"], ["token ada", "127.0.0.1"]]);
+    assert_eq!(refused.collect::<Value>(), expected, "{log}");
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! A cluster of up to five servers, started as an operator starts them: each is a process of its own.
 
+use std::fs::File;
 use std::io::Write;
+use std::path::PathBuf;
 use std::process::{Child, Stdio};
 use std::time::Instant;
 
@@ -205,9 +207,14 @@ impl Servers {
             .envs(variables.iter().cloned())
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(Stdio::null())
+            .stderr(File::create(self.log_path(index)).unwrap())
             .spawn();
         self.processes[index] = Some(process.unwrap());
+    }
+
+    /// Returns the file with the log of a server since its last start.
+    pub(super) fn log_path(&self, index: usize) -> PathBuf {
+        self.place.path(&format!("{}.log", name(index)))
     }
 
     /// Moves a server to the free port. This takes effect at its next start.

@@ -71,7 +71,7 @@ pub(super) async fn explain(caller: HttpCaller, uri: Uri) -> Result<Response, Pr
     let answer = caller.ask(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::Explain { place })).await?;
     let ClientResponse::Explained(explanation) = answer else { return Err(Problem::senseless()) };
     // A caller that can read the key may lack the right to see the writes that nodes owe each other.
-    let repair = views(&caller).await.unwrap_or_default();
+    let repair = if caller.has(Right::Read) { views(&caller).await.unwrap_or_default() } else { Vec::new() };
     let now = caller.now();
     let document = move || {
         ExplainedKey::of(&explanation, &repair, now).map(|known| Json(known.document(&address)).into_response())
