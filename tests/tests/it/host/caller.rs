@@ -155,6 +155,15 @@ impl Caller {
         caller
     }
 
+    /// Connects as a client with an access token, and completes the handshake.
+    pub(super) async fn with_token(address: SocketAddr, token: String) -> Self {
+        let mut caller = Self::stranger(address).await;
+        let hello = ClientHello { access_token: Some(token), ..client_hello(PROTOCOL_VERSIONS) };
+        caller.say(FrameKind::Hello, 0, &hello).await;
+        let _: Welcome = caller.hear(FrameKind::Welcome).await;
+        caller
+    }
+
     /// Connects to the protocol for nodes, without a hello.
     pub(super) async fn peer(address: SocketAddr, role: Option<Role>) -> Self {
         Self::dial(address, ALPN_PEER, &secret(1), role.map(|role| (secret(1), role))).await.unwrap()

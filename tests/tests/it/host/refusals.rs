@@ -7,7 +7,7 @@ use shoal_node::host::access::{AccessConfig, Auth};
 use shoal_node::host::config::ServerConfig;
 use shoal_node::host::limits::LinkLimits;
 use shoal_node::host::tls::{ALPN_CLIENT, ALPN_GOSSIP, ALPN_PEER, Role};
-use shoal_protocol::client::{ClientHello, ClientRequest, ClientResponse, ClusterRequest, PROTOCOL_VERSIONS, Welcome};
+use shoal_protocol::client::{ClientRequest, ClientResponse, ClusterRequest};
 use shoal_protocol::codec;
 use shoal_protocol::error::RequestError;
 use shoal_protocol::frame::{CLIENT_FRAME_BYTES_MAX, FrameKind};
@@ -249,11 +249,8 @@ async fn the_idle_connection_of_a_revoked_token_is_closed() {
     let url = format!("shoal://{}/?ca={}", server.facts().local_address, server.facts().ca_pin);
     let operator = Client::builder().access_token(secret(1).operator_token()).connect(&url).await.unwrap();
     let connect = async |name| {
-        let access_token = Some(operator.create_token(name, vec!["read:*".parse().unwrap()], None).await.unwrap());
-        let mut caller = Caller::stranger(server.facts().local_address).await;
-        caller.say(FrameKind::Hello, 0, &ClientHello { access_token, ..client_hello(PROTOCOL_VERSIONS) }).await;
-        let _: Welcome = caller.hear(FrameKind::Welcome).await;
-        caller
+        let token = operator.create_token(name, vec!["read:*".parse().unwrap()], None).await.unwrap();
+        Caller::with_token(server.facts().local_address, token).await
     };
     let (mut revoked, mut valid) = (connect("ada").await, connect("bob").await);
 

@@ -1,4 +1,6 @@
-//! A scan returns only rows of its own collection, even with a manipulated cursor.
+//! A request reaches only rows of its own collection, even with a manipulated cursor.
+
+mod any_request;
 
 use bytes::Bytes;
 use shoal_protocol::address::{KeyspaceName, Place};
@@ -14,6 +16,7 @@ use shoal_protocol::object::{Conflict, Operation, Value};
 use super::caller::{Caller, Lone};
 
 const OWN: &str = "user:ada";
+const CLASS: Class = Class { n: 1, r: 0, w: 0 };
 
 fn scan(keyspace: KeyspaceId, scope: ScanScope, cursor: Option<Bytes>, reverse: bool) -> ClientRequest {
     let prefix = Bytes::new();
@@ -23,13 +26,12 @@ fn scan(keyspace: KeyspaceId, scope: ScanScope, cursor: Option<Bytes>, reverse: 
     ClientRequest::Data(DataRequest::Scan(Scan { keyspace, scope, prefix, cursor, reverse, limit, values, r }))
 }
 
-async fn keyspace(caller: &mut Caller) -> KeyspaceId {
+async fn keyspace(caller: &mut Caller, name: &str) -> KeyspaceId {
     let layout = KeyspaceLayout::Collection;
     let conflict = Conflict::Siblings;
     let quorum = QuorumMode::Strict;
-    let spec =
-        KeyspaceSpec { class: Class { n: 1, r: 0, w: 0 }, layout, conflict, quorum, ttl_s: None, ttl_max_s: None };
-    let creation = ClientRequest::Keyspace(KeyspaceRequest::Create { name: KeyspaceName::new("app").unwrap(), spec });
+    let spec = KeyspaceSpec { class: CLASS, layout, conflict, quorum, ttl_s: None, ttl_max_s: None };
+    let creation = ClientRequest::Keyspace(KeyspaceRequest::Create { name: KeyspaceName::new(name).unwrap(), spec });
     let Ok(ClientResponse::Keyspace(keyspace)) = ask(caller, creation).await else { panic!("no keyspace") };
     keyspace.id
 }
@@ -43,7 +45,7 @@ async fn ask(caller: &mut Caller, request: ClientRequest) -> Result<ClientRespon
 async fn a_scan_with_any_cursor_returns_no_row_of_another_collection() {
     let node = Lone::start().await;
     let mut caller = Caller::client(node.address()).await;
-    let keyspace = keyspace(&mut caller).await;
+    let keyspace = keyspace(&mut caller, "app").await;
     // With this many collections, some share a partition with the scanned one.
     let others = (0..2 * u32::from(PARTITIONS_COUNT)).map(|number| format!("user:{number}"));
     for collection in others.chain([OWN.to_owned(), OWN.to_owned()]) {
