@@ -179,6 +179,16 @@ fn the_audit_log_has_the_address_of_each_refused_client_and_no_permitted_read() 
 }
 
 #[test]
+fn a_node_warns_only_if_it_trusts_every_address_as_a_proxy() {
+    for (networks, is_warned) in [("10.0.0.0/8", false), ("10.0.0.0/8,0.0.0.0/0", true)] {
+        let servers = Servers::start_with(1, &[("SHOAL_TRUSTED_PROXIES", networks)]);
+        servers.until_says(0, &["status"], |_| true);
+        let log = std::fs::read_to_string(servers.log_path(0)).unwrap();
+        assert_eq!(log.contains("every client counts as a trusted proxy"), is_warned, "{log}");
+    }
+}
+
+#[test]
 fn an_import_above_the_rate_limit_is_slow_but_complete() {
     let servers = Servers::start_with(1, &[("SHOAL_TOKEN_OPERATIONS_PER_S", "100"), ("SHOAL_TOKEN_BURST", "100")]);
     while servers.run(0, &["keyspace", "create", "app", "--conflict", "lww"]).code != Some(0) {}
