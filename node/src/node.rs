@@ -16,6 +16,7 @@ mod cells;
 mod clients;
 mod clocks;
 mod cluster;
+mod cluster_work;
 mod config;
 mod departure;
 mod effect;
@@ -57,6 +58,7 @@ use shoal_protocol::time::{Instant, Now};
 pub use self::access::{Caller, Principal};
 use self::cells::Cells;
 use self::cluster::ClusterState;
+use self::cluster_work::ClusterWork;
 pub use self::config::{NodeConfig, NodeLimits};
 pub use self::effect::Effect;
 use self::forgetting::FORGETTING_BLOB;
@@ -69,6 +71,7 @@ use self::work::Routing;
 pub use self::worker::{WORKERS_COUNT_MAX, Worker, WorkerId, WorkerLoad};
 pub use self::workers::Addressed;
 use self::workers::Workers;
+use self::writers::Writers;
 use crate::budget::Budget;
 use crate::departure::Departure;
 use crate::forgetting::{Forgetting, RecordError};
@@ -203,6 +206,8 @@ pub struct Node {
     workers: Workers,
     /// The memory limit for clients.
     budget: Budget,
+    writers: Writers,
+    cluster_work: ClusterWork,
     lookups: Lookups,
     repairs: Repairs,
     leases: Leases<PeerTag>,
@@ -279,6 +284,8 @@ impl Node {
             )?,
             workers: Workers::new(config.workers_count, rng.next_u64(), &budget, repair_seed),
             budget,
+            writers: Writers::new(),
+            cluster_work: ClusterWork::new(),
             lookups: Lookups::default(),
             repairs: Repairs::new(&config, damaged.len(), repair_seed),
             leases,

@@ -35,6 +35,8 @@ pub(super) struct Rig {
     pub(super) responses: Vec<PeerResponse>,
     /// Whether all reads of rows are completed, and log records are synced at once.
     pub(super) is_storing: bool,
+    /// The connection of the next request, which chooses its worker.
+    pub(super) connection: ConnectionId,
     /// The time of the next input. It passes only while a client waits for its answer.
     now: Now,
     /// Log records that were synced.
@@ -57,6 +59,7 @@ impl Rig {
             refusals: Vec::new(),
             responses: Vec::new(),
             is_storing: false,
+            connection: ConnectionId(1),
             now: now(),
             appended_count: 0,
         };
@@ -137,8 +140,7 @@ impl Rig {
     ) -> Result<ClientResponse, RequestError> {
         let call = ClientCall { deadline_ms: 1_000, request };
         let caller = Caller { principal: Arc::new(principal), ..Caller::operator(Actor::session(30_000, 1)) };
-        let connection = ConnectionId(1);
-        let request = RequestId(1);
+        let (connection, request) = (self.connection, RequestId(1));
         self.handle(Input::ClientCall { connection, request, caller, call });
         // Requests for long rows wait for their turn.
         while self.is_storing && self.answers.is_empty() {

@@ -24,9 +24,9 @@ pub(super) use self::routing::WorkerWork;
 use super::calls::PeerAnswer;
 use super::old_clients::OldClients;
 use super::work::{PassedWork, Turn, Work};
-use super::writers::{WriteSpace, Writers};
+use super::writers::WriteSpace;
 use super::{Asker, ClientTag, Effect, Input, Node, PeerTag};
-use crate::budget::{Budget, LeakyBuckets, Pauses};
+use crate::budget::{Budget, Pauses};
 use crate::coordinator::{self, Coordinator, MissedWrite};
 use crate::leases::Acked;
 use crate::proposer::{Proposer, ProposerInput, ReceiptLimits};
@@ -85,8 +85,6 @@ pub(super) struct WorkerState {
     pauses: Pauses<(PeerTag, PeerCall)>,
     accounts: Accounts,
     quick_answers: QuickAnswers,
-    cluster_work: LeakyBuckets,
-    writers: Writers,
     pub(super) old_clients: OldClients,
     /// The load of the other workers, a moment ago.
     pub(super) others: WorkerLoad,
@@ -209,8 +207,6 @@ impl WorkerState {
             pauses: Pauses::new(),
             accounts: Accounts::default(),
             quick_answers: QuickAnswers::default(),
-            cluster_work: LeakyBuckets::new(clients::CLUSTER_WORK_BURST),
-            writers: Writers::new(),
             old_clients: OldClients::default(),
             others: WorkerLoad::default(),
             requests_count: 0,

@@ -4,10 +4,12 @@
 //! Shape: one sum of bytes for each principal and resource, halved at intervals. Writes fill the memory
 //! within seconds and a disk within hours, so the intervals differ. The sums for memory are kept only while memory is short.
 //! The sums count what this node's replica is asked to store, whichever node coordinates. The size of a client's request says little about that.
+//! All workers share the sums, because they share the disks, and a client can choose its worker.
 //! Invariant: a principal that writes little is not refused because of what others write, unless even the
 //! reserve of memory is used up (`FULL_FOR_ALL`).
 
 use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use shoal_protocol::client::ClientRequest;
@@ -20,13 +22,7 @@ use crate::storage::DiskSpace;
 
 /// The bytes that principals have written recently.
 #[derive(Debug)]
-pub(super) struct Writers {
-    to_memory: DecayingSums,
-    to_disk: DecayingSums,
-    /// The part of `to_disk` that was written while space was scarce. Overwrites count but take no space, so a principal
-    /// can fill a disk with a small part of all bytes.
-    to_scarce_disk: DecayingSums,
-}
+pub(super) struct Writers(Mutex<WrittenBytes>);
 
 /// The memory and disk space that are left for writes.
 #[derive(Clone, Copy, Debug)]
@@ -39,11 +35,11 @@ pub(super) struct WriteSpace {
 
 impl Writers {
     pub(super) const fn new() -> Self {
-        Self {
+        Self(Mutex::new(WrittenBytes {
             to_memory: DecayingSums::new(MEMORY_HALF_LIFE),
             to_disk: DecayingSums::new(DISK_HALF_LIFE),
             to_scarce_disk: DecayingSums::new(DISK_HALF_LIFE),
-        }
+        }))
     }
 
     /// Checks whether this node may coordinate a principal's write now.
@@ -52,17 +48,17 @@ impl Writers {
     /// `Overloaded` or `DiskFull`: the resource is nearly used up, and this principal has recently written
     /// more than most.
     pub(super) fn admit(
-        &mut self,
+        &self,
         now: Instant,
         principal: PrincipalId,
         request: &ClientRequest,
         left: WriteSpace,
     ) -> Result<(), RequestError> {
-        self.decay(now);
+        self.written().decay(now);
         if self.fills_disk(principal, left) && request.brings_content() {
             return Err(RequestError::DiskFull);
         }
-        if left.pressure >= FULL_FOR_ALL || (left.pressure >= 1.0 && self.fills_memory(principal)) {
+        if left.pressure >= FULL_FOR_ALL || (left.pressure >= 1.0 && self.written().fills_memory(principal)) {
             return Err(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS });
         }
         Ok(())
@@ -74,7 +70,7 @@ impl Writers {
     /// # Errors
     /// As for `admit`. A principal that writes alone is refused only later, by `replica::growth`, because a refused write must be repaired.
     pub(super) fn admit_replicated(
-        &mut self,
+        &self,
         now: Instant,
         principal: PrincipalId,
         request: &ReplicaRequest,
@@ -83,12 +79,11 @@ impl Writers {
         if request.written_bytes().is_none() {
             return Ok(());
         }
-        self.decay(now);
+        self.written().decay(now);
         if self.fills_disk(principal, left) && request.brings_new_content() {
             return Err(Refusal::Full);
         }
-        let is_shared = self.to_memory.of(principal) < self.to_memory.total;
-        if left.pressure >= FULL_FOR_REPLICATED && is_shared && self.fills_memory(principal) {
+        if left.pressure >= FULL_FOR_REPLICATED && self.written().fills_shared_memory(principal) {
             return Err(Refusal::Request(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS }));
         }
         self.count(principal, request, left);
@@ -98,17 +93,42 @@ impl Writers {
     /// Returns whether a principal may only remove from consistent keyspaces. Unlike other writes, theirs can still grow a row
     /// a little while the disk is below its reserve.
     pub(super) fn may_only_remove(&self, principal: PrincipalId, left: WriteSpace) -> bool {
-        let has_written_most = || self.to_disk.of(principal) > SCARCE_BYTES && !self.to_disk.is_small(principal);
-        left.room >= DiskSpace::Scarce && (has_written_most() || self.to_scarce_disk.of(principal) > SCARCE_BYTES_MAX)
+        left.room >= DiskSpace::Scarce && self.written().is_much_for_disk(principal)
     }
 
     /// Counts a request to this node's replica, if it writes.
-    pub(super) fn count(&mut self, principal: PrincipalId, request: &ReplicaRequest, left: WriteSpace) {
+    pub(super) fn count(&self, principal: PrincipalId, request: &ReplicaRequest, left: WriteSpace) {
         let Some((content, place)) = request.written_bytes().zip(request.place()) else { return };
         // A conditional write counts with the whole state, when the replica is asked to accept that.
         let content = if matches!(request, ReplicaRequest::Propose(_)) { 0 } else { content };
         // The names are in the row and in the feed.
         let bytes = OPERATION_BYTES + content + 2 * (place.collection.len() + place.key.len());
+        self.written().add(principal, bytes, left);
+    }
+
+    /// Returns whether disk space is scarce, and a principal has written much of it.
+    fn fills_disk(&self, principal: PrincipalId, left: WriteSpace) -> bool {
+        left.room == DiskSpace::Scarce && self.may_only_remove(principal, left)
+    }
+
+    /// Locks the sums. Other workers wait meanwhile, so no request may be decoded under the lock.
+    fn written(&self) -> MutexGuard<'_, WrittenBytes> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The sums for each resource.
+#[derive(Debug)]
+struct WrittenBytes {
+    to_memory: DecayingSums,
+    to_disk: DecayingSums,
+    /// The part of `to_disk` that was written while space was scarce. Overwrites count but take no space, so a principal
+    /// can fill a disk with a small part of all bytes.
+    to_scarce_disk: DecayingSums,
+}
+
+impl WrittenBytes {
+    fn add(&mut self, principal: PrincipalId, bytes: usize, left: WriteSpace) {
         if left.pressure >= LOOKED_AT_FROM {
             self.to_memory.add(principal, bytes);
         }
@@ -129,9 +149,15 @@ impl Writers {
         self.to_memory.of(principal) > LITTLE_BYTES && !self.to_memory.is_small(principal)
     }
 
-    /// Returns whether disk space is scarce, and a principal has written much of it.
-    fn fills_disk(&self, principal: PrincipalId, left: WriteSpace) -> bool {
-        left.room == DiskSpace::Scarce && self.may_only_remove(principal, left)
+    /// Returns whether a principal has lately written much, and is not the only writer.
+    fn fills_shared_memory(&self, principal: PrincipalId) -> bool {
+        self.to_memory.of(principal) < self.to_memory.total && self.fills_memory(principal)
+    }
+
+    /// Returns whether a principal has written too much for a disk whose space is scarce.
+    fn is_much_for_disk(&self, principal: PrincipalId) -> bool {
+        let has_written_most = self.to_disk.of(principal) > SCARCE_BYTES && !self.to_disk.is_small(principal);
+        has_written_most || self.to_scarce_disk.of(principal) > SCARCE_BYTES_MAX
     }
 }
 
@@ -216,7 +242,8 @@ mod tests {
     use shoal_protocol::time::{Hlc, WallTime};
 
     use super::*;
-    use crate::node::rig::Rig;
+    use crate::node::rig::{Rig, config, place_in};
+    use crate::node::{ConnectionId, NodeConfig};
     use crate::storage::StoreDone;
 
     const HOG: PrincipalId = PrincipalId(1);
@@ -251,7 +278,7 @@ mod tests {
 
     /// Admits a write, and counts it for this node's replica.
     fn coordinate(
-        writers: &mut Writers,
+        writers: &Writers,
         now: Instant,
         principal: PrincipalId,
         request: &ClientRequest,
@@ -288,11 +315,28 @@ mod tests {
     }
 
     #[test]
+    fn a_principal_that_fills_the_disk_is_refused_by_every_worker() {
+        let mut rig = Rig::with(NodeConfig { workers_count: 2, ..config() }, 2);
+        rig.is_storing = true;
+        let keyspace = rig.keyspace();
+        let put = |rig: &mut Rig, worker: u8| {
+            let operation = Operation::Put { value: Value::json("1".repeat(SCARCE_BYTES / 32)) };
+            let put = Operate { place: place_in(keyspace, worker, 2), operation, context: None, w: None, quorum: None };
+            rig.connection = ConnectionId(worker.into());
+            rig.ask(ClientRequest::Data(DataRequest::Operate(put))).err()
+        };
+        (0..32).for_each(|_| assert_eq!(put(&mut rig, 0), None));
+
+        (0..2).for_each(|cell| rig.stored(cell, StoreDone::Space(DiskSpace::Scarce)));
+        assert_eq!([0, 1].map(|worker| put(&mut rig, worker)), [const { Some(RequestError::DiskFull) }; 2]);
+    }
+
+    #[test]
     fn a_principal_that_fills_the_memory_is_refused_and_others_go_on() {
-        let mut writers = Writers::new();
+        let writers = Writers::new();
         let now = Instant(0);
-        let mut admits = |principal: PrincipalId, request: &ClientRequest, pressure: f32| {
-            coordinate(&mut writers, now, principal, request, WriteSpace { pressure, room: DiskSpace::Enough }).is_ok()
+        let admits = |principal: PrincipalId, request: &ClientRequest, pressure: f32| {
+            coordinate(&writers, now, principal, request, WriteSpace { pressure, room: DiskSpace::Enough }).is_ok()
         };
         let (large, small) = (write(1 << 20), write(10));
         assert!((0..10).all(|_| admits(HOG, &large, 0.9)));
@@ -304,33 +348,31 @@ mod tests {
 
     #[test]
     fn a_small_writer_goes_on_when_the_principal_that_filled_the_memory_has_left() {
-        let mut writers = Writers::new();
+        let writers = Writers::new();
         let full = WriteSpace { pressure: 1.0, room: DiskSpace::Enough };
-        assert!(
-            (0..1_000).all(|tick| coordinate(&mut writers, Instant(tick * 50_000), OTHER, &write(100), full).is_ok())
-        );
+        assert!((0..1_000).all(|tick| coordinate(&writers, Instant(tick * 50_000), OTHER, &write(100), full).is_ok()));
     }
 
     #[test]
     fn writes_through_other_nodes_count_for_their_principal() {
-        let mut writers = Writers::new();
+        let writers = Writers::new();
         let space = |pressure, room| WriteSpace { pressure, room };
         let large = replicated(1 << 20);
-        let replicates = |writers: &mut Writers, left| writers.admit_replicated(Instant(0), HOG, &large, left);
+        let replicates = |writers: &Writers, left| writers.admit_replicated(Instant(0), HOG, &large, left);
         let full = space(FULL_FOR_REPLICATED, DiskSpace::Enough);
-        assert!((0..20).all(|_| replicates(&mut writers, full).is_ok()), "it writes alone");
+        assert!((0..20).all(|_| replicates(&writers, full).is_ok()), "it writes alone");
 
-        assert!((0..100).all(|_| coordinate(&mut writers, Instant(0), OTHER, &write(10), full).is_ok()));
-        assert!(replicates(&mut writers, full).is_err());
-        assert_eq!(replicates(&mut writers, space(0.0, DiskSpace::Scarce)), Err(Refusal::Full));
+        assert!((0..100).all(|_| coordinate(&writers, Instant(0), OTHER, &write(10), full).is_ok()));
+        assert!(replicates(&writers, full).is_err());
+        assert_eq!(replicates(&writers, space(0.0, DiskSpace::Scarce)), Err(Refusal::Full));
     }
 
     #[test]
     fn a_principal_that_fills_the_disk_may_only_remove_and_others_go_on() {
-        let mut writers = Writers::new();
+        let writers = Writers::new();
         let now = Instant(0);
-        let mut admit = |principal: PrincipalId, request: &ClientRequest, room: DiskSpace| {
-            coordinate(&mut writers, now, principal, request, WriteSpace { pressure: 0.0, room })
+        let admit = |principal: PrincipalId, request: &ClientRequest, room: DiskSpace| {
+            coordinate(&writers, now, principal, request, WriteSpace { pressure: 0.0, room })
         };
         let large = operate(Operation::Put { value: Value::json("x".repeat(1 << 20)) });
         assert!((0..200).all(|_| admit(HOG, &large, DiskSpace::Enough).is_ok()));
@@ -342,11 +384,11 @@ mod tests {
 
     #[test]
     fn the_writes_of_a_busy_principal_do_not_let_another_one_fill_a_scarce_disk() {
-        let mut writers = Writers::new();
+        let writers = Writers::new();
         let space = |room| WriteSpace { pressure: 0.0, room };
         (0..10_000).for_each(|_| writers.count(OTHER, &replicated(1 << 20), space(DiskSpace::Enough)));
         let large = operate(Operation::Put { value: Value::json("x".repeat(1 << 20)) });
-        let mut is_admitted = |room| coordinate(&mut writers, Instant(0), HOG, &large, space(room)).is_ok();
+        let is_admitted = |room| coordinate(&writers, Instant(0), HOG, &large, space(room)).is_ok();
         assert!((0..100).all(|_| is_admitted(DiskSpace::Enough)));
         assert_eq!((0..1_000).take_while(|_| is_admitted(DiskSpace::Scarce)).count(), SCARCE_BYTES_MAX >> 20);
     }
@@ -358,23 +400,23 @@ mod tests {
             let delta = bind(operation, &mint, &Object::default()).unwrap().encode();
             ReplicaRequest::Admit { place: PLACE, delta, visitor: None }
         };
-        let mut writers = Writers::new();
+        let writers = Writers::new();
         let scarce = WriteSpace { pressure: 0.0, room: DiskSpace::Scarce };
         writers.count(HOG, &replicated(2 * SCARCE_BYTES), scarce);
         let value = Value { expires_at: Some(WallTime(0)), ..Value::json("1".repeat(60_000)) };
-        let mut admit = |operation| writers.admit_replicated(Instant(0), HOG, &bound(&operation), scarce);
+        let admit = |operation| writers.admit_replicated(Instant(0), HOG, &bound(&operation), scarce);
         assert_eq!(admit(Operation::Put { value }), Err(Refusal::Full));
         assert_eq!(admit(Operation::Delete), Ok(()));
     }
 
     #[test]
     fn a_principal_that_was_refused_may_write_again_after_some_days() {
-        let mut writers = Writers::new();
+        let writers = Writers::new();
         let large = write(4 * SCARCE_BYTES);
-        let mut admit = |days: u32| {
+        let admit = |days: u32| {
             let space = WriteSpace { pressure: 0.0, room: DiskSpace::Scarce };
-            coordinate(&mut writers, Instant(0) + DISK_HALF_LIFE * days, HOG, &large, space)
+            coordinate(&writers, Instant(0) + DISK_HALF_LIFE * days, HOG, &large, space)
         };
-        assert_eq!([0, 0, 3].map(&mut admit), [Ok(()), Err(RequestError::DiskFull), Ok(())]);
+        assert_eq!([0, 0, 3].map(admit), [Ok(()), Err(RequestError::DiskFull), Ok(())]);
     }
 }

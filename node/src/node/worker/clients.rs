@@ -103,13 +103,11 @@ impl WorkerRun<'_> {
         if let Err(error) = self.check_requests_count(account) {
             return Some(error);
         }
-        if let Some(interval) = interval_of(request)
-            && rights.check_everywhere(Right::Admin).is_err()
-        {
-            return self.state.cluster_work.add(now.instant, Some(account.id()), interval).err();
+        if let Err(error) = self.node.cluster_work.admit(now.instant, account.id(), rights, request) {
+            return Some(error);
         }
         let left = self.write_space();
-        writes.then(|| self.state.writers.admit(now.instant, account.id(), request, left).err()).flatten()
+        writes.then(|| self.node.writers.admit(now.instant, account.id(), request, left).err()).flatten()
     }
 
     /// Checks that a client may begin one more request.
@@ -122,21 +120,6 @@ impl WorkerRun<'_> {
         // bounds the requests of many small clients.
         let has_room = is_small(count_max, own + 1) || admits(count_max, under_way, own, 1);
         if has_room { Ok(()) } else { Err(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS }) }
-    }
-}
-
-/// Returns the least time between two such requests of a client that is no operator, if the request is costly.
-const fn interval_of(request: &ClientRequest) -> Option<Duration> {
-    use ClusterRequest::{Layouts, MemberViews, Repair, WeighLayouts};
-    use KeyspaceRequest::{Create, Drop, Set};
-    if matches!(request, ClientRequest::Keyspace(Create { .. } | Set { .. } | Drop { .. })) {
-        Some(KEYSPACE_CHANGE_INTERVAL)
-    } else if matches!(request, ClientRequest::Cluster(WeighLayouts)) {
-        Some(WEIGHING_INTERVAL)
-    } else if matches!(request, ClientRequest::Cluster(Layouts | MemberViews | Repair)) {
-        Some(REPORT_INTERVAL)
-    } else {
-        None
     }
 }
 
@@ -181,14 +164,6 @@ impl QuickAnswers {
 /// Questions about the cluster that a client can ask in one turn. Together they take about 5 ms. Many clients with one
 /// credential may connect at the same time.
 const QUICK_ANSWERS_MAX: usize = 128;
-/// Time between two changes of keyspaces by a client that is no operator. Each one makes all nodes store the system state.
-const KEYSPACE_CHANGE_INTERVAL: Duration = Duration::from_millis(500);
-/// Time between two of its questions for the sizes of partitions. Each one makes all nodes flush their memtables.
-const WEIGHING_INTERVAL: Duration = Duration::from_secs(5);
-/// Time between two of its questions for a report about all partitions or members. Guess: enough for ten consoles.
-const REPORT_INTERVAL: Duration = Duration::from_millis(50);
-/// Such a client can make the requests of this time at once.
-pub(super) const CLUSTER_WORK_BURST: Duration = Duration::from_secs(10);
 /// Longest time that a request may take; longer deadlines are shortened to it.
 const DEADLINE_MS_MAX: u32 = 120_000;
 /// Most accounts that a worker keeps. Guess: more than the clients that are busy at the same time.
@@ -196,8 +171,6 @@ const ACCOUNTS_COUNT_MAX: usize = 256;
 
 #[cfg(test)]
 mod tests {
-    use shoal_protocol::access::Rights;
-    use shoal_protocol::address::KeyspaceName;
     use shoal_protocol::client::{BatchItem, Get};
     use shoal_protocol::id::{Actor, RequestId};
     use shoal_protocol::object::Object;
@@ -205,8 +178,8 @@ mod tests {
 
     use super::*;
     use crate::node::old_clients::Answer;
-    use crate::node::rig::{Rig, config, now, place_in};
-    use crate::node::{Effect, Input, NodeConfig, NodeLimits, Principal, WorkerId};
+    use crate::node::rig::{Rig, config, place_in};
+    use crate::node::{Input, NodeConfig, NodeLimits, Principal, WorkerId};
 
     #[test]
     fn a_client_far_above_the_limit_of_requests_does_not_keep_another_one_out() {
@@ -251,44 +224,6 @@ mod tests {
         assert!(!ask(&mut rig, "hog"));
         rig.handle(Input::ClientsGone { connections: [to.connection].into() });
         assert!(ask(&mut rig, "hog"));
-    }
-
-    #[test]
-    fn only_an_operator_can_change_keyspaces_without_a_pause() {
-        let mut rig = Rig::start(1);
-        let drop = ClientRequest::Keyspace(KeyspaceRequest::Drop { name: KeyspaceName::new("mine").unwrap() });
-        let mut is_slowed = |name: &str, grant: &str, count| {
-            let rights = Rights::of(&[grant.parse().unwrap()]);
-            let principal = Principal { name: name.into(), rights, ..Principal::operator() };
-            (0..count)
-                .any(|_| matches!(rig.ask_as(principal.clone(), drop.clone()), Err(RequestError::Overloaded { .. })))
-        };
-        assert!(is_slowed("hog", "admin:mine", 30));
-        assert!(!is_slowed("other", "admin:mine", 10) && !is_slowed("operator", "admin:*", 30));
-    }
-
-    #[test]
-    fn a_reader_can_ask_for_costly_reports_only_now_and_then() {
-        use ClusterRequest::{Layouts, MemberViews, Repair, WeighLayouts};
-        let rights = Rights::of(&["read:*".parse().unwrap()]);
-        let principal = Arc::new(Principal { name: "monitor".into(), rights, ..Principal::operator() });
-        for (question, admitted_count) in [(WeighLayouts, 3), (Repair, 201), (MemberViews, 201), (Layouts, 201)] {
-            let mut rig = Rig::start(1);
-            for number in 1..=300 {
-                let caller =
-                    Caller { principal: Arc::clone(&principal), ..Caller::operator(Actor::session(30_000, 1)) };
-                let call = ClientCall { deadline_ms: 100, request: ClientRequest::Cluster(question.clone()) };
-                let input = Input::ClientCall { connection: ConnectionId(1), request: RequestId(number), caller, call };
-                let mut out = Vec::new();
-                rig.node.handle(
-                    Now { instant: now().instant + Duration::from_micros(number), ..now() },
-                    input,
-                    &mut out,
-                );
-                let is_refused = matches!(out[..], [Effect::AnswerClient { result: Err(_), .. }]);
-                assert_eq!(is_refused, number > admitted_count, "{question:?} {number}");
-            }
-        }
     }
 
     #[test]

@@ -26,7 +26,7 @@ impl WorkerRun<'_> {
 
         let now = turn.now.instant;
         let left = self.write_space();
-        match principal.map(|of| self.state.writers.admit_replicated(now, of, &request, left)) {
+        match principal.map(|of| self.node.writers.admit_replicated(now, of, &request, left)) {
             Some(Err(why)) => self.refuse(turn, asker, why),
             Some(Ok(())) | None => {
                 self.serve(turn, asker, now + Duration::from_millis(u64::from(call.deadline_ms)), request);

@@ -56,7 +56,7 @@ impl WorkerRun<'_> {
     ) -> ProposerInput<Asker> {
         let principal = from.principal().unwrap_or(PrincipalId(0));
         let may_only_remove =
-            proposal.write.is_some() && self.state.writers.may_only_remove(principal, self.write_space());
+            proposal.write.is_some() && self.node.writers.may_only_remove(principal, self.write_space());
         ProposerInput::Proposed(ProposalRequest { from, deadline, partition, principal, may_only_remove, proposal })
     }
 }

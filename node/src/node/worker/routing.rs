@@ -133,7 +133,7 @@ impl WorkerRun<'_> {
     pub(super) fn count_own_write(&mut self, principal: Option<PrincipalId>, request: &ReplicaRequest) {
         if let Some(principal) = principal.filter(|_| request.written_bytes().is_some()) {
             let left = self.write_space();
-            self.state.writers.count(principal, request, left);
+            self.node.writers.count(principal, request, left);
         }
     }
 
