@@ -24,7 +24,7 @@ impl Default for Doubling {
 
 /// The bytes of long rows that a principal may change between two flushes.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Allowance(u64);
+pub(super) struct Allowance(pub(super) u64);
 
 impl Allowance {
     /// Returns `None` if a write to `key` need not be counted: the disk is not tight, or an earlier write has counted the row.
@@ -40,9 +40,11 @@ impl Doubling {
     /// # Errors
     /// `overloaded`. The client can try again.
     pub(super) fn admit(&mut self, write: RowWrite<'_>, current: &Object, delta: &Object) -> Result<(), Refusal> {
-        let Some(Allowance(allowed)) = write.allowance else { return Ok(()) };
+        let Some(Allowance(allowed)) = write.allowance.filter(|_| current.weight() >= LONG_BYTES) else {
+            return Ok(());
+        };
         // The space for the delta's own bytes is counted when it is logged.
-        let bytes = current.weight().saturating_sub(delta.weight());
+        let bytes = current.weight().saturating_sub(logged_bytes(delta));
         if bytes < LONG_BYTES || delta.is_removal() && merge(current, delta).weight() < current.weight() / 2 {
             return Ok(());
         }
@@ -50,6 +52,11 @@ impl Doubling {
             .add(write.now, write.principal, FLUSH_DELAY.mul_f64(bytes as f64 / allowed as f64))
             .map_err(Refusal::Request)
     }
+}
+
+/// Returns the bytes of a delta that the log counts. The weight of nested maps in memory can be many times as much.
+pub(super) fn logged_bytes(delta: &Object) -> usize {
+    delta.encode().len()
 }
 
 /// Returns the space that a row may take anew when its object grows from `before` to `after` bytes.

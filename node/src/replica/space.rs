@@ -11,7 +11,7 @@ use shoal_protocol::object::{Object, merge};
 use shoal_protocol::peer::Refusal;
 use shoal_protocol::time::Instant;
 
-use super::doubling::{Allowance, Doubling, LONG_BYTES, doubled_bytes};
+use super::doubling::{Allowance, Doubling, LONG_BYTES, doubled_bytes, logged_bytes};
 use crate::storage::{DiskSpace, RowKey, Store};
 
 /// A write to one row, with the state of the disk.
@@ -53,7 +53,7 @@ impl LastSpace {
         } else if current.weight() >= LONG_BYTES {
             let doubled = doubled_bytes(key, current.encode().len(), merge(current, delta).encode().len());
             // The space for the delta's own bytes is counted when it is logged.
-            self.grow(principal, doubled.saturating_sub(4 * delta.weight()))
+            self.grow(principal, doubled.saturating_sub(4 * logged_bytes(delta)))
         } else {
             Ok(())
         }
@@ -157,6 +157,23 @@ mod tests {
             |bytes| space.admit(write_to(&key(), DiskSpace::Scarce, 1), &put(1, bytes), &put(2, 1_000)).is_ok();
         assert!((0..100).any(|_| !grows((64 << 10) - 500)));
         assert!(grows(60 << 10), "this row keeps its space");
+    }
+
+    #[test]
+    fn a_short_delta_that_is_heavy_in_memory_pays_for_the_row_that_it_doubles() {
+        let nest =
+            |operation, field: u64| Operation::MapUpdate { field: field.to_string(), operation: Box::new(operation) };
+        let chain = |n| delta(n, &[0, 0, 0, 0, 0, n].into_iter().fold(Operation::Enable, nest), &Object::default());
+        let heavy = (2..100).fold(Object::default(), |all, n| merge(&all, &chain(n)));
+        let put = Operation::Put { value: Value::json("1".repeat((64 << 10) - 500)) };
+        let row = delta(1, &nest(put, 1), &Object::default());
+        assert!(heavy.weight() > row.weight() && heavy.encode().len() < 8 << 10);
+
+        for (room, allowance) in [(DiskSpace::Scarce, None), (DiskSpace::Enough, Some(Allowance(1 << 20)))] {
+            let (key, mut space) = (key(), LastSpace::default());
+            let write = RowWrite { allowance, ..write_to(&key, room, 1) };
+            assert!((0..100).any(|_| space.admit(write, &row, &heavy).is_err()), "{room:?}");
+        }
     }
 
     #[test]
