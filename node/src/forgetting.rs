@@ -9,7 +9,7 @@
 //! - follow a new horizon: *take over* the partitions that this store has not settled, then let the stores forget
 //!   (`following`).
 //!
-//! Source: docs/design/forgetting.md.
+//! Source: docs/design/tombstone-gc.md.
 //! Invariants: clocks decide only when a step is taken, never whether it is safe. A store attests only what is durable.
 
 mod days;

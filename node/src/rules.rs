@@ -3,7 +3,7 @@
 //! Shape: code that keeps a rule first asks `is_broken`. With the feature `mutants`, a test can break one
 //! rule for its thread, which is enough because one thread runs a whole simulated history. Without the
 //! feature the check is compiled away.
-//! Source: docs/design/layouts.md#from-one-layout-to-the-next, docs/design/forgetting.md,
+//! Source: docs/design/layouts.md#from-one-layout-to-the-next, docs/design/tombstone-gc.md,
 //! docs/design/conditional-writes.md#rules.
 //! Invariant: only tests break rules.
 

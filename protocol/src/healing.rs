@@ -21,7 +21,7 @@ pub struct Amount {
     pub bytes: u64,
 }
 
-/// How far a cluster has forgotten, as one node sees it (docs/design/forgetting.md).
+/// How far a cluster has forgotten, as one node sees it (docs/design/tombstone-gc.md).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForgettingReport {
     /// The cluster's day; `Day::NONE` until all members have run a version that forgets for a day.

@@ -57,7 +57,7 @@ pub struct PeerCall {
     pub view: Option<ViewId>,
     /// The sender's horizon, in a request of repair; otherwise `Day::NONE`. A receiver with another horizon refuses the
     /// request: if only one side has forgotten a tombstone, deleted values could come back
-    /// (docs/design/forgetting.md#the-horizon).
+    /// (docs/design/tombstone-gc.md#the-horizon).
     pub horizon: Day,
     /// The request.
     pub request: PeerRequest,

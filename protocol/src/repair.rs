@@ -105,7 +105,7 @@ pub struct Root {
     /// comparing.
     pub rows: u64,
     /// Whether the replica has every write of the actors that ended by the horizon. A replica that is behind may take
-    /// over from it (docs/design/forgetting.md#taking-over).
+    /// over from it (docs/design/tombstone-gc.md#taking-over).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_complete: bool,
 }

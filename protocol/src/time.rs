@@ -48,7 +48,7 @@ impl WallTime {
 }
 
 /// A day of the cluster's calendar, which follows the days since 1970-01-01 and never goes back
-/// (docs/design/forgetting.md#days). `Day::NONE` comes before all days.
+/// (docs/design/tombstone-gc.md#days). `Day::NONE` comes before all days.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Day(pub u16);

@@ -3,7 +3,7 @@
 //! Shape: `Users` write items and remove them, also by copies that are days old. They repeat old writes, and send some
 //! only after days. They work on a `Cluster`: the `model` of three replicas, which is fast, or the real nodes of
 //! `sim::days`. The ledger knows items only, and no contexts, because replicas forget those.
-//! Source: docs/design/forgetting.md#how-it-is-tested. Invariant: one seed gives one history.
+//! Source: docs/design/tombstone-gc.md#how-it-is-tested. Invariant: one seed gives one history.
 
 mod ledger;
 pub mod model;

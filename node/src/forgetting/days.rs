@@ -3,7 +3,7 @@
 //! Shape: a day begins when the date changes, or when a majority has known the present day for the length of a day. So the
 //! calendar goes on after wrong clocks have moved it ahead, and no single node can make it run. The first day begins when all
 //! members have understood the calendar for the length of a day: until then, an operator can go back to the version before.
-//! Source: docs/design/forgetting.md#days.
+//! Source: docs/design/tombstone-gc.md#days.
 
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 //! Shape: a partition is *behind* if it had rows when the horizon moved, and this store has not settled it in the horizon's
 //! round. Its rows may contain values whose removal the other holders have forgotten. Repair *takes it over* from a
 //! *complete* holder: a comparison that drops the content of ended actors which that holder lacks.
-//! Source: docs/design/forgetting.md#taking-over.
+//! Source: docs/design/tombstone-gc.md#taking-over.
 //! Invariants: every partition counts as behind until the stores have listed their rows. No store forgets while any
 //! partition is behind.
 

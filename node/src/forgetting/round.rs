@@ -2,7 +2,7 @@
 //!
 //! Shape: every node computes the round from the system state. It has all members that are not *away*, and its day is the
 //! latest one that all of them have closed.
-//! Source: docs/design/forgetting.md#rounds.
+//! Source: docs/design/tombstone-gc.md#rounds.
 //! Invariants: there is a round only under a single layout. It has N - W + 1 holders of every partition, so one of them has
 //! each acknowledged write, and a majority, so any two rounds share a holder.
 

@@ -3,7 +3,7 @@
 //! Shape: replicas refuse the actors of a day as soon as the next day has begun. The store *closes* the day when it has also
 //! delivered the hints from before. When all stores of a round have closed a day, all writes of its actors are on holders.
 //! The store *settles* the day by comparing each of its partitions with each other holder in the round.
-//! Source: docs/design/forgetting.md#rounds.
+//! Source: docs/design/tombstone-gc.md#rounds.
 //! Invariants: only comparisons count that began after all stores of the round had closed the day. A store settles each day
 //! at most once, so that two rounds cannot end with the same day.
 

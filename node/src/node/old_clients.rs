@@ -3,7 +3,7 @@
 //! Shape: any client can claim to be old, and rewriting costs far more than sending. So each principal has a line, of which a few
 //! objects are rewritten at a time. Then that line pauses, in proportion to their bytes or their weight.
 //! Invariant: a waiting answer counts as an open request, so the limit of requests bounds the lines.
-//! Source: docs/design/forgetting.md#clients.
+//! Source: docs/design/tombstone-gc.md#clients.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

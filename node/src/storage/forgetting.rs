@@ -2,7 +2,7 @@
 //!
 //! Shape: sweeps read all rows of the complete partitions, chunk by chunk. A row of which nothing is left is removed. A row
 //! that becomes smaller is ingested again.
-//! Source: docs/design/forgetting.md#the-pass.
+//! Source: docs/design/tombstone-gc.md#the-pass.
 //! Invariant: a pass begins when everything that the store held before is in the rows. A row alone could lack a write that
 //! its floor would then remove, and a memtable could hold a value that only a removed tombstone had hidden.
 

@@ -1,7 +1,7 @@
 //! The part of the system state that says what may be forgotten: the day, the horizon, and the progress of each member.
 //!
 //! Shape: every field is merged by taking the greater value. The room `forgetting` decides what to write.
-//! Source: docs/design/forgetting.md.
+//! Source: docs/design/tombstone-gc.md.
 //! Invariant: the state is empty until all members understand it.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -5,7 +5,7 @@
 //! The form is canonical: the ranges of an actor do not overlap or touch each other or the vector entry,
 //! because touching ranges are merged. So equal sets of dots are equal values with equal bytes.
 //! A context can also have a *floor*: a day that stands for all dots of all actors that have ended by it. These actors
-//! have no entries (docs/design/forgetting.md#floors).
+//! have no entries (docs/design/tombstone-gc.md#floors).
 //! Cost: every operation is logarithmic in the context that it changes, and linear in its argument.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};

@@ -1,6 +1,6 @@
 //! Answers for clients of version 0.1.0, which cannot read an object whose context has a floor.
 //!
-//! Source: docs/design/forgetting.md#clients.
+//! Source: docs/design/tombstone-gc.md#clients.
 
 use bytes::Bytes;
 

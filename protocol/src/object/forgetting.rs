@@ -3,7 +3,7 @@
 //! Shape: `forget` raises the floor of the context, which replaces the entries of the ended actors, and sums their counter
 //! cells. The result is an ordinary state of the object. It claims to have all writes of these actors, so a merge with it
 //! removes those that it lacks.
-//! Source: docs/design/forgetting.md#floors.
+//! Source: docs/design/tombstone-gc.md#floors.
 //! Invariants: a reader sees no difference. Only a replica that has all writes of the ended actors may forget them.
 
 use std::borrow::Cow;

@@ -72,7 +72,7 @@ struct Model {
     /// Writes that are on their way to a replica.
     late: Vec<(usize, Object)>,
     last_dot: u64,
-    /// If so, each removal reaches two replicas. A reset that only one has is not exact (docs/design/forgetting.md#counters).
+    /// If so, each removal reaches two replicas. A reset that only one has is not exact (docs/design/tombstone-gc.md#counters).
     has_counters: bool,
 }
 

@@ -94,7 +94,7 @@ impl Users {
     }
 
     /// Returns whether a reset by this read is exact however late it arrives: the read shows no addition that can still be
-    /// lost, or be missing in a later read (docs/design/forgetting.md#counters).
+    /// lost, or be missing in a later read (docs/design/tombstone-gc.md#counters).
     fn is_exact(&self, key: usize, observed: &Observed) -> bool {
         let key = &self.keys[key];
         key.are_acked(key.items(&observed.object) & key.counted())

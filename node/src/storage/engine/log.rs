@@ -6,7 +6,7 @@
 //! without newer records become free. After opening, the log continues in a free segment under a new epoch,
 //! never after the last group that was found. So remains of writes before a crash cannot be mistaken for new
 //! groups.
-//! Units: bytes, whole blocks of 4 KiB. Source: docs/design/storage.md#log; layout in docs/formats/log.md.
+//! Units: bytes, whole blocks of 4 KiB. Source: docs/design/storage.md#log; layout in docs/formats/wal.md.
 //! Invariants:
 //! - A group is written only after the sync of the previous group returned, and a segment is used only after
 //!   its header was synced.
@@ -42,7 +42,7 @@ pub struct LogOptions {
     /// Length of a segment in bytes: whole blocks, at least two.
     pub segment_bytes: u64,
     /// A random number that no client learns. Epochs continue above it, so that a client cannot store a value that will pass
-    /// for a group (docs/formats/log.md#why-old-groups-are-not-mistaken-for-new-ones).
+    /// for a group (docs/formats/wal.md#why-old-groups-are-not-mistaken-for-new-ones).
     pub secret: u64,
 }
 

@@ -5,7 +5,7 @@
 //! A sum has all additions of the actors that ended on its days. So the later of two sums that overlap replaces
 //! the earlier one and the cells that it contains, and takes only their resets.
 //! A sum that is completely reset is dropped when its run has ended.
-//! Source: docs/design/forgetting.md#counters.
+//! Source: docs/design/tombstone-gc.md#counters.
 //! Invariants: a sum never grows in a merge, and never vanishes in one. Resets of a part of a sum are combined by taking the greater one.
 
 use std::cmp::Reverse;

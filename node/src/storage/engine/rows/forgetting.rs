@@ -1,6 +1,6 @@
 //! One chunk of the pass that forgets ended actors.
 //!
-//! Source: docs/design/forgetting.md#the-pass.
+//! Source: docs/design/tombstone-gc.md#the-pass.
 //! Invariants: a row that is not completely readable stays as it is. The change feed is cut off at each removed row, so a
 //! reader that has not seen the removal notices a gap.
 
