@@ -31,7 +31,7 @@ WORKDIR /src
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
-    cargo build --release --locked --bin shoal --features otel && \
+    cargo build --release --locked -p shoal-node --bin shoal --features jemalloc && \
     install -D target/release/shoal /out/bin/shoal
 
 FROM base AS runtime

@@ -27,7 +27,7 @@ def target():
 
 def build():
     """Builds `shoal` in release mode, and returns its path."""
-    cargo = ["cargo", "build", "--release", "--locked", "-p", "shoal-node", "--all-features", "--bin", "shoal"]
+    cargo = ["cargo", "build", "--release", "--locked", "-p", "shoal-node", "--features", "jemalloc", "--bin", "shoal"]
     subprocess.run(cargo, cwd=ROOT, check=True)
     return target() / "release" / "shoal"
 

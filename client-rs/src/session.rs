@@ -4,7 +4,7 @@
 //! its counters. `bind` fixes everything about an operation before it is first sent: dot, value, hlc, expiry,
 //! total, and the state it is based on. So every retry sends the same bytes. `verdict` closes the operation.
 //! No clock, no randomness, no I/O: the native and the browser client share this code.
-//! Source: docs/design/data-model.md#binding; tests/src/oracle.rs breaks these rules one by one.
+//! Source: docs/design/data-model.md#binding; tests/sim/src/oracle.rs breaks these rules one by one.
 //! Invariants: a dot is used once. A counter operation is bound only after all earlier ones of this session
 //! on the same key have a verdict. A refused operation is taken out of the totals, and the next `prev` skips
 //! its dot. An operation that may be stored is never reported as refused, and stays in the totals and in the

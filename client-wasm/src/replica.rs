@@ -11,7 +11,6 @@
 //! been sent become `Uncertain` and are never sent again. The replica reports a key as absent only if a node
 //! has said so. Source: docs/decisions/0024.
 
-mod answers;
 mod combined;
 mod crowded;
 mod delivery;
@@ -21,6 +20,7 @@ mod journal;
 mod minting;
 mod outbox;
 mod reading;
+mod responses;
 mod seen;
 mod store;
 mod writing;

@@ -6,10 +6,10 @@
 //! Invariants: an event sends at most one packet to each destination; every wait has a deadline; no input,
 //! however malformed, can make the list use unbounded memory.
 
-mod exchanging;
 mod hearing;
 mod leaving;
 mod probing;
+mod push_pull;
 #[cfg(test)]
 mod tests;
 
@@ -36,9 +36,9 @@ use crate::probe::Probes;
 use crate::random;
 use crate::roster::{Record, Roster};
 use crate::suspicion::Suspicion;
-use exchanging::Wanted;
 use hearing::Way;
 use leaving::Leaving;
+use push_pull::Wanted;
 
 /// The membership protocol of one node.
 #[derive(Debug)]

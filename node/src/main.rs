@@ -1,24 +1,271 @@
-//! The `shoal` binary. It only sets the allocator of the process; all other code is in `shoal_node::cli`.
+//! The `shoal` command line.
 //!
-//! Source: docs/decisions/0049-freed-memory-goes-back.md.
+//! Shape: one subcommand gives one answer. Standard output carries data only (with `--json`, one JSON
+//! document per line); notes and progress go to standard error. Exit codes: 0 ok, 1 failure, 2 usage, 3 not
+//! found, 4 unavailable, 5 conflict, 6 timeout or unknown outcome, 7 auth. Errors read `error[code]: ...`.
+//! Lists of codes: docs/errors.md and, for errors that only the command line meets, docs/cli.md.
+//! Invariants: a command ends silently when the reader of its output has gone; a secret is never printed;
+//! every change is made through the native client, in a session that is kept under a lock.
+#![allow(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    reason = "the command line uses files, clocks and threads; it contains no core"
+)]
+
+#[cfg(feature = "jemalloc")]
+mod allocator;
+mod bench;
+mod bulk;
+mod cluster;
+mod connection;
+mod data;
+mod dev;
+mod help;
+mod server;
+mod terminal;
 
 use std::process::ExitCode;
 
-use tikv_jemalloc_ctl::{Access, AsName, epoch};
-use tikv_jemallocator::Jemalloc;
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
-#[global_allocator]
-static ALLOCATOR: Jemalloc = Jemalloc;
+use connection::Connect;
+use terminal::failure::Failure;
+use terminal::output::Output;
 
-fn main() -> ExitCode {
-    shoal_node::host::count_allocations_with(allocations_count);
-    shoal_node::cli::main()
+/// A leaderless, Dynamo-style database: server and client in one.
+#[derive(Debug, Parser)]
+#[command(name = "shoal", version, propagate_version = true, max_term_width = 100)]
+struct Cli {
+    #[command(flatten)]
+    connect: Connect,
+    /// Print JSON, one document per line.
+    #[arg(long, global = true)]
+    json: bool,
+    #[command(subcommand)]
+    command: Command,
 }
 
-/// Returns how many allocations the process has made. A thread reports its latest ones a little later.
-fn allocations_count() -> u64 {
-    // Arena 4096 stands for all arenas.
-    let names = ["stats.arenas.4096.small.nrequests\0", "stats.arenas.4096.large.nrequests\0"];
-    let count = |name: &str| epoch::advance().and_then(|_| Access::<u64>::read(name.name())).unwrap_or(0);
-    names.into_iter().map(count).sum()
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Run one node.
+    Server(server::Args),
+    /// Run a cluster on this machine, for development.
+    Dev(dev::Args),
+    /// Create, list, show, change or drop keyspaces.
+    #[command(subcommand)]
+    Keyspace(cluster::keyspace::Command),
+    /// Read a key of any type.
+    Get(data::keys::GetArgs),
+    /// Write a register.
+    Put(data::keys::PutArgs),
+    /// Delete the content of a key, of any type.
+    Del(data::keys::DelArgs),
+    /// Print the rows of a collection in key order, or those of a whole keyspace in no particular order.
+    Scan(data::keys::ScanArgs),
+    /// Count the rows of a collection or keyspace.
+    Count(data::keys::CountArgs),
+    /// List keyspaces, collections with their sizes, or keys.
+    #[command(alias = "list")]
+    Ls(data::ls::Args),
+    /// Delete all keys of a collection or keyspace, or those with a prefix. Prints their number and asks first.
+    Clear(data::clear::Args),
+    /// Print changes to a keyspace, a collection or a key as they happen; a state may be printed twice.
+    Watch(data::watch::Args),
+    /// Add to a number in a consistent keyspace, within bounds.
+    Add(data::conditional::AddArgs),
+    /// Take numbers of a sequence in a consistent keyspace.
+    Next(data::conditional::NextArgs),
+    Lock(data::lock::Args),
+    Refence(data::conditional::RefenceArgs),
+    /// Registers: one value, or several concurrent ones (siblings).
+    #[command(subcommand)]
+    Register(data::typed::RegisterCommand),
+    /// Counters.
+    #[command(subcommand)]
+    Counter(data::typed::CounterCommand),
+    /// Sets of strings, integers or bytes.
+    #[command(subcommand)]
+    Set(data::typed::SetCommand),
+    /// Maps: fields of any type.
+    #[command(subcommand)]
+    Map(data::typed::MapCommand),
+    /// Flags: on or off.
+    #[command(subcommand)]
+    Flag(data::typed::FlagCommand),
+    /// Write the rows of a CSV, TSV, JSON or NDJSON file into a keyspace.
+    Import(bulk::import::Args),
+    /// Print every record of a keyspace as NDJSON.
+    Export(bulk::export::Args),
+    /// Write the cluster's data into a backup directory, or check such a directory.
+    #[command(subcommand)]
+    Backup(bulk::backup::Command),
+    /// Write a backup into keyspaces that do not exist yet or are empty.
+    Restore(bulk::backup::RestoreArgs),
+    /// Send the writes with an unknown outcome again; each is applied once.
+    Repeat,
+    /// Print a node's status and its view of the other nodes.
+    Status(cluster::status::StatusArgs),
+    /// Print the members as one node sees them, or as every node sees them.
+    Members(cluster::members::Args),
+    /// Choose the nodes that hold data: join, leave or remove nodes, and follow the transition.
+    #[command(subcommand)]
+    Cluster(cluster::layout::Command),
+    /// Prepare a node for a pause: it keeps its data, takes no more requests and delivers the writes it holds
+    /// for others.
+    Drain(cluster::drain::Args),
+    /// Print how much of a keyspace each node holds.
+    Ring(cluster::locate::RingArgs),
+    /// Print the nodes that hold a key.
+    Locate(cluster::locate::LocateArgs),
+    /// Print each replica's state of a key, the writes that created its content, and the writes still on their
+    /// way.
+    Explain(cluster::explain::Args),
+    /// Show and control the repair of replicas.
+    #[command(subcommand)]
+    Repair(cluster::repair::Command),
+    /// Create, list or revoke access tokens.
+    #[command(subcommand)]
+    Token(cluster::token::TokenCommand),
+    /// Create or revoke the keys with which a backend signs tokens for its users.
+    #[command(subcommand)]
+    SigningKey(cluster::token::KeyCommand),
+    /// Print the URL for clients, or with `--ca` the certificate that programs need to trust the cluster over
+    /// HTTPS.
+    ConnectInfo(cluster::status::ConnectInfoArgs),
+    /// Succeed if a node takes requests.
+    Healthcheck(connection::config::ConfigSource),
+    /// Measure puts, gets and mixed workloads.
+    Bench(bench::Args),
+    /// Check or print a server's configuration.
+    #[command(subcommand)]
+    Config(connection::config::Command),
+    /// Inspect the data directory of a stopped node.
+    #[command(subcommand)]
+    Store(cluster::store::Command),
+    /// Print a completion script.
+    Completions {
+        /// The shell.
+        shell: clap_complete::Shell,
+    },
+}
+
+fn main() -> ExitCode {
+    #[cfg(feature = "jemalloc")]
+    shoal_server::count_allocations_with(allocator::allocations_count);
+
+    let arguments = help::without_unused(terminal::environment::without_empty(Cli::command())).try_get_matches();
+    let cli = match arguments.and_then(|arguments| Cli::from_arg_matches(&arguments)) {
+        Ok(cli) => cli,
+        Err(error) => {
+            // A failed print is ignored: the reader has gone. clap chooses exit code 0 for help and 2 for
+            // wrong usage.
+            let _ = error.print();
+            return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
+        }
+    };
+    let mut out = Output::new(cli.json);
+    let result = run(cli.connect, cli.command, &mut out).and_then(|()| out.finish());
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(failure) => failure.report(),
+    }
+}
+
+fn run(connect: Connect, command: Command, out: &mut Output) -> Result<(), Failure> {
+    if let Command::Completions { shell } = command {
+        let mut script = Vec::new();
+        clap_complete::generate(shell, &mut Cli::command(), "shoal", &mut script);
+        return out.bytes(&script);
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let done = runtime.block_on(dispatch(connect, command, out));
+    // A blocked read of standard input cannot be cancelled, so the process does not wait for it.
+    runtime.shutdown_background();
+    done
+}
+
+async fn dispatch(connect: Connect, command: Command, out: &mut Output) -> Result<(), Failure> {
+    match command {
+        Command::Server(args) => server::run(args).await,
+        Command::Dev(args) => dev::run(args, out).await,
+        Command::Keyspace(command) => cluster::keyspace::run(command, &connect, out).await,
+        Command::Get(args) => data::keys::get(args, &connect, out).await,
+        Command::Put(args) => data::keys::put(args, &connect, out).await,
+        Command::Del(args) => data::keys::del(args, &connect, out).await,
+        Command::Scan(args) => data::keys::scan(args, &connect, out).await,
+        Command::Count(args) => data::keys::count(args, &connect, out).await,
+        Command::Ls(args) => data::ls::run(args, &connect, out).await,
+        Command::Clear(args) => data::clear::run(args, &connect, out).await,
+        Command::Watch(args) => data::watch::run(args, &connect, out).await,
+        Command::Add(args) => data::conditional::add(args, &connect, out).await,
+        Command::Next(args) => data::conditional::next(args, &connect, out).await,
+        Command::Lock(args) => data::lock::run(args, &connect).await,
+        Command::Refence(args) => data::conditional::refence(args, &connect, out).await,
+        Command::Register(command) => data::typed::register(command, &connect, out).await,
+        Command::Counter(command) => data::typed::counter(command, &connect, out).await,
+        Command::Set(command) => data::typed::set(command, &connect, out).await,
+        Command::Map(command) => data::typed::map(command, &connect, out).await,
+        Command::Flag(command) => data::typed::flag(command, &connect, out).await,
+        Command::Import(args) => bulk::import::run(args, &connect, out).await,
+        Command::Export(args) => bulk::export::run(args, &connect, out).await,
+        Command::Backup(command) => bulk::backup::run(command, &connect, out).await,
+        Command::Restore(args) => bulk::backup::restore(args, &connect, out).await,
+        Command::Repeat => connection::unknown_writes::repeat(&connect, out).await,
+        Command::Status(args) => cluster::status::status(args, &connect, out).await,
+        Command::Members(args) => cluster::members::run(args, &connect, out).await,
+        Command::Cluster(command) => cluster::layout::run(command, &connect, out).await,
+        Command::Drain(args) => cluster::drain::run(args, &connect, out).await,
+        Command::Ring(args) => cluster::locate::ring(args, &connect, out).await,
+        Command::Locate(args) => cluster::locate::locate(args, &connect, out).await,
+        Command::Explain(args) => cluster::explain::run(args, &connect, out).await,
+        Command::Repair(command) => cluster::repair::run(command, &connect, out).await,
+        Command::Token(command) => cluster::token::token(command, &connect, out).await,
+        Command::SigningKey(command) => cluster::token::signing_key(command, &connect, out).await,
+        Command::ConnectInfo(args) => cluster::status::connect_info(args, &connect, out).await,
+        Command::Healthcheck(source) => cluster::status::healthcheck(source, &connect, out).await,
+        Command::Bench(args) => bench::run(args, &connect, out).await,
+        Command::Config(command) => connection::config::run(command, out),
+        Command::Store(command) => cluster::store::run(command, out),
+        Command::Completions { .. } => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::object::{OperationKind, TypeTag};
+
+    use super::*;
+
+    #[test]
+    fn clap_accepts_the_definition_of_all_commands() {
+        Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn a_negative_number_is_parsed_as_a_value() {
+        let cli = Cli::try_parse_from(["shoal", "counter", "add", "app/stats/visits", "-5"]);
+        assert!(cli.is_ok(), "{cli:?}");
+        let cli = Cli::try_parse_from(["shoal", "put", "app/a/b", "-1.5", "--json"]);
+        assert!(cli.is_ok(), "{cli:?}");
+        let cli = Cli::try_parse_from(["shoal", "put", "app/a/b", "-"]);
+        assert!(cli.is_ok(), "{cli:?}");
+    }
+
+    #[test]
+    fn wrong_usage_has_exit_code_2() {
+        for wrong in [&["shoal", "frobnicate"][..], &["shoal", "get"], &["shoal", "get", "app/a/b", "--r", "0"]] {
+            let error = Cli::try_parse_from(wrong).unwrap_err();
+            assert_eq!(error.exit_code(), 2, "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn every_operation_and_data_type_has_its_command() {
+        let shoal = Cli::command();
+        let writes = OperationKind::ALL.iter().filter_map(|kind| kind.command()).map(str::to_owned);
+        for words in writes.chain(TypeTag::ALL.map(|tag| format!("{tag} get"))) {
+            let found = words.split(' ').try_fold(&shoal, |command, word| command.find_subcommand(word));
+            assert!(found.is_some(), "`shoal {words}` is missing");
+        }
+    }
 }

@@ -14,7 +14,6 @@
 //! live dot, and each live dot is at one place only. Equal objects have equal bytes. Only `admit` checks
 //! limits.
 
-mod admit;
 mod author;
 mod bind;
 mod body;
@@ -24,7 +23,7 @@ mod digest;
 mod dot_map;
 mod element;
 mod expiry;
-mod forgetting;
+mod gc;
 mod glance;
 mod gone;
 mod join;
@@ -35,13 +34,12 @@ mod numbered;
 mod operation;
 mod projection;
 mod register;
+mod validate;
 mod value;
 mod versioned;
 #[cfg(test)]
 mod work;
 
-pub(crate) use admit::CROWDED_GAPS_MAX;
-pub use admit::{AdmitError, Limits, admit};
 pub use author::{AuthorError, floors_known};
 pub use bind::{BindError, Mint, bind, bind_seen, own_total};
 pub use codec::{DELTA_PARTS_MAX, DEPTH_MAX};
@@ -49,12 +47,14 @@ pub use counter::Totals;
 pub use digest::{Digest, DigestKey};
 pub use element::Element;
 pub use expiry::Expiring;
-pub use forgetting::Forgotten;
+pub use gc::Forgotten;
 pub use live::{Content, Live, Writer};
 pub use names::OperationKind;
 pub use numbered::{NumberError, Numbered};
 pub use operation::{Operation, Path};
 pub use projection::{Conflict, View};
+pub(crate) use validate::CROWDED_GAPS_MAX;
+pub use validate::{AdmitError, Limits, admit};
 pub use value::{ContentType, JSON_DEPTH_MAX, MediaType, TypeTag, Value, ValueError, json_depth};
 pub use versioned::{LeaseTerms, Ledger, Receipt, Versioned};
 

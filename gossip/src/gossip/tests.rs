@@ -1,7 +1,7 @@
 //! Scenarios with a few member lists, most of them in a network without faults.
 
 mod any_input;
-mod exchanges;
+mod push_pull;
 mod restarts;
 
 use std::time::Duration;

@@ -8,7 +8,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use shoal_node::storage::StoreBudget;
+use shoal_storage::StoreBudget;
 
 use crate::closed_loop::{End, puts};
 use crate::keys::Keys;

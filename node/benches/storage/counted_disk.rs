@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use redb::StorageBackend;
-use shoal_node::host::disk::DirectoryDisk;
-use shoal_node::storage::CellId;
-use shoal_node::storage::engine::{Disk, LogMode};
+use shoal_server::os::disk::DirectoryDisk;
+use shoal_storage::CellId;
+use shoal_storage::engine::{Disk, LogMode};
 
 /// The real disk with counters.
 #[derive(Clone, Debug)]

@@ -11,10 +11,10 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use redb::{Database, ReadableDatabase, TableDefinition};
-use shoal_node::storage::LogRecord;
-use shoal_node::storage::engine::Disk;
-use shoal_node::storage::engine::log::{Log, LogOptions};
 use shoal_protocol::id::Lsn;
+use shoal_storage::LogRecord;
+use shoal_storage::engine::Disk;
+use shoal_storage::engine::wal::{Log, LogOptions};
 
 use crate::Outcome;
 use crate::closed_loop::{System, Taken};

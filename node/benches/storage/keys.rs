@@ -7,12 +7,12 @@
 use bytes::Bytes;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
-use shoal_node::storage::RowKey;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::{Context, Dot};
 use shoal_protocol::id::{Actor, Class, KeyspaceId};
 use shoal_protocol::object::{ContentType, Mint, Object, Operation, Value, bind};
 use shoal_protocol::time::Hlc;
+use shoal_storage::RowKey;
 
 use crate::Outcome;
 

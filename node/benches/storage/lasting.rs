@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use shoal_node::storage::WriteVolume;
+use shoal_storage::WriteVolume;
 
 use crate::child::Child;
 use crate::closed_loop::{End, Measured, System, puts};

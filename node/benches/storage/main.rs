@@ -30,7 +30,7 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 
 use clap::Parser;
-use shoal_node::host::disk::DirectoryDisk;
+use shoal_server::os::disk::DirectoryDisk;
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 
 use counted_disk::CountedDisk;

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use shoal_node::storage::WriteVolume;
+use shoal_storage::WriteVolume;
 
 use crate::closed_loop::{End, Measured, System, key_making, puts};
 use crate::counted_disk::WrittenBytes;

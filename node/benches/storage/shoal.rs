@@ -9,15 +9,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use shoal_node::host::storage_threads::{CommitTimes, StorageThreads};
-use shoal_node::storage::engine::log::LogOptions;
-use shoal_node::storage::engine::{Doubt, OpenOptions};
-use shoal_node::storage::{
+use shoal_protocol::id::{Actor, NodeId};
+use shoal_protocol::object::{DigestKey, Object};
+use shoal_server::os::storage_threads::{CommitTimes, StorageThreads};
+use shoal_storage::engine::wal::LogOptions;
+use shoal_storage::engine::{Doubt, OpenOptions};
+use shoal_storage::{
     CellId, CellPlace, IngestId, RepairEvent, RowKey, RowsEffect, Store, StoreBudget, StoreDone, StoreEffect,
     StoreEvent, Visible, WriteVolume, slowdown,
 };
-use shoal_protocol::id::{Actor, NodeId};
-use shoal_protocol::object::{DigestKey, Object};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::timeout_at;
 

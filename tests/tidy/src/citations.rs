@@ -158,12 +158,15 @@ mod tests {
     fn a_comment_that_cites_a_missing_file_or_section_is_found() {
         let code =
             "//! Source: docs/design/rings.md#whats-a-ring, docs/decisions/0007.\n// See docs/design/rings.md.\n";
-        assert_eq!(found("node/src/ring.rs", code), Vec::<String>::new());
+        assert_eq!(found("node/core/src/cluster/ring.rs", code), Vec::<String>::new());
         for dead in ["docs/design/rings.md#no-heading", "docs/design/squares.md", "docs/decisions/0008", "RINGS.md"] {
-            let expected = format!("node/src/ring.rs:2: `{dead}` is not a file or section");
-            assert_eq!(found("node/src/ring.rs", &format!("//! x\n// See {dead}.\n")), [expected]);
+            let expected = format!("node/core/src/cluster/ring.rs:2: `{dead}` is not a file or section");
+            assert_eq!(found("node/core/src/cluster/ring.rs", &format!("//! x\n// See {dead}.\n")), [expected]);
         }
-        assert!(found("node/src/ring.rs", "let x = \"docs/none.md\"; // https://example.org/docs/none.md").is_empty());
+        assert!(
+            found("node/core/src/cluster/ring.rs", "let x = \"docs/none.md\"; // https://example.org/docs/none.md")
+                .is_empty()
+        );
         assert_eq!(found("deploy/alerts.yml", "runbook: docs/none.md").len(), 1);
     }
 

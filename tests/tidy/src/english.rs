@@ -96,7 +96,7 @@ mod tests {
         let broken = |message: &str| {
             let text =
                 format!("//! Ring.\nfn f() {{ error(\"{message}\") }}\n#[cfg(test)]\nmod tests {{\n\"who is no\"}}");
-            rules_broken("node/src/ring.rs", &text)
+            rules_broken("node/core/src/cluster/ring.rs", &text)
         };
         assert!(broken("nobody answered")[0].starts_with("2: `nobody`"));
         assert!(broken("{x} is no address")[0].starts_with("2: `is no ...`"));

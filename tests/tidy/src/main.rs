@@ -137,13 +137,13 @@ mod tests {
     #[test]
     fn a_tidy_file_breaks_no_rule() {
         let text = "//! The ring.\n//! Never a leader; see `thread::sleep`.\n\nuse crate::ring::placement;\n";
-        assert_eq!(rules_broken("node/src/ring.rs", text), Vec::<String>::new());
+        assert_eq!(rules_broken("node/core/src/cluster/ring.rs", text), Vec::<String>::new());
     }
 
     #[test]
     fn a_finding_names_file_line_and_rule() {
-        let found = check(&File::new("node/src/ring.rs", "//! The ring.\nuse crate::storage::Row;\n"));
+        let found = check(&File::new("node/core/src/cluster/ring.rs", "//! The ring.\nuse crate::storage::Row;\n"));
         assert_eq!(found.len(), 1);
-        assert!(found[0].to_string().starts_with("node/src/ring.rs:2: "), "{}", found[0]);
+        assert!(found[0].to_string().starts_with("node/core/src/cluster/ring.rs:2: "), "{}", found[0]);
     }
 }

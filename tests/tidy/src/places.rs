@@ -42,11 +42,11 @@ const MAKE_FILES: &[(&str, &str)] = &[
 
 /// Files that may use `select!`, each with the reason.
 const SELECTS: &[(&str, &str)] = &[
-    ("node/src/host/event_loop.rs", "the only place where a node waits"),
+    ("node/server/src/runtime/event_loop.rs", "the only place where a node waits"),
     ("client-rs/src/quic.rs", "the client tries an address while another one has not answered"),
-    ("node/src/cli/server.rs", "a process waits for its node, for signals and for its parent"),
-    ("node/src/cli/lock.rs", "a parent waits for its command, for signals and for the loss of its lock"),
-    ("node/src/cli/dev.rs", "a parent waits for its children and for signals"),
+    ("node/src/server.rs", "a process waits for its node, for signals and for its parent"),
+    ("node/src/data/lock.rs", "a parent waits for its command, for signals and for the loss of its lock"),
+    ("node/src/dev.rs", "a parent waits for its children and for signals"),
 ];
 
 pub(super) fn touches_the_machine_only_in_the_host(file: &File<'_>) -> Vec<Finding> {
@@ -82,7 +82,7 @@ pub(super) fn selects_in_one_place(file: &File<'_>) -> Vec<Finding> {
 /// Finds code that creates files which other users can read. With the usual umask, new files are readable for
 /// everyone.
 pub(super) fn makes_files_in_one_place(file: &File<'_>) -> Vec<Finding> {
-    if !file.path.starts_with("node/src/") || file.path == "node/src/host/private_files.rs" {
+    if !file.path.starts_with("node/src/") || file.path == "node/server/src/os/private_files.rs" {
         return Vec::new();
     }
     let product = file.tokens.iter().take_while(|token| !file.is_test(token.line)).collect::<Vec<_>>();
@@ -119,33 +119,36 @@ mod tests {
     fn a_core_that_touches_the_machine_is_found() {
         for code in ["use std::fs;", "use std::{fmt, net::IpAddr};", "use tokio::sync::mpsc;", "std::thread::spawn(f);"]
         {
-            assert_eq!(broken("node/src/ring.rs", code), 1, "{code}");
+            assert_eq!(broken("node/core/src/cluster/ring.rs", code), 1, "{code}");
             assert_eq!(broken("node/src/host/files.rs", code), 0, "{code}");
         }
-        assert_eq!(broken("node/src/ring.rs", "use std::io;\nuse crate::ring::net::Net;\nlet tokio = 1;"), 0);
+        assert_eq!(
+            broken("node/core/src/cluster/ring.rs", "use std::io;\nuse crate::ring::net::Net;\nlet tokio = 1;"),
+            0
+        );
     }
 
     #[test]
     fn unit_tests_of_a_core_may_use_files() {
-        assert_eq!(broken("node/src/storage.rs", "#[cfg(test)]\nmod tests {\n    use std::fs;\n}"), 0);
+        assert_eq!(broken("node/storage/src/lib.rs", "#[cfg(test)]\nmod tests {\n    use std::fs;\n}"), 0);
     }
 
     #[test]
     fn a_select_outside_of_the_listed_files_is_found() {
         assert_eq!(broken("node/src/host/quic.rs", "tokio::select! { _ = a => {} }"), 1);
-        assert_eq!(broken("node/src/host/event_loop.rs", "tokio::select! { _ = a => {} }"), 0);
+        assert_eq!(broken("node/server/src/runtime/event_loop.rs", "tokio::select! { _ = a => {} }"), 0);
         assert_eq!(broken("node/src/host/quic.rs", "let select = 1;"), 0);
     }
 
     #[test]
     fn a_file_that_others_may_read_is_found() {
         for code in ["File::create(path)", "std::fs::create_dir_all(path)", "OpenOptions::new().create(true)"] {
-            assert_eq!(broken("node/src/cli/export.rs", code), 1, "{code}");
-            assert_eq!(broken("node/src/host/private_files.rs", code), 0, "{code}");
+            assert_eq!(broken("node/src/bulk/export.rs", code), 1, "{code}");
+            assert_eq!(broken("node/server/src/os/private_files.rs", code), 0, "{code}");
         }
         assert_eq!(
             broken(
-                "node/src/cli/export.rs",
+                "node/src/bulk/export.rs",
                 "File::open(path);\n#[cfg(test)]\nmod tests {\n    fs::write(path, b);\n}"
             ),
             0
@@ -155,8 +158,8 @@ mod tests {
     #[test]
     fn a_test_that_sleeps_is_found_wherever_it_stands() {
         assert_eq!(broken("tests/tests/it/world.rs", "std::thread::sleep(wait);"), 1);
-        assert_eq!(broken("node/src/host.rs", "#[cfg(test)]\nmod tests {\n    use tokio::time::sleep;\n}"), 1);
-        assert_eq!(broken("node/src/host.rs", "tokio::time::sleep(wait).await;"), 0);
+        assert_eq!(broken("node/server/src/lib.rs", "#[cfg(test)]\nmod tests {\n    use tokio::time::sleep;\n}"), 1);
+        assert_eq!(broken("node/server/src/lib.rs", "tokio::time::sleep(wait).await;"), 0);
     }
 
     #[test]

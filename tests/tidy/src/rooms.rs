@@ -116,7 +116,7 @@ pub(super) fn crates_follow_the_house(file: &File<'_>) -> Vec<Finding> {
     foreign.map(|token| file.finding(token.line, format!("may not name {}, only {allowed:?}", token.text))).collect()
 }
 
-/// Returns the modules of a path: `ring`, `placement` for `node/src/ring/placement.rs`. Returns `None` for the
+/// Returns the modules of a path: `ring`, `placement` for `node/core/src/cluster/ring/placement.rs`. Returns `None` for the
 /// root files of the crate, and for other crates.
 fn module_path(path: &str) -> Option<Vec<&str>> {
     let inside = path.strip_prefix("node/src/")?.strip_suffix(".rs")?;
@@ -154,38 +154,40 @@ mod tests {
 
     #[test]
     fn a_room_imports_only_what_it_stands_on() {
-        assert!(broken("node/src/coordinator/quorum.rs", "use crate::ring::Ring;").is_empty());
-        assert_eq!(broken("node/src/ring/placement.rs", "use crate::storage::Row;").len(), 1);
-        assert_eq!(broken("node/src/storage.rs", "fn f(x: crate::replica::Fence) {}").len(), 1);
-        assert_eq!(broken("node/src/replica.rs", "use crate::node::Input;").len(), 1);
+        assert!(broken("node/core/src/coordinator/quorum.rs", "use crate::ring::Ring;").is_empty());
+        assert_eq!(broken("node/core/src/cluster/ring/placement.rs", "use crate::storage::Row;").len(), 1);
+        assert_eq!(broken("node/storage/src/lib.rs", "fn f(x: crate::replica::Fence) {}").len(), 1);
+        assert_eq!(broken("node/core/src/replica.rs", "use crate::node::Input;").len(), 1);
         assert_eq!(broken("node/src/host/quic.rs", "use crate::cli::Arguments;").len(), 1);
     }
 
     #[test]
     fn groups_and_supers_are_followed() {
-        let group = broken("node/src/coordinator.rs", "use crate::{\n    ring::{Ring, View},\n    storage::Row,\n};");
+        let group =
+            broken("node/core/src/coordinator.rs", "use crate::{\n    ring::{Ring, View},\n    storage::Row,\n};");
         assert_eq!(group.len(), 1);
         assert!(group[0].starts_with("4: coordinator may not import storage"), "{group:?}");
-        assert_eq!(broken("node/src/ring.rs", "use super::storage::Row;").len(), 1);
-        assert_eq!(broken("node/src/ring/placement.rs", "use super::super::storage::Row;").len(), 1);
-        assert!(broken("node/src/ring/placement.rs", "use super::storage::Row;").is_empty());
-        let inside =
-            |import: &str| broken("node/src/ring.rs", &format!("#[cfg(test)]\nmod tests {{\n    {import}\n}}")).len();
+        assert_eq!(broken("node/core/src/cluster/ring.rs", "use super::storage::Row;").len(), 1);
+        assert_eq!(broken("node/core/src/cluster/ring/placement.rs", "use super::super::storage::Row;").len(), 1);
+        assert!(broken("node/core/src/cluster/ring/placement.rs", "use super::storage::Row;").is_empty());
+        let inside = |import: &str| {
+            broken("node/core/src/cluster/ring.rs", &format!("#[cfg(test)]\nmod tests {{\n    {import}\n}}")).len()
+        };
         assert_eq!((inside("use super::storage::Row;"), inside("use super::super::storage::Row;")), (0, 1));
     }
 
     #[test]
     fn a_path_without_a_room_and_an_unknown_room_are_found() {
-        assert!(broken("node/src/ring.rs", "use crate::Row;")[0].contains("names no room"));
+        assert!(broken("node/core/src/cluster/ring.rs", "use crate::Row;")[0].contains("names no room"));
         assert!(broken("node/src/attic.rs", "")[0].contains("is not a room"));
-        assert!(broken("node/src/ring.rs", "pub(crate) struct Ring;").is_empty());
+        assert!(broken("node/core/src/cluster/ring.rs", "pub(crate) struct Ring;").is_empty());
     }
 
     #[test]
     fn crates_name_only_crates_below_them() {
         assert_eq!(broken("protocol/src/frame.rs", "use shoal_node::ring::Ring;").len(), 1);
         assert_eq!(broken("gossip/src/probe.rs", "use shoal_client::Client;").len(), 1);
-        assert_eq!(broken("node/src/host.rs", "use shoal_client::Client;").len(), 1);
+        assert_eq!(broken("node/server/src/lib.rs", "use shoal_client::Client;").len(), 1);
         assert!(broken("node/src/cli/put.rs", "use shoal_client::Client;").is_empty());
         assert!(broken("tests/src/world.rs", "use shoal_node::ring::Ring;").is_empty());
     }

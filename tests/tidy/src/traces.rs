@@ -50,7 +50,7 @@ mod tests {
         for line in ["cd /root/shoal", "see `/home/ann/x`", "http://deb.debian.org/debian", "https://pypi.org/p"] {
             assert_eq!(machine_traces("docs/a.md", line).len(), 1, "{line}");
         }
-        assert_eq!(machine_traces("node/src/ring.rs", "let p = \"/tmp/x\";").len(), 1);
+        assert_eq!(machine_traces("node/core/src/cluster/ring.rs", "let p = \"/tmp/x\";").len(), 1);
     }
 
     #[test]

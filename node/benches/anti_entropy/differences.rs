@@ -1,0 +1,95 @@
+//! The cost of finding and repairing the differences between two nodes with the same keys.
+//!
+//! Shape: all runs use the same two nodes. Before each run, the given number of keys is overwritten on one of
+//! them. The output is a Markdown table.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use shoal_protocol::address::Place;
+use shoal_protocol::causality::{Context, Dot};
+use shoal_protocol::id::{Actor, KeyspaceId};
+use shoal_protocol::object::{Mint, Object, Operation, Value, bind};
+use shoal_protocol::time::Hlc;
+use shoal_storage::RowKey;
+
+use crate::meter::cpu;
+use crate::peer::{CLASS, Pair, Traffic};
+use crate::{Options, Outcome};
+
+pub(crate) fn run(options: &Options) -> Outcome<()> {
+    let mut pair = Pair::open()?;
+    for rows in rows(options, options.keys)?.chunks(INGEST_ROWS) {
+        pair.load(rows)?;
+    }
+    pair.exchange()?;
+
+    println!("\n{} keys of {} B\n", options.keys, options.value_bytes);
+    println!(
+        "| differing keys | bytes both ways | roots | tree nodes | keys | objects | messages | CPU, ms | per key, us |"
+    );
+    println!("|---:|---:|---:|---:|---:|---:|---:|---:|---:|");
+
+    for (run, differences) in (1..).zip(&options.differences) {
+        pair.overwrite(&changes(options, *differences, run)?)?;
+        let cpu_before = cpu().all;
+        let Traffic { roots, tree_nodes, keys, objects, messages } = pair.exchange()?;
+        let cpu = cpu().all - cpu_before;
+        println!(
+            "| {differences} | {} | {roots} | {tree_nodes} | {keys} | {objects} | {messages} | {:.1} | {:.0} |",
+            roots + tree_nodes + keys + objects,
+            cpu.as_secs_f64() * 1e3,
+            cpu.as_secs_f64() * 1e6 / f64::from((*differences).max(1)),
+        );
+        pair.check()?;
+    }
+    Ok(())
+}
+
+/// Returns the first `count` keys with their first value, in row order.
+pub(crate) fn rows(options: &Options, count: u32) -> Outcome<Vec<(RowKey, Bytes)>> {
+    let mut rows = BTreeMap::new();
+    for number in 0..count {
+        rows.insert(key(number), object(options, number, 1)?.encode());
+    }
+    Ok(rows.into_iter().collect())
+}
+
+/// Returns new values for `count` keys, evenly spread over all.
+fn changes(options: &Options, count: u32, run: u64) -> Outcome<Vec<(RowKey, Object)>> {
+    let step = options.keys / count.clamp(1, options.keys);
+    (0..count.min(options.keys)).map(|index| Ok((key(index * step), object(options, index * step, 1 + run)?))).collect()
+}
+
+fn object(options: &Options, number: u32, n: u64) -> Outcome<Object> {
+    let actor = Actor::incarnation(u64::from(number) + 1);
+    let mut text = format!("\"{number}-{n}-");
+    text.extend(std::iter::repeat_n('x', options.value_bytes.saturating_sub(text.len() + 1)));
+    text.push('"');
+    let mint = Mint { dot: Dot { actor, n }, prev: n - 1, hlc: Hlc::default(), total: None };
+    // Replaces the old value without reading it, because its dots are known.
+    let operation = Operation::Replace { value: Value::json(text) };
+    let observed = (1..n).fold(Object::default(), |mut observed, n| {
+        observed.merge_into(&Object::of_context(context(actor, n)));
+        observed
+    });
+    Ok(bind(&operation, &mint, &observed)?)
+}
+
+fn context(actor: Actor, n: u64) -> Context {
+    let mut context = Context::default();
+    context.insert(Dot { actor, n });
+    context
+}
+
+fn key(number: u32) -> RowKey {
+    let place = Place {
+        keyspace: KeyspaceId(1),
+        collection: Bytes::new(),
+        key: format!("key-{number:08}").into_bytes().into(),
+    };
+    RowKey::new(place.partition(CLASS), &place)
+}
+
+/// Rows per load, a few chunks of the rows file.
+pub(crate) const INGEST_ROWS: usize = 50_000;

@@ -1,0 +1,123 @@
+//! Puts into a cluster of three nodes, and into the same cluster with one node down.
+//!
+//! Shape: each round measures puts three times: while all nodes run, from the moment at which one is killed,
+//! and once the others have noticed that. Then the node is restarted. The next round begins when the node has
+//! received all missed writes and no comparison is running. Ratios are computed within a round, and all
+//! figures are medians over the rounds. CPU time is that of the running nodes, per put.
+
+use std::time::{Duration, Instant};
+
+use shoal_server::config::limits::ServerLimits;
+use shoal_server::testing::Cluster;
+use tokio::time::sleep;
+
+use crate::cluster::{Keys, Kind, Measured, figure, status};
+use crate::meter::median;
+use crate::{Options, Outcome};
+
+/// The measurements of one round.
+struct Round {
+    phases: [Measured; 3],
+    /// Time from the restart until no writes are owed.
+    healed: Duration,
+}
+
+pub(crate) async fn run(options: &Options) -> Outcome<()> {
+    let mut cluster = Cluster::start_with(3, ServerLimits::default()).await?;
+    let keys = Keys::write(&cluster, options).await?;
+    let mut rounds = Vec::new();
+    for round in 0..options.rounds {
+        rounds.push(measure(&mut cluster, &keys, round % 3, options).await?);
+    }
+
+    println!("\nputs by {} clients, {} rounds\n", options.clients, options.rounds);
+    println!("| | puts/s | p50 us | p99 us | longest us | CPU us | errors |");
+    println!("|---|---:|---:|---:|---:|---:|---:|");
+    for (at, what) in ["all nodes run", "from the kill on", "one node is down"].iter().enumerate() {
+        let of = |figure: fn(&Measured) -> f64| median(rounds.iter().map(|round| figure(&round.phases[at])));
+        println!(
+            "| {what} | {:.0} | {:.0} | {:.0} | {:.0} | {:.1} | {:.0} |",
+            of(Measured::per_second),
+            of(|of| of.at(0.5)),
+            of(|of| of.at(0.99)),
+            of(|of| of.at(1.0)),
+            of(Measured::cpu_us),
+            of(|of| of.errors as f64)
+        );
+    }
+
+    for (at, what) in [(1, "from the kill on / all nodes run"), (2, "one node is down / all nodes run")] {
+        let of = |figure: fn(&Measured) -> f64| {
+            median(rounds.iter().map(|round| figure(&round.phases[at]) / figure(&round.phases[0])))
+        };
+        let [rate, middle, tail, longest, cpu] = [
+            of(Measured::per_second),
+            of(|of| of.at(0.5)),
+            of(|of| of.at(0.99)),
+            of(|of| of.at(1.0)),
+            of(Measured::cpu_us),
+        ];
+        println!("| **{what}** | {rate:.2} | {middle:.2} | {tail:.2} | {longest:.2} | {cpu:.2} | |");
+    }
+
+    let healed = median(rounds.iter().map(|round| round.healed.as_secs_f64()));
+    println!("\nthe restarted node had all missed writes after {healed:.1} s");
+    Ok(())
+}
+
+async fn measure(cluster: &mut Cluster, keys: &Keys, index: usize, options: &Options) -> Outcome<Round> {
+    let time = Duration::from_secs_f64(options.seconds);
+    let clients = [(Kind::Put, options.clients)];
+    let ([all], ()) = keys.loops(clients, sleep(time)).await?;
+
+    let ([killed], ()) = keys
+        .loops(clients, async {
+            cluster.kill(index).await;
+            sleep(time).await;
+        })
+        .await?;
+    cluster.settled().await?;
+    let ([down], ()) = keys.loops(clients, sleep(time)).await?;
+
+    let start = Instant::now();
+    cluster.restart(index).await?;
+    cluster.settled().await?;
+    while !is_healed(cluster).await? {
+        sleep(LOOK_EVERY).await;
+    }
+    let healed = start.elapsed();
+
+    let mut before = compared(cluster).await?;
+    loop {
+        sleep(QUIET).await;
+        let now = compared(cluster).await?;
+        if std::mem::replace(&mut before, now) == now {
+            return Ok(Round { phases: [all, killed, down], healed });
+        }
+    }
+}
+
+/// Returns the bytes that the nodes have sent for comparisons.
+async fn compared(cluster: &Cluster) -> Outcome<u64> {
+    let mut sum = 0;
+    for index in 0..3 {
+        sum += figure(&status(cluster, index).await?, "repair_bytes_compared")?;
+    }
+    Ok(sum)
+}
+
+/// Whether no writes are owed between the nodes.
+async fn is_healed(cluster: &Cluster) -> Outcome<bool> {
+    for index in 0..3 {
+        let status = status(cluster, index).await?;
+        if figure(&status, "debts")? + figure(&status, "hints_pending")? > 0 {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// If no bytes were compared for this long, no comparison is running.
+const QUIET: Duration = Duration::from_secs(2);
+/// Interval between questions about the progress.
+const LOOK_EVERY: Duration = Duration::from_millis(50);

@@ -1,0 +1,9 @@
+//! The shape of the cluster: its metadata, the placement of partitions, and nodes that join and leave.
+//!
+//! Source: docs/design/layouts.md. Failure detection is in the crate `shoal_gossip`.
+
+pub(crate) mod decommission;
+pub(crate) mod leases;
+pub mod metadata;
+pub(crate) mod rebalancing;
+pub mod ring;

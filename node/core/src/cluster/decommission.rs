@@ -1,0 +1,157 @@
+//! Departure: a node that drains or leaves passes its hints on before it is stopped.
+//!
+//! Shape: a node departs when it is told to *drain*, or when it was told to *leave* and no active layout lists it any
+//! more. A draining node refuses clients' reads and writes, but still answers other nodes and remains a holder.
+//!
+//! A departing node takes no more hints. Each of its hints goes to its target if that can be reached, otherwise to
+//! another fallback, otherwise to the holders of the partition (`receivers`). When no hint is left, and the partitions
+//! that the node gave away were compared with their owners, gossip spreads that it may be stopped (`Presence::Parted`).
+//!
+//! `returning` puts off comparisons with a peer that has come back.
+//! Source: docs/design/membership.md#drain-and-leave.
+//! Invariants: a restart ends a drain; nothing here changes which nodes hold a partition.
+
+mod receivers;
+mod returning;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_gossip::Gossip;
+use shoal_protocol::id::NodeId;
+use shoal_protocol::layout::NodeState;
+use shoal_protocol::member::Presence;
+use shoal_protocol::peer::StoreGeneration;
+use shoal_protocol::time::Instant;
+
+pub(crate) use self::receivers::Receivers;
+use self::returning::Returning;
+use crate::cluster::ring::Rings;
+use crate::repair::Handoff;
+
+/// The departure of this node, and the return of other nodes.
+#[derive(Debug, Default)]
+pub(crate) struct Departure {
+    is_draining: bool,
+    returning: Returning,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Input {
+    /// An operator or the host is about to stop this node.
+    Drain,
+    /// The layouts have changed, or the data that this node keeps for others.
+    Changed,
+    PeerReachable(NodeId),
+    PeerUnreachable(NodeId),
+    /// A peer begins a comparison.
+    RootsAsked(NodeId),
+    /// Handoff may have begun or finished the delivery of missed writes.
+    HandoffAdvanced,
+}
+
+#[derive(Debug)]
+pub(crate) enum Effect {
+    /// Set whether handoff passes the hints for unreachable targets on to other nodes.
+    PassHintsOn(bool),
+    /// Spread this node's description, if its presence has changed.
+    Describe,
+    /// Let repair begin no comparison with these peers.
+    PutOff(BTreeSet<NodeId>),
+}
+
+/// The parts of the node that `Departure` reads.
+pub(crate) struct DepartureView<'a> {
+    pub(crate) me: NodeId,
+    /// The rings of the active layouts; `None` until there is a layout.
+    pub(crate) rings: Option<&'a Rings>,
+    /// The newest store generation of each holder that is catching up.
+    pub(crate) replaced: &'a BTreeMap<NodeId, StoreGeneration>,
+    pub(crate) gossip: &'a Gossip,
+    /// Nodes that can be reached.
+    pub(crate) alive: &'a BTreeSet<NodeId>,
+    pub(crate) handoff: &'a Handoff,
+    pub(crate) data: OwnData,
+}
+
+/// The state of the data in this node's stores.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OwnData {
+    /// Whether this node has all data of its partitions.
+    pub(crate) is_synced: bool,
+    /// Whether the stores may contain hints that handoff does not know yet.
+    pub(crate) is_searching_hints: bool,
+    /// Whether the owners of a partition that this node gave away may lack some of its data.
+    pub(crate) has_leftovers: bool,
+}
+
+impl Departure {
+    /// Handles one input, and appends the effects to `out` in order.
+    pub(crate) fn handle(&mut self, now: Instant, view: &DepartureView<'_>, input: Input, out: &mut Vec<Effect>) {
+        match input {
+            Input::Drain => {
+                if !std::mem::replace(&mut self.is_draining, true) {
+                    tracing::info!("draining: refusing clients, passing hints on");
+                }
+                self.announce(view, out);
+            }
+            Input::Changed => self.announce(view, out),
+            Input::PeerReachable(node) => self.returning.peer_reachable(now, node),
+            Input::PeerUnreachable(node) => self.returning.peer_unreachable(node),
+            Input::RootsAsked(node) => self.returning.asks(now, node),
+            Input::HandoffAdvanced => self.returning.notify_repair(now, view, out),
+        }
+    }
+
+    /// Returns `None`, because the room needs no tick of its own. Handoff advances on each tick of the node.
+    pub(crate) const fn next_deadline(&self) -> Option<Instant> {
+        None
+    }
+
+    /// Returns whether clients are refused until the node is restarted.
+    pub(crate) const fn is_draining(&self) -> bool {
+        self.is_draining
+    }
+
+    /// Returns whether this node stays, is departing, or may be stopped.
+    pub(crate) fn presence(&self, view: &DepartureView<'_>) -> Presence {
+        if !self.is_draining && !view.rings.is_some_and(|rings| has_left_all_layouts(rings, view.me)) {
+            Presence::Stays
+        } else if view.handoff.has_no_hints() && !view.data.is_searching_hints && !view.data.has_leftovers {
+            Presence::Parted
+        } else {
+            Presence::Parting
+        }
+    }
+
+    /// Returns whether a peer has to begin its comparison again later.
+    pub(crate) fn is_put_off(&self, now: Instant, view: &DepartureView<'_>, peer: NodeId) -> bool {
+        self.returning.put_off(now, view).contains(&peer)
+    }
+
+    /// Passes the hints on if this node is departing, and updates its description.
+    fn announce(&self, view: &DepartureView<'_>, out: &mut Vec<Effect>) {
+        out.extend([Effect::PassHintsOn(self.presence(view) != Presence::Stays), Effect::Describe]);
+    }
+}
+
+/// Returns the nodes that have left all layouts, but may not be stopped yet. `own` is this node's presence.
+pub(crate) fn parting(rings: &Rings, gossip: &Gossip, own: Presence) -> Vec<NodeId> {
+    let is_ready = |node: NodeId| {
+        if node == gossip.own().node {
+            return own == Presence::Parted;
+        }
+        let is_live = gossip.liveness(node).is_live();
+        gossip.member(node).is_none_or(|member| !is_live || member.presence == Presence::Parted)
+    };
+    let nodes = rings.target().layout().intent().nodes.keys().copied();
+    nodes.filter(|node| has_left_all_layouts(rings, *node) && !is_ready(*node)).collect()
+}
+
+/// Returns whether a node was told to leave, and no active layout lists it any more.
+fn has_left_all_layouts(rings: &Rings, node: NodeId) -> bool {
+    let role = rings.target().layout().intent().nodes.get(&node);
+    !rings.lists(node) && role.is_some_and(|role| role.state == NodeState::Leaving)
+}
+
+/// The reason that a draining node gives to clients.
+pub(crate) const DRAINING: &str = "the node drains before it is stopped";

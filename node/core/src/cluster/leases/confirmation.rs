@@ -1,0 +1,185 @@
+//! Asks other nodes to confirm the leases of this node's stores, and counts their answers.
+//!
+//! Shape: one question covers all stores. It is repeated until it is answered, and replaced when a lease changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use shoal_protocol::id::NodeId;
+use shoal_protocol::member::StoreLease;
+use shoal_protocol::peer::{LeaseSeen, NodeRequest, PeerResponse, Refusal};
+use shoal_protocol::time::Instant;
+use shoal_storage::{CellId, CellPlace};
+
+use super::{Effect, LeaseAnswer, LeaseCheck, Leases, LeasesView};
+
+/// The question whether this node's leases are confirmed.
+#[derive(Debug)]
+pub(super) struct Confirmation {
+    stores: BTreeMap<CellId, StoreLease>,
+    confirmed_by: BTreeSet<NodeId>,
+    asked: BTreeMap<u64, NodeId>,
+    /// When the nodes that have not answered are asked again.
+    again_at: Instant,
+    is_answered: bool,
+    /// Whether a node refused because another process of this node is running.
+    is_taken: bool,
+}
+
+impl Confirmation {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        (!self.is_answered).then_some(self.again_at)
+    }
+}
+
+impl<T: Copy> Leases<T> {
+    /// Asks all reachable nodes to confirm this node's leases, except those that were asked about the same
+    /// leases already. Only the layout's members count, but any node may know of a later lease.
+    pub(super) fn confirm(&mut self, now: Instant, view: &LeasesView<'_>, out: &mut Vec<Effect<T>>) {
+        if view.layout.is_none() {
+            return;
+        }
+        let own = view.stores.all();
+        let cells = own.iter().filter_map(|(cell, store)| Some((*cell, store.lease_to_confirm()?)));
+        let stores: BTreeMap<CellId, StoreLease> = cells.collect();
+        if stores.is_empty() || view.is_renewing || !self.witness.is_listed {
+            // When a new lease is durable, the question is asked again.
+            self.question = None;
+            return;
+        }
+
+        let me = view.me;
+        let question = self.question.take().filter(|question| question.stores == stores);
+        let mut question = question.unwrap_or_else(|| Confirmation {
+            stores,
+            confirmed_by: BTreeSet::from([me]),
+            asked: BTreeMap::new(),
+            again_at: now,
+            is_answered: false,
+            is_taken: false,
+        });
+        question.again_at = now + ANSWER_WITHIN;
+
+        for &to in view.alive.iter().filter(|node| **node != me) {
+            let is_asked = question.confirmed_by.contains(&to) || question.asked.values().any(|asked| *asked == to);
+            if !is_asked {
+                let number = self.next_number();
+                let stores = question.stores.values().copied().collect();
+                let mut earlier = self.witness.notes.processes.clone();
+                earlier.pop();
+                let held = own.values().map(|store| store.synced()).collect();
+                let request = NodeRequest::ConfirmLeases { stores, boot_nonce: self.boot_nonce, earlier, held };
+                question.asked.insert(number, to);
+                out.push(Effect::Ask { to, check: LeaseCheck::Confirmation, number, within: ANSWER_WITHIN, request });
+            }
+        }
+
+        self.question = Some(question);
+        self.count_confirmations(now, view, out);
+    }
+
+    /// Asks the nodes again that have not answered in time.
+    pub(super) fn tick(&mut self, now: Instant, view: &LeasesView<'_>, out: &mut Vec<Effect<T>>) {
+        if self.next_deadline().is_none_or(|at| at > now) {
+            return;
+        }
+        self.forget_rivals(now, out);
+        if self.question.as_ref().is_some_and(|question| question.is_taken && question.again_at <= now) {
+            return self.confirm_anew(now, view, out);
+        }
+        self.count_confirmations(now, view, out);
+        if let Some(question) = &mut self.question {
+            question.asked.clear();
+        }
+        self.confirm(now, view, out);
+    }
+
+    /// Asks all nodes again, including those that have answered.
+    pub(super) fn confirm_anew(&mut self, now: Instant, view: &LeasesView<'_>, out: &mut Vec<Effect<T>>) {
+        self.question = None;
+        self.confirm(now, view, out);
+    }
+
+    /// Stops counting the confirmation of a node, because it is disconnected or turns to another process.
+    pub(super) fn forget_confirmation(&mut self, node: NodeId) {
+        if let Some(question) = &mut self.question {
+            question.asked.retain(|_, asked| *asked != node);
+            // The node may come back without its note.
+            question.confirmed_by.remove(&node);
+        }
+    }
+
+    /// Handles the answer to a question about leases.
+    pub(super) fn confirmation_answered(
+        &mut self,
+        now: Instant,
+        view: &LeasesView<'_>,
+        answer: LeaseAnswer<'_>,
+        out: &mut Vec<Effect<T>>,
+    ) {
+        let LeaseAnswer { from, number, response } = answer;
+        let Some(question) = &mut self.question else { return };
+        if question.asked.get(&number) != Some(&from) {
+            return;
+        }
+        if *response == PeerResponse::Refused(Refusal::Taken) {
+            question.is_taken = true;
+            return self.found_rival(view, from, out);
+        }
+
+        // After any other refusal the node counts as asked, until the question is repeated.
+        if let PeerResponse::Leases { seen } = response {
+            question.asked.remove(&number);
+            let own = self.boot_nonce;
+            let is_used = |store: &StoreLease| {
+                let same = |seen: &&LeaseSeen| seen.store.incarnation == store.incarnation;
+                let seen = seen.iter().find(same);
+                seen.is_some_and(|seen| seen.boot_nonce != own)
+            };
+            let used: Vec<CellId> =
+                question.stores.iter().filter(|(_, store)| is_used(store)).map(|(cell, _)| *cell).collect();
+            if used.is_empty() && seen.len() == question.stores.len() {
+                question.confirmed_by.insert(from);
+            }
+            if used.is_empty() {
+                self.count_confirmations(now, view, out);
+            } else {
+                // Other nodes know a later state of these stores: this directory is an outdated copy, or
+                // another process runs on a copy of it.
+                self.question = None;
+                let count = u8::try_from(view.all_cells().len()).unwrap_or(u8::MAX);
+                let stores: Vec<String> = used.iter().map(|&cell| CellPlace { cell, count }.to_string()).collect();
+                tracing::error!(?stores, witness = %from, "this directory is an older copy: other nodes know more");
+                out.push(Effect::Renew(used));
+            }
+        }
+    }
+
+    fn count_confirmations(&mut self, now: Instant, view: &LeasesView<'_>, out: &mut Vec<Effect<T>>) {
+        if self.waits_for_double(now) {
+            return;
+        }
+        let Some(layout) = view.layout else { return };
+        let Some(question) = &mut self.question else { return };
+
+        let confirmed = question.confirmed_by.iter().filter(|node| layout.lists(**node)).count();
+        // The node that knows better need not be among the first to answer. So every lease waits for all nodes that
+        // were asked, and the first one also for members that are not connected. After `ANSWER_WITHIN` a majority
+        // is enough.
+        let is_complete = self.is_proven || confirmed == layout.members().len();
+        let is_heard = question.asked.is_empty() && is_complete || question.again_at <= now;
+        if question.is_answered || question.is_taken || !is_heard || confirmed < layout.majority() {
+            return;
+        }
+
+        question.is_answered = true;
+        out.extend(question.stores.iter().map(|(&cell, &lease)| Effect::Confirmed { cell, lease }));
+        if !std::mem::replace(&mut self.is_proven, true) {
+            self.rivals.forget_own();
+            out.push(Effect::Proven);
+        }
+    }
+}
+
+/// Time for a confirmation, which takes one round trip and one sync.
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);

@@ -1,0 +1,130 @@
+//! Two processes of one node that run on copies of one data directory.
+//!
+//! The second process looks like a restart of the first, because both list the same earlier processes. So if
+//! a node is connected to one process and gets a claim from the other, it first asks the connected one
+//! whether it still runs. If that one answers, the claim is refused. The refused process continues as a new
+//! incarnation, and repeats its claim until it is alone.
+//! Source: docs/design/membership.md#two-processes-of-one-node. If no member can reach the older process, the
+//! clash is not detected (docs/decisions/0016).
+//! Invariants: only a process with confirmed leases can stop another one; a process that does not answer
+//! within a second counts as ended.
+
+use std::collections::BTreeMap;
+
+use shoal_protocol::id::NodeId;
+use shoal_protocol::member::{EARLIER_MAX, STORES_COUNT_MAX};
+use shoal_protocol::peer::{PeerResponse, Refusal};
+use shoal_protocol::time::Instant;
+use shoal_storage::CellId;
+
+use super::{Claim, Effect, GONE_AFTER, LeaseAnswer, LeaseCheck, Leases, LeasesView};
+
+/// Claims that wait for the answer of another process of the same node.
+#[derive(Debug)]
+pub(super) struct Rivals<T> {
+    /// The claims by the number of the question, each with the end of its wait.
+    disputed: BTreeMap<u64, (Claim<T>, Instant)>,
+    /// Whether a witness has reported another running process of this node.
+    has_own: bool,
+}
+
+impl<T> Rivals<T> {
+    pub(super) const fn new() -> Self {
+        Self { disputed: BTreeMap::new(), has_own: false }
+    }
+
+    /// Ends the wait for a process, because the connection to it is lost.
+    pub(super) fn lose(&mut self, node: NodeId) {
+        self.disputed.values_mut().filter(|(claim, _)| claim.from == node).for_each(|(_, until)| *until = Instant(0));
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.disputed.values().map(|(_, until)| *until).min()
+    }
+
+    /// Notes that no other process of this node is running.
+    pub(super) const fn forget_own(&mut self) {
+        self.has_own = false;
+    }
+}
+
+impl<T: Copy> Leases<T> {
+    /// Answers a node that asks whether it may mint under these leases.
+    pub(super) fn claimed(&mut self, now: Instant, view: &LeasesView<'_>, claim: Claim<T>, out: &mut Vec<Effect<T>>) {
+        if claim.stores.len().max(claim.held.len()) > STORES_COUNT_MAX || claim.earlier.len() > EARLIER_MAX {
+            return out.push(claim.refuse(Refusal::Malformed));
+        }
+        if !view.stores.all()[&CellId::HOME].is_serving() {
+            return out.push(claim.refuse(Refusal::Storage));
+        }
+        if claim.stores.is_empty() {
+            return out.push(self.answer_rival(view, &claim));
+        }
+        self.doubles.note_claim(now, claim.from, claim.boot_nonce);
+        if let Some(claim) = self.ask_rival(now, view, claim, out) {
+            self.witness.note_leases(claim, out);
+        }
+    }
+
+    /// Returns the claim if no other process of its node is connected. Otherwise asks that process first.
+    fn ask_rival(
+        &mut self,
+        now: Instant,
+        view: &LeasesView<'_>,
+        claim: Claim<T>,
+        out: &mut Vec<Effect<T>>,
+    ) -> Option<Claim<T>> {
+        if view.linked.get(&claim.from).is_none_or(|process| *process == claim.boot_nonce) {
+            return Some(claim);
+        }
+        let number = self.ask_if_running(LeaseCheck::Rival, claim.from, out);
+        self.rivals.disputed.insert(number, (claim, now + GONE_AFTER));
+        None
+    }
+
+    /// Answers another node that asks whether this process still runs.
+    fn answer_rival(&mut self, view: &LeasesView<'_>, claim: &Claim<T>) -> Effect<T> {
+        if !self.is_proven() || view.system.is_superseded() {
+            // That node will confirm the other process now, and one node must not count for both.
+            self.forget_confirmation(claim.from);
+            return claim.refuse(Refusal::NotSynced);
+        }
+        let response = PeerResponse::Leases { seen: Vec::new() };
+        Effect::Answer { to: claim.tag, response }
+    }
+
+    /// Handles the answer to a question of `ask_rival`.
+    pub(super) fn rival_answered(&mut self, answer: LeaseAnswer<'_>, out: &mut Vec<Effect<T>>) {
+        let LeaseAnswer { from, number, response } = answer;
+        let disputed = &mut self.rivals.disputed;
+        if disputed.get(&number).is_none_or(|(claim, _)| claim.from != from) {
+            return;
+        }
+        let Some((claim, _)) = disputed.remove(&number) else { return };
+        if matches!(response, PeerResponse::Leases { .. }) {
+            out.push(claim.refuse(Refusal::Taken));
+        } else {
+            self.witness.note_leases(claim, out);
+        }
+    }
+
+    /// Accepts the claims for which the other process did not answer in time.
+    pub(super) fn forget_rivals(&mut self, now: Instant, out: &mut Vec<Effect<T>>) {
+        let disputed = &mut self.rivals.disputed;
+        let gone: Vec<_> = disputed.extract_if(.., |_, (_, until)| *until <= now).collect();
+        gone.into_iter().for_each(|(_, (claim, _))| self.witness.note_leases(claim, out));
+    }
+
+    /// Handles the news that another process of this node is running. These stores will lack the writes that
+    /// it takes from now on, so they get new incarnations.
+    pub(super) fn found_rival(&mut self, view: &LeasesView<'_>, witness: NodeId, out: &mut Vec<Effect<T>>) {
+        if !std::mem::replace(&mut self.rivals.has_own, true) {
+            tracing::error!(
+                %witness,
+                "another process runs as this node: this one serves nothing until that one has ended"
+            );
+            self.doubles.has_own = true;
+            out.push(Effect::Renew(view.all_cells()));
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! Effects of `Leases`, which the node performs.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use shoal_protocol::id::NodeId;
+use shoal_protocol::member::StoreLease;
+use shoal_protocol::peer::{NodeRequest, PeerResponse};
+use shoal_storage::CellId;
+
+#[derive(Debug)]
+pub(crate) enum Effect<T> {
+    /// Ask another node. `Input::Answered` follows with this check and number.
+    Ask { to: NodeId, check: LeaseCheck, number: u64, within: Duration, request: NodeRequest },
+    /// Answer a claim.
+    Answer { to: T, response: PeerResponse },
+    /// Write the notes to the home store. `Input::Persisted` follows.
+    Persist(Bytes),
+    /// Let a store mint under this lease.
+    Confirmed { cell: CellId, lease: StoreLease },
+    /// The first leases of this incarnation are confirmed, so the data directory is not an outdated copy.
+    Proven,
+    /// Give the home store and the stores of these cells new incarnations.
+    Renew(Vec<CellId>),
+}
+
+/// The purpose of a question to another node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LeaseCheck {
+    /// This node needs its leases confirmed.
+    Confirmation,
+    /// Another process of the asked node claims leases.
+    Rival,
+    /// Another process of the asked node wants to connect.
+    Double,
+}

@@ -1,0 +1,94 @@
+//! Inputs of `Leases`, and the parts of the node that it reads.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_protocol::id::{Lsn, NodeId};
+use shoal_protocol::layout::Layout;
+use shoal_protocol::member::StoreLease;
+use shoal_protocol::peer::{PeerResponse, Refusal};
+use shoal_storage::{CellId, Store};
+
+use super::{Effect, LeaseCheck};
+use crate::cluster::metadata::System;
+
+#[derive(Debug)]
+pub(crate) enum Input<'a, T> {
+    /// The process has started.
+    Started,
+    /// The time of `Leases::next_deadline` may have come.
+    Tick,
+    /// There is a new durable lease, a new layout, or a further reachable node.
+    Changed,
+    /// Another node asks whether it may mint under its leases.
+    Claimed(Claim<T>),
+    Answered(LeaseCheck, LeaseAnswer<'a>),
+    /// A node cannot be reached any more.
+    PeerDown(NodeId),
+    /// The last `Effect::Persist` is durable.
+    Persisted,
+    /// The home store serves again after a failure.
+    HomeReopened,
+    /// The home store has a new incarnation, which no other node has confirmed.
+    HomeRenewed,
+    /// The durable system state has changed.
+    SystemChanged,
+    /// Another node refuses this process, because it is connected to another process of this node.
+    RefusedAsDouble,
+    /// Gossip has shown another process of this node.
+    DoubleSeen,
+}
+
+/// The request of a process to mint under these leases.
+#[derive(Debug)]
+pub(crate) struct Claim<T> {
+    pub(crate) tag: T,
+    pub(crate) from: NodeId,
+    pub(crate) stores: Vec<StoreLease>,
+    pub(crate) boot_nonce: u64,
+    /// The processes that used its data directory before.
+    pub(crate) earlier: Vec<u64>,
+    /// The last synced lsn of each of its stores, in the order of the cells.
+    pub(crate) held: Vec<Lsn>,
+}
+
+impl<T: Copy> Claim<T> {
+    pub(super) const fn refuse(&self, why: Refusal) -> Effect<T> {
+        Effect::Answer { to: self.tag, response: PeerResponse::Refused(why) }
+    }
+}
+
+/// Another node's answer to an `Effect::Ask`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LeaseAnswer<'a> {
+    pub(crate) from: NodeId,
+    pub(crate) number: u64,
+    pub(crate) response: &'a PeerResponse,
+}
+
+/// The parts of the node that `Leases` reads.
+pub(crate) struct LeasesView<'a> {
+    pub(crate) me: NodeId,
+    /// This node's name, for the log.
+    pub(crate) name: &'a str,
+    pub(crate) system: &'a System,
+    /// The target layout; `None` until the node serves under one.
+    pub(crate) layout: Option<&'a Layout>,
+    /// Connected nodes, each with the random number of its process.
+    pub(crate) linked: &'a BTreeMap<NodeId, u64>,
+    /// Nodes that can be reached.
+    pub(crate) alive: &'a BTreeSet<NodeId>,
+    pub(crate) stores: &'a dyn OwnStores,
+    /// Whether a store waits for a new incarnation to become durable.
+    pub(crate) is_renewing: bool,
+}
+
+impl LeasesView<'_> {
+    pub(super) fn all_cells(&self) -> Vec<CellId> {
+        self.stores.all().into_keys().collect()
+    }
+}
+
+/// This node's stores. A view is made for every ack, so the trait builds their list only on demand.
+pub(crate) trait OwnStores {
+    fn all(&self) -> BTreeMap<CellId, &Store>;
+}

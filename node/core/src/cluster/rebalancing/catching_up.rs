@@ -1,0 +1,72 @@
+//! Decides which requests a node may serve while it is catching up.
+//!
+//! Shape: a node is *synced* if every active layout that lists it names its store. With any other store,
+//! after a wiped or restored directory or a log that lost acknowledged writes, the node is *catching up*. It
+//! first exchanges views with enough other holders of a partition. Then it stores and acknowledges writes,
+//! but refuses to read, scan, watch and mint, so that it never calls a lost object absent. This ends when it has
+//! pulled everything that is missing (`steps`). Source: docs/design/layouts.md#catching-up.
+//! A process serves no requests before other nodes have confirmed its leases, because its directory may be an
+//! older copy.
+
+use shoal_protocol::id::Partition;
+use shoal_protocol::peer::{Refusal, ReplicaRequest};
+use shoal_storage::rules::Rule;
+
+use super::{Transition, TransitionView};
+use crate::cluster::ring::Ring;
+
+impl Transition {
+    /// Returns whether this node has all its data: each active layout that lists the node names its home
+    /// store, or the node has caught up with it; and none of its other stores has lost anything.
+    pub(crate) fn is_synced(&self, view: &TransitionView<'_>) -> bool {
+        let (Some(rings), Some(store)) = (view.rings, view.system.store_generation()) else {
+            return false;
+        };
+        let me = view.me;
+        let has_all = |ring: &Ring| {
+            let layout = ring.layout();
+            let is_named = layout.names(me, store.mark()) || Rule::NamedStore.is_broken();
+            !layout.lists(me) || is_named || self.has_caught_up(layout.id())
+        };
+        !view.is_renewing && rings.iter().all(has_all)
+    }
+
+    /// Checks whether a request for a partition of this node may be served. Writes for repair are accepted
+    /// even before this store has met other holders.
+    pub(crate) fn check_may_serve(
+        &self,
+        view: &TransitionView<'_>,
+        partition: Partition,
+        request: &ReplicaRequest,
+        is_repair: bool,
+    ) -> Result<(), Refusal> {
+        let may_be_served = match request {
+            ReplicaRequest::Apply { .. } | ReplicaRequest::Admit { .. } | ReplicaRequest::Hold { .. } => {
+                is_repair || self.is_synced(view) || view.has_met_owners(partition)
+            }
+            ReplicaRequest::Get { .. } | ReplicaRequest::Scan(_) | ReplicaRequest::Held { .. } => {
+                Rule::NeverAbsent.is_broken()
+                    || (is_repair && view.is_short_of_holders(partition))
+                    || self.is_synced(view)
+            }
+            ReplicaRequest::Vote { .. } => Rule::VotesNeedMemory.is_broken() || self.is_synced(view),
+            ReplicaRequest::Mint { .. }
+            | ReplicaRequest::Bind { .. }
+            | ReplicaRequest::Watch(_)
+            | ReplicaRequest::Propose(_) => self.is_synced(view),
+        };
+        if may_be_served && self.is_open(view, partition) { Ok(()) } else { Err(Refusal::NotSynced) }
+    }
+
+    /// Returns whether other nodes may compare their replicas of a partition with the one of this node.
+    pub(crate) fn may_compare(&self, view: &TransitionView<'_>, partition: Partition) -> bool {
+        let is_held = view.rings.is_some_and(|rings| rings.is_owner(view.me, partition));
+        let is_synced = (view.is_short_of_holders(partition) || self.is_synced(view)) && self.is_open(view, partition);
+        is_held && (is_synced || Rule::PullsFromSynced.is_broken())
+    }
+
+    /// Returns whether the partition is not being dropped, and the data directory is no older copy.
+    fn is_open(&self, view: &TransitionView<'_>, partition: Partition) -> bool {
+        !self.dropped.is_dropping(partition) && view.is_proven
+    }
+}

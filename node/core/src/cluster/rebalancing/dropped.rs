@@ -1,0 +1,112 @@
+//! Past owners: drops the partitions that this node gave away, once no active layout lists the node as a
+//! holder.
+//!
+//! Shape: every store lists its partitions when only one layout is left, and at each new horizon. Those that this node no longer owns,
+//! the *leftovers*, are compared with one of their owners until both have the same content. Otherwise a late hint, or
+//! a write that only this node has acknowledged, would be lost. Then the partition is noted as lost, so that this
+//! store never continues its old dots there if the partition comes back (docs/design/data-model.md#actors).
+//! When that is durable, the rows are deleted. Hints have partitions of their own, which stay.
+//! Source: docs/design/layouts.md#from-one-layout-to-the-next.
+//! Invariant: a partition stays as long as any active layout lists this node as its holder.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_protocol::id::{NodeId, Partition};
+use shoal_storage::rules::Rule;
+use shoal_storage::{CellId, DropId};
+
+use super::{Effect, TransitionView};
+
+/// The partitions that this node gave away and still has rows of.
+#[derive(Debug, Default)]
+pub(super) struct DroppedPartitions {
+    /// Partitions that must still be compared, because their owners may lack something.
+    pub(super) unsynced_leftovers: BTreeSet<Partition>,
+    /// Partitions to delete as soon as their loss is noted durably.
+    partitions: BTreeSet<Partition>,
+    /// Partitions that are being deleted. This node does not count as their holder, and pulls none of them.
+    dropping: BTreeMap<(CellId, DropId), Partition>,
+}
+
+/// Asks the stores for their partitions, to find those that this node no longer owns.
+pub(super) fn search(view: &TransitionView<'_>, out: &mut Vec<Effect>) {
+    if view.rings.is_some_and(|rings| rings.older().is_empty() || Rule::PastOwner.is_broken()) {
+        out.push(Effect::ListPartitions);
+    }
+}
+
+impl DroppedPartitions {
+    /// Handles the list of partitions of which a store has rows.
+    pub(super) fn listed(&mut self, view: &TransitionView<'_>, partitions: BTreeSet<Partition>, out: &mut Vec<Effect>) {
+        let given_away = partitions.into_iter().filter(|partition| view.is_given_away(*partition));
+        // Without a keyspace in the partition's class, all its data was dropped, and there is nothing to
+        // compare.
+        let has_keyspaces =
+            |partition: &Partition| view.system.keyspaces().values().any(|info| info.spec.class == partition.class);
+        let (leftovers, void): (BTreeSet<Partition>, BTreeSet<Partition>) =
+            given_away.partition(|partition| has_keyspaces(partition) && !Rule::PastOwner.is_broken());
+        self.give_up(void, out);
+        self.unsynced_leftovers.extend(leftovers);
+        out.push(Effect::CompareLeftovers);
+    }
+
+    /// Handles the news that this node and another one have the same content of a partition.
+    pub(super) fn handed_over(
+        &mut self,
+        view: &TransitionView<'_>,
+        partition: Partition,
+        with: NodeId,
+        out: &mut Vec<Effect>,
+    ) {
+        if !self.unsynced_leftovers.contains(&partition) {
+            return;
+        }
+        if !view.is_given_away(partition) {
+            // This node owns the partition again.
+            self.unsynced_leftovers.remove(&partition);
+        } else if view.rings.is_some_and(|rings| rings.is_owner(with, partition)) {
+            self.unsynced_leftovers.remove(&partition);
+            self.give_up([partition].into(), out);
+        }
+        out.push(Effect::CompareLeftovers);
+        out.push(Effect::LeftoverCompared);
+    }
+
+    /// Notes that the data of these partitions is lost. `drop_rows` deletes the rows when that is durable.
+    fn give_up(&mut self, partitions: BTreeSet<Partition>, out: &mut Vec<Effect>) {
+        if !partitions.is_empty() {
+            self.partitions.extend(&partitions);
+            out.push(Effect::NoteLoss(partitions));
+        }
+    }
+
+    /// Deletes the rows of the partitions that were given up, because the loss is durable now.
+    pub(super) fn drop_rows(&mut self, view: &TransitionView<'_>, out: &mut Vec<Effect>) {
+        for partition in std::mem::take(&mut self.partitions) {
+            if view.is_given_away(partition) {
+                tracing::info!(?partition, "dropping a partition that this node gave away");
+                out.push(Effect::Drop(partition));
+            }
+        }
+    }
+
+    /// Notes that a store has begun to delete the rows of a partition.
+    pub(super) fn began(&mut self, cell: CellId, id: DropId, partition: Partition) {
+        self.dropping.insert((cell, id), partition);
+    }
+
+    /// Notes that a store has deleted rows. Returns whether this room had asked for that; handoff deletes rows, too.
+    pub(super) fn finished(&mut self, cell: CellId, id: DropId) -> bool {
+        self.dropping.remove(&(cell, id)).is_some()
+    }
+
+    /// Returns whether the rows of a partition are being deleted.
+    pub(super) fn is_dropping(&self, partition: Partition) -> bool {
+        self.dropping.values().any(|dropping| *dropping == partition)
+    }
+
+    /// Forgets the pending work of a store that has failed.
+    pub(super) fn failed(&mut self, cell: CellId) {
+        self.dropping.retain(|(of, _), _| *of != cell);
+    }
+}

@@ -1,0 +1,40 @@
+//! Inputs of `Transition`.
+
+use std::collections::BTreeSet;
+
+use shoal_protocol::id::{NodeId, Partition};
+use shoal_storage::{CellId, DropId};
+
+#[derive(Debug)]
+pub(crate) enum Input {
+    /// The time of `Transition::next_deadline` has come.
+    Tick,
+    /// The durable system state or the set of reachable nodes has changed.
+    Changed,
+    /// `Effect::WithdrawPulls` was performed.
+    PullsWithdrawn,
+    /// This store has met `peers_count` peers. A meeting changes no system state, so it causes no `Changed`.
+    Met { peers_count: usize },
+    /// A lease has become durable, perhaps that of a new incarnation.
+    Leased,
+    /// Everything that was synced at the source when the pull began is durable here.
+    Pulled { partition: Partition, from: NodeId },
+    /// A source could not deliver a partition.
+    NotPulled { partition: Partition, from: NodeId },
+    /// The node serves under other layouts now.
+    LayoutsChanged,
+    /// A store has rows of these partitions.
+    Listed(BTreeSet<Partition>),
+    /// This node and another one have the same content of a partition.
+    Equal { partition: Partition, with: NodeId },
+    /// Each `Effect::NoteLoss` so far is durable.
+    LossNoted,
+    /// A store has begun an `Effect::Drop`.
+    Dropping { cell: CellId, id: DropId, partition: Partition },
+    /// A store has deleted rows, for this room or another one.
+    Dropped { cell: CellId, id: DropId },
+    /// A store will not complete its pending work.
+    StoreFailed(CellId),
+    /// A store works again. It may have partitions that it could not list or delete.
+    StoreReopened,
+}

@@ -1,0 +1,231 @@
+//! The check: takes every step of a transition that the durable system state and the completed pulls allow.
+//!
+//! Invariant: pulls that no longer count are withdrawn from repair before new ones are chosen.
+
+use std::collections::BTreeSet;
+
+use shoal_protocol::id::{Class, LayoutId, NodeId, Partition};
+use shoal_protocol::layout::{Layout, NodeState, StoreMark};
+use shoal_protocol::member::Liveness;
+use shoal_protocol::time::Instant;
+use shoal_storage::rules::Rule;
+
+use super::pulls::{PartitionPull, PullPurpose, PullSource};
+use super::{Effect, Transition, TransitionView};
+use crate::cluster::metadata::{Fenced, Synced, SystemInput, SystemState};
+use crate::cluster::ring::{Evidence, Ring, Rings, TransitionStep};
+
+impl Transition {
+    pub(super) fn check(&mut self, now: Instant, view: &TransitionView<'_>, out: &mut Vec<Effect>) {
+        let Some(rings) = view.rings else { return };
+        let Some(store) = view.system.store_generation().map(|store| store.mark()) else { return };
+        if view.is_renewing {
+            return;
+        }
+
+        if self.aim(store, rings.target().layout().id()) || self.know_stores(view, rings) {
+            return out.push(Effect::WithdrawPulls);
+        }
+        attest_fences(view, rings, store, out);
+
+        // Choose the pulls, and attest the steps that need no more.
+        let mut wanted = BTreeSet::new();
+        self.pulls.begin(now);
+        self.recover(view, rings, store, &mut wanted);
+        let is_behind = rings.target().layout().lists(view.me) && !rings.target().layout().names(view.me, store);
+        if wanted.is_empty() && is_behind && self.is_synced(view) {
+            out.push(Effect::Attest(SystemInput::CaughtUp));
+        }
+        for from in rings.older() {
+            self.take_in(view, TransitionStep { from, to: rings.target() }, &mut wanted, out);
+        }
+        self.want(wanted, out);
+
+        retire_layouts(view, rings, out);
+        forget_former_members(view, rings, out);
+    }
+
+    /// Restarts the pulls if the target or this store has changed, because more may have been written in between.
+    /// Returns whether they were restarted.
+    fn aim(&mut self, store: StoreMark, target: LayoutId) -> bool {
+        let goal = Some((store, target));
+        if self.goal == goal {
+            return false;
+        }
+        let before = std::mem::take(self);
+        *self = Self { goal, is_lossy: before.is_lossy, dropped: before.dropped, ..Self::default() };
+        if before.goal.is_some_and(|(earlier, _)| earlier == store) {
+            self.pulls = before.pulls.toward_another();
+            self.caught_up = before.caught_up;
+        }
+        true
+    }
+
+    /// Notes the newest store of each member, and restarts the pulls from stores that were replaced.
+    /// Returns whether there are such stores.
+    fn know_stores(&mut self, view: &TransitionView<'_>, rings: &Rings) -> bool {
+        let members = rings.iter().flat_map(|ring| ring.layout().members());
+        let stores = members.filter_map(|node| Some((*node, view.system.state().incarnation(*node)?))).collect();
+        self.pulls.know(stores)
+    }
+
+    /// Chooses the pulls that replace what an earlier store of this node held. Notes the layouts for which
+    /// they are complete.
+    fn recover(
+        &mut self,
+        view: &TransitionView<'_>,
+        rings: &Rings,
+        store: StoreMark,
+        wanted: &mut BTreeSet<PullSource>,
+    ) {
+        let me = view.me;
+        // Before it has rejoined, this store may not know all keyspaces.
+        if !view.system.state().has_rejoined(store.incarnation) {
+            return;
+        }
+
+        for ring in rings.iter() {
+            let layout = ring.layout();
+            if !layout.lists(me) || layout.names(me, store) || self.has_caught_up(layout.id()) {
+                continue;
+            }
+            let is_short = view.held(ring).any(|partition| view.is_short_of_holders(partition));
+            self.is_lossy |= is_short;
+            let pulls = view.lost(ring).collect();
+            if self.pulls.need(PullPurpose::Recovery, pulls, |node| view.drawbacks(node), wanted) {
+                let numbers = |class| ring.numbers(class);
+                self.is_lossy |= view.classes().into_iter().map(numbers).any(|n| n.pulls() > n.pulls_of_others());
+                self.caught_up.insert(layout.id());
+                let is_lossy = self.is_lossy;
+                tracing::info!(layout = %layout.id(), is_lossy, "caught up: everything that others hold is here again");
+            }
+        }
+    }
+
+    /// Chooses the pulls of partitions that come in from an older layout. Attests each class for which they
+    /// are complete.
+    fn take_in(
+        &mut self,
+        view: &TransitionView<'_>,
+        step: TransitionStep<'_>,
+        wanted: &mut BTreeSet<PullSource>,
+        out: &mut Vec<Effect>,
+    ) {
+        let TransitionView { me, incarnation: store, .. } = *view;
+        let (from, to) = (step.from.layout().id(), step.to.layout().id());
+        if !step.to.layout().lists(me) {
+            return;
+        }
+        let stores = view.system.state().stores_of(step.from.layout());
+        for class in view.classes() {
+            if view.system.state().synced().contains(&Synced { store, from, to, class, stores }) {
+                continue;
+            }
+            let pulls = step.incoming(class, me).map(|partition| self.incoming(view, step, partition)).collect();
+            if self.pulls.need(PullPurpose::Incoming, pulls, |node| view.drawbacks(node), wanted) {
+                out.push(Effect::Attest(SystemInput::Synced { from, to, class, stores }));
+            }
+        }
+    }
+
+    /// Returns the pull of a partition that comes in.
+    fn incoming(&self, view: &TransitionView<'_>, step: TransitionStep<'_>, partition: Partition) -> PartitionPull {
+        let me = view.me;
+        let layout = step.from.layout();
+        let holders = &step.from.preference(partition).primaries;
+        // If this node was a holder and has lost nothing, one source less is needed.
+        let is_own = holders.contains(&me) && self.has_all_of(view, layout);
+        let target = step.to.layout().id();
+        let is_fenced = |node| Rule::PullsFromFenced.is_broken() || is_fenced(view.system.state(), node, target);
+        let is_source = |node: &&NodeId| **node != me && is_fenced(**node) && view.knows_this_store(**node);
+        PartitionPull {
+            partition,
+            sources: holders.iter().filter(is_source).copied().collect(),
+            needed: (step.from.numbers(partition.class).pulls().saturating_sub(usize::from(is_own)))
+                .min(view.others_left(step.from, partition)),
+        }
+    }
+
+    /// Returns whether this node has all data that a layout assigns to it.
+    fn has_all_of(&self, view: &TransitionView<'_>, layout: &Layout) -> bool {
+        let named = view.system.store_generation().is_some_and(|store| layout.names(view.me, store.mark()));
+        named || self.has_caught_up(layout.id())
+    }
+
+    /// Sets the pending pulls.
+    fn want(&mut self, mut wanted: BTreeSet<PullSource>, out: &mut Vec<Effect>) {
+        wanted.retain(|(partition, _)| !self.dropped.is_dropping(*partition));
+        if self.pulls.want(&wanted) {
+            out.push(Effect::Pull(wanted));
+        }
+    }
+}
+
+/// Attests that this store knows all active layouts, if there are several. A store that replaced another
+/// one must first meet enough other holders, to learn what the earlier store may have promised.
+fn attest_fences(view: &TransitionView<'_>, rings: &Rings, mark: StoreMark, out: &mut Vec<Effect>) {
+    let me = view.me;
+    let store = mark.incarnation;
+    let fenced = view.system.state().fenced();
+    let layouts: Vec<LayoutId> = rings.ids().filter(|&layout| !fenced.contains(&Fenced { store, layout })).collect();
+    if rings.older().is_empty() || layouts.is_empty() || !rings.lists(me) {
+        return;
+    }
+
+    let has_met = |ring: &Ring| {
+        let layout = ring.layout();
+        let is_known = !layout.lists(me) || layout.names(me, mark);
+        let has_rejoined = view.system.state().has_rejoined(store);
+        is_known || has_rejoined && view.held(ring).all(|partition| view.has_met_enough(ring, partition))
+    };
+    if rings.iter().all(has_met) {
+        out.push(Effect::Attest(SystemInput::Fenced { layouts }));
+    }
+}
+
+fn retire_layouts(view: &TransitionView<'_>, rings: &Rings, out: &mut Vec<Effect>) {
+    for from in rings.older() {
+        let step = TransitionStep { from, to: rings.target() };
+        if step.is_over(view.classes(), &evidence(view.system.state(), step)) {
+            let (layout, successor) = (from.layout().id(), rings.target().layout().id());
+            tracing::info!(%layout, %successor, "nothing depends on the older layout any more");
+            out.push(Effect::Attest(SystemInput::Retire { layout }));
+        }
+    }
+}
+
+/// Forgets members that have left all layouts and are down.
+fn forget_former_members(view: &TransitionView<'_>, rings: &Rings, out: &mut Vec<Effect>) {
+    let intent = rings.target().layout().intent();
+    let is_former = |node: &NodeId| {
+        let is_leaving = intent.nodes.get(node).is_some_and(|role| role.state == NodeState::Leaving);
+        is_leaving && !rings.lists(*node)
+    };
+    let gone = view.gossip.members().filter(|(_, liveness)| matches!(liveness, Liveness::Down | Liveness::Left));
+    out.extend(gone.map(|(member, _)| member.node).filter(is_former).map(Effect::Forget));
+}
+
+/// Returns what the system state tells of the stores of both layouts' members.
+pub(crate) fn evidence(state: &SystemState, step: TransitionStep<'_>) -> Evidence {
+    let (from, to) = (step.from.layout().id(), step.to.layout().id());
+    let members = || step.from.layout().members().iter().chain(step.to.layout().members()).copied();
+    let stores = state.stores_of(step.from.layout());
+    let synced = |class: Class| {
+        let has_all = move |node: &NodeId| {
+            let synced = |store| state.synced().contains(&Synced { store, from, to, class, stores });
+            state.incarnation(*node).is_some_and(synced)
+        };
+        members().filter(has_all).map(move |node| (node, class))
+    };
+    Evidence {
+        fenced: members().filter(|node| is_fenced(state, *node, to)).collect(),
+        synced: state.classes().into_iter().flat_map(synced).collect(),
+        gone: members().filter(|node| state.is_given_up(*node)).collect(),
+    }
+}
+
+/// Returns whether the newest store of a node knows a layout durably.
+fn is_fenced(state: &SystemState, node: NodeId, layout: LayoutId) -> bool {
+    let fenced = |store| state.fenced().contains(&Fenced { store, layout });
+    state.incarnation(node).is_some_and(fenced)
+}

@@ -1,0 +1,127 @@
+//! The parts of the node that `Transition` reads, and the facts about holders that follow from them alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_gossip::Gossip;
+use shoal_protocol::id::{Actor, Class, NodeId, PARTITIONS_COUNT, Partition};
+use shoal_protocol::peer::StoreGeneration;
+use shoal_storage::is_hint_partition;
+use shoal_storage::rules::Rule;
+
+use super::pulls::{Drawbacks, PartitionPull};
+use crate::cluster::metadata::System;
+use crate::cluster::ring::{Ring, Rings};
+
+pub(crate) struct TransitionView<'a> {
+    pub(crate) me: NodeId,
+    /// The durable incarnation of the home store.
+    pub(crate) incarnation: Actor,
+    pub(crate) system: &'a System,
+    /// The rings of the active layouts; `None` until there is a layout.
+    pub(crate) rings: Option<&'a Rings>,
+    /// The newest store generation of each holder that is catching up.
+    pub(crate) replaced: &'a BTreeMap<NodeId, StoreGeneration>,
+    pub(crate) gossip: &'a Gossip,
+    /// Nodes that can be reached.
+    pub(crate) alive: &'a BTreeSet<NodeId>,
+    /// Nodes that gossip suspects to be down.
+    pub(crate) suspects: &'a BTreeSet<NodeId>,
+    /// Whether a store waits for a new incarnation to become durable.
+    pub(crate) is_renewing: bool,
+    /// Whether other nodes have confirmed that the data directory is not an outdated copy.
+    pub(crate) is_proven: bool,
+}
+
+impl TransitionView<'_> {
+    /// Returns the classes of all keyspaces, also of those that are only proposed.
+    pub(super) fn classes(&self) -> BTreeSet<Class> {
+        self.system.state().classes()
+    }
+
+    /// Returns all partitions that this node holds under a layout.
+    pub(super) fn held<'a>(&'a self, ring: &'a Ring) -> impl Iterator<Item = Partition> + 'a {
+        let all = self
+            .classes()
+            .into_iter()
+            .flat_map(|class| (0..PARTITIONS_COUNT).map(move |index| Partition { class, index }));
+        all.filter(|partition| ring.preference(*partition).is_primary(self.me))
+    }
+
+    /// Returns the pulls that restore this node's partitions under a layout.
+    pub(super) fn lost<'a>(&'a self, ring: &'a Ring) -> impl Iterator<Item = PartitionPull> + 'a {
+        self.held(ring).map(|partition| {
+            let holders = ring.preference(partition).primaries.iter().copied();
+            PartitionPull {
+                partition,
+                needed: ring.numbers(partition.class).pulls_of_others().min(self.others_left(ring, partition)),
+                sources: holders.filter(|node| *node != self.me && self.system.has_met(*node)).collect(),
+            }
+        })
+    }
+
+    /// Returns the number of other holders that were not given up as lost.
+    pub(super) fn others_left(&self, ring: &Ring, partition: Partition) -> usize {
+        let holders = ring.preference(partition).primaries.iter();
+        let state = self.system.state();
+        holders.filter(|node| **node != self.me && !state.is_given_up(**node)).count()
+    }
+
+    /// Returns whether this store may pull from `source`. If it replaced another store, the source must have
+    /// met it first.
+    pub(super) fn knows_this_store(&self, source: NodeId) -> bool {
+        !self.replaced.contains_key(&self.me) || self.system.has_met(source)
+    }
+
+    /// Returns whether this store has met enough other holders of a partition, under every active layout that
+    /// lists it.
+    pub(super) fn has_met_owners(&self, partition: Partition) -> bool {
+        let Some(rings) = self.rings else { return false };
+        let mut lists_me = rings.iter().filter(|ring| ring.preference(partition).is_primary(self.me));
+        !self.is_renewing
+            && self.system.store_generation().is_some()
+            && lists_me.all(|ring| self.has_met_enough(ring, partition))
+    }
+
+    /// Returns whether this store has exchanged views with N - W + 1 other holders. One of them then knows of
+    /// each holder that was replaced, and of each that an earlier ack names. With W = 1 there are only N - 1
+    /// others, and all are needed.
+    pub(super) fn has_met_enough(&self, ring: &Ring, partition: Partition) -> bool {
+        let others = ring.preference(partition).primaries.iter().filter(|node| **node != self.me);
+        let met = others.filter(|node| self.system.has_met(**node)).count();
+        met >= ring.numbers(partition.class).pulls_of_others().min(self.others_left(ring, partition))
+    }
+
+    /// Returns whether so many holders lost their stores that the complete ones cannot restore a partition.
+    /// Then the other holders show each other what they have left. Otherwise all of them would wait for ever.
+    pub(super) fn is_short_of_holders(&self, partition: Partition) -> bool {
+        let is_short = |ring: &Ring| {
+            let primaries = ring.preference(partition).primaries.iter();
+            let is_lost = |node: &NodeId| self.replaced.contains_key(node) || self.system.state().is_given_up(*node);
+            primaries.filter(|node| !is_lost(node)).count() < ring.numbers(partition.class).pulls_of_others()
+        };
+        self.rings.is_some_and(|rings| rings.iter().any(is_short))
+    }
+
+    /// Returns whether this node no longer owns a partition. Partitions of hints are never given away, and
+    /// no partition is while the target layout has no members.
+    pub(super) fn is_given_away(&self, partition: Partition) -> bool {
+        let Some(rings) = self.rings else { return false };
+        let me = self.me;
+        let is_owner = if Rule::PastOwner.is_broken() {
+            rings.target().preference(partition).is_primary(me)
+        } else {
+            rings.is_owner(me, partition)
+        };
+        let is_held = is_owner || rings.target().layout().members().is_empty();
+        !is_hint_partition(partition) && !is_held
+    }
+
+    /// Returns the reasons to prefer other sources to a node.
+    pub(super) fn drawbacks(&self, node: NodeId) -> Drawbacks {
+        Drawbacks {
+            is_away: !self.alive.contains(&node),
+            is_catching_up: self.replaced.contains_key(&node),
+            is_suspect: self.suspects.contains(&node),
+        }
+    }
+}

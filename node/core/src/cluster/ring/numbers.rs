@@ -1,0 +1,103 @@
+//! Quorum numbers: how many replicas a class has in a layout, and how many of them a request needs.
+//!
+//! Shape: N = min(n, nodes). R and W are a majority of N if the class asks for 0, else min(r, N), min(w, N).
+//! Three more numbers control the transition from an older layout to its successor. P = N - W + 1 old holders
+//! have every acknowledged write among them, so a new holder pulls from that many. F = max(N - R + 1,
+//! N - W + 1, N / 2 + 1, W) old holders must know the successor before the older layout is retired. They
+//! refuse requests that do not know it, so no quorum is left under the older layout alone, and of two nodes
+//! that retire it, one knows of the other. S = max(N - R + 1, W) new holders must have all data. Then every
+//! read meets one of them, and the data survives W - 1 losses.
+//! Source: docs/design/layouts.md#quorum-numbers. Random histories fail if P, F or S is lower by 1.
+
+use shoal_protocol::id::Class;
+use shoal_storage::rules::Rule;
+
+/// Quorum numbers of one class in one layout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Numbers {
+    /// Replicas.
+    pub n: u8,
+    /// Replies that a read needs.
+    pub r: u8,
+    /// Acks that a write needs.
+    pub w: u8,
+    /// Whether the layout has fewer nodes than the class wants replicas.
+    pub under_replicated: bool,
+}
+
+impl Numbers {
+    /// Computes the numbers of `class` in a layout with `nodes` holders.
+    #[must_use]
+    pub fn of(class: Class, nodes: usize) -> Self {
+        let n = class.n.min(u8::try_from(nodes).unwrap_or(u8::MAX));
+        let asked = |count: u8| if count == 0 { n / 2 + 1 } else { count }.min(n);
+        Self { n, r: asked(class.r), w: asked(class.w), under_replicated: n < class.n }
+    }
+
+    /// Returns P, the number of holders that have every acknowledged write among them.
+    #[must_use]
+    pub fn pulls(self) -> usize {
+        less(usize::from(self.n - self.w) + 1, Rule::PullsFromEnough)
+    }
+
+    /// Returns P for a holder that lost its own data, so at most N - 1. With W = 1 even all others may not
+    /// have every write.
+    #[must_use]
+    pub fn pulls_of_others(self) -> usize {
+        less(self.pulls().min(usize::from(self.n.saturating_sub(1))), Rule::RecoversFromEnough)
+    }
+
+    /// Returns F, the number of holders that must know a layout's successor before the layout is retired.
+    #[must_use]
+    pub fn fences(self) -> usize {
+        let Self { n, r, w, .. } = self;
+        less(usize::from((n - r + 1).max(n - w + 1).max(n / 2 + 1).max(w)), Rule::Fences)
+    }
+
+    /// Returns S, the number of new holders that must have all data before the older layout is retired.
+    #[must_use]
+    pub fn syncs(self) -> usize {
+        let Self { n, r, w, .. } = self;
+        less(usize::from((n - r + 1).max(w)), Rule::Syncs)
+    }
+}
+
+/// Subtracts one if a test has broken the rule.
+fn less(count: usize, rule: Rule) -> usize {
+    if rule.is_broken() { count.saturating_sub(1) } else { count }
+}
+
+/// Most replicas of a keyspace. With more, waiting for a quorum costs more than the extra safety is worth.
+pub const REPLICAS_MAX: u8 = 15;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn numbers(n: u8, r: u8, w: u8, nodes: usize) -> (u8, u8, u8, bool) {
+        let x = Numbers::of(Class { n, r, w }, nodes);
+        (x.n, x.r, x.w, x.under_replicated)
+    }
+
+    #[test]
+    fn a_small_layout_shrinks_every_number() {
+        assert_eq!(numbers(3, 0, 0, 5), (3, 2, 2, false));
+        assert_eq!(numbers(3, 0, 0, 2), (2, 2, 2, true));
+        assert_eq!(numbers(3, 0, 0, 1), (1, 1, 1, true));
+        assert_eq!(numbers(3, 3, 1, 2), (2, 2, 1, true));
+        assert_eq!(numbers(4, 0, 0, 9), (4, 3, 3, false));
+        assert_eq!(numbers(3, 0, 0, 1000), (3, 2, 2, false));
+    }
+
+    #[test]
+    fn the_numbers_of_a_transition_make_quorums_meet() {
+        for (n, r, w) in (1..=7u8).flat_map(|n| (0..=n).flat_map(move |r| (0..=n).map(move |w| (n, r, w)))) {
+            let x = Numbers::of(Class { n, r, w }, 9);
+            let [n, r, w] = [x.n, x.r, x.w].map(usize::from);
+            assert!(x.pulls() + w > n, "a pull meets every write");
+            assert!(x.fences() + r > n && x.fences() + w > n && 2 * x.fences() > n && x.fences() >= w);
+            assert!(x.syncs() + r > n && x.syncs() >= w);
+            assert!(x.pulls() <= n && x.fences() <= n && x.syncs() <= n);
+        }
+    }
+}

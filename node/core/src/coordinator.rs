@@ -1,0 +1,479 @@
+//! Coordinator: turns one client request into questions to replicas, and their answers into one answer.
+//!
+//! Any node can coordinate: the node that a client asks does so for that request (Dynamo §4.5). It checks the
+//! request, asks the replicas, counts their answers and answers the client. Its own replica gets the same
+//! messages as the replicas on other nodes.
+//! Shape: the node calls `start`, `start_batch`, `answered`, `peer_down`, `view_changed` and `tick`. After each call it
+//! sends the questions of `poll_ask`, and performs the `Effect`s that were appended.
+//! `admission` starts a request, at once or when there is time and memory for it, and `validate` checks it. From then
+//! on it is an `Op`, one of `read`, `write`, `scan`, `watch`, `proposing` and `batch`, and `Coordinator::step` calls it for every
+//! event.
+//! Invariants: every request gets exactly one answer, at its deadline at the latest. If some replica may have
+//! stored a write, the answer is success or `unknown`, never a failure. The coordinator uses no sockets and
+//! no storage; all it knows about other nodes is in `ClusterView`.
+
+mod admission;
+mod batch;
+mod call;
+mod cluster_view;
+mod confirming;
+mod effect;
+mod flow_control;
+mod hot;
+mod metrics;
+mod op;
+mod proposing;
+mod quorum;
+mod read;
+mod scan;
+mod step;
+mod timers;
+mod validate;
+mod watch;
+mod write;
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::{NodeId, RequestId, ViewId};
+use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
+use shoal_protocol::time::{Day, Instant};
+use shoal_protocol::watch::WatchAsk;
+use smallvec::SmallVec;
+
+use self::admission::backlog::Backlog;
+use self::admission::deferred::DeferredAnswers;
+use self::admission::heaviest::HeaviestWork;
+use self::call::ReplySlot;
+pub use self::call::{Call, OpId, Origin};
+pub use self::cluster_view::ClusterView;
+pub use self::effect::{Ask, Effect, MissedWrite};
+use self::flow_control::Flow;
+use self::flow_control::abandoned::AbandonedPages;
+pub use self::hot::HotCollection;
+use self::hot::HotCollections;
+use self::metrics::StepCounters;
+pub use self::metrics::{CoordinatorFigures, Times};
+use self::op::Op;
+pub(crate) use self::quorum::Tally;
+use self::read::hedge::Hedge;
+use self::step::{Step, StepContext};
+pub(crate) use self::validate::{clock_dispute, majorities, names, session_lives};
+use self::watch::shared_rows::SharedRows;
+use self::watch::shows::Shows;
+pub(crate) use self::write::acks::WriteAcks;
+use self::write::validators::FullReplicas;
+use shoal_storage::table::Table;
+
+use self::admission::waiting::Waiting;
+use crate::admission::{Budget, Hold};
+
+/// The requests in flight at this node. `T` is the node's id of a client request.
+#[derive(Debug)]
+pub struct Coordinator<T> {
+    ops: Table<OpId, RunningOp<T>>,
+    /// Questions to replicas that are not answered yet.
+    asks: Table<RequestId, OpenAsk>,
+    /// When to call each operation again: at its deadline, and before that if it has asked for it.
+    timers: BTreeSet<(Instant, OpId)>,
+    next_id: u64,
+    hedge: Hedge,
+    figures: CoordinatorFigures,
+    hot: HotCollections,
+    /// Writes that were answered and still wait for acks of some replicas.
+    lingering_count: usize,
+    watches_count: usize,
+    /// Answers that wait for the reads of their rows.
+    confirming_count: usize,
+    budget: Budget,
+    /// Requests that wait for their turn to start.
+    backlog: Backlog<T>,
+    heaviest: HeaviestWork,
+    /// Scans that wait until the budget has room for a page.
+    waiting: Waiting,
+    abandoned: AbandonedPages,
+    deferred: DeferredAnswers,
+    flow: Flow<T>,
+    /// Questions that the node has not fetched with `poll_ask` yet.
+    unsent: VecDeque<Ask<T>>,
+    /// Questions with an answer that several watches share.
+    shows: Shows,
+    /// Rows that watches share while one answer is handed to them; empty between answers.
+    shared_rows: SharedRows,
+    full_replicas: FullReplicas,
+    /// A reused buffer for the questions of one step; empty between steps.
+    questions: Vec<(Ask<()>, bool)>,
+}
+
+/// An operation in flight, with the data that every kind of operation needs.
+#[derive(Debug)]
+pub(crate) struct RunningOp<T> {
+    /// Where the answer goes; `None` once it was sent.
+    origin: Option<Origin<T>>,
+    /// The client's request. The items of a batch all have the request that brought the batch.
+    caller: T,
+    /// The view from which the operation's quorums were last computed.
+    view: ViewId,
+    began: Instant,
+    deadline: Instant,
+    /// When the operation wants to be called before its deadline.
+    wake: Option<Instant>,
+    /// The ids of its open questions in ascending order, and those of some answered ones.
+    asked: SmallVec<[RequestId; 4]>,
+    /// Whether the operation is counted in `lingering_count`.
+    lingers: bool,
+    /// The memory that the request takes of the client's share.
+    held: Hold,
+    op: Op,
+}
+
+/// A question to a replica that is not answered yet.
+#[derive(Clone, Copy, Debug)]
+struct OpenAsk {
+    op: OpId,
+    to: NodeId,
+    at: Instant,
+    horizon: Day,
+    /// Whether this is a watch's question for changes, which must be cancelled when the watch ends.
+    waits_for_changes: bool,
+}
+
+impl<T: Copy> Coordinator<T> {
+    /// Creates a coordinator that numbers its questions from `first_id`. An earlier process of this node must
+    /// not have used the same ids: a late answer to one of its questions would be taken for the answer to a
+    /// new one.
+    #[must_use]
+    pub fn new(first_id: u64, budget: Budget) -> Self {
+        Self {
+            ops: Table::default(),
+            asks: Table::default(),
+            timers: BTreeSet::new(),
+            next_id: first_id,
+            hedge: Hedge::default(),
+            figures: CoordinatorFigures::default(),
+            hot: HotCollections::default(),
+            lingering_count: 0,
+            watches_count: 0,
+            confirming_count: 0,
+            budget,
+            backlog: Backlog::new(),
+            heaviest: HeaviestWork::default(),
+            waiting: Waiting::default(),
+            abandoned: AbandonedPages::default(),
+            deferred: DeferredAnswers::default(),
+            flow: Flow::new(),
+            unsent: VecDeque::new(),
+            shows: Shows::default(),
+            shared_rows: SharedRows::default(),
+            full_replicas: FullReplicas::default(),
+            questions: Vec::new(),
+        }
+    }
+
+    /// Returns the number of unanswered requests. A batch counts as one request in addition to its items;
+    /// watches do not count, and an answer that is being confirmed counts by its reads.
+    #[must_use]
+    pub fn in_flight(&self) -> usize {
+        self.backlog.len() + self.ops.len() - self.lingering_count - self.watches_count - self.confirming_count
+    }
+
+    /// Returns whether requests wait for the next turn.
+    #[must_use]
+    pub fn has_backlog(&self) -> bool {
+        self.backlog.is_behind() || self.shows.has_due_answers() || self.has_due_answers()
+    }
+
+    /// Returns the number of answered writes that still wait for acks of some replicas.
+    #[must_use]
+    pub const fn lingering_count(&self) -> usize {
+        self.lingering_count
+    }
+
+    #[must_use]
+    pub const fn figures(&self) -> &CoordinatorFigures {
+        &self.figures
+    }
+
+    /// Returns the collections that the clients of these coordinators ask for most, the hottest first.
+    #[must_use]
+    pub fn hottest(all: &[&Self]) -> Vec<HotCollection> {
+        HotCollections::sum(all.iter().map(|one| &one.hot)).hottest()
+    }
+
+    /// Starts a request of a client. For a batch, see `start_batch`.
+    pub fn start(&mut self, around: ClusterView<'_>, from: T, call: Call, out: &mut Vec<Effect<T>>) {
+        let reply = ReplySlot { origin: Origin::Outside(from), caller: from, held: call.account.hold() };
+        self.admit(around, reply, call, out);
+    }
+
+    /// Returns the next question to send to a replica.
+    pub fn poll_ask(&mut self) -> Option<Ask<T>> {
+        self.unsent.pop_front()
+    }
+
+    /// Takes a replica's answer to the question `ask`.
+    pub fn answered(
+        &mut self,
+        around: ClusterView<'_>,
+        ask: RequestId,
+        response: PeerResponse,
+        out: &mut Vec<Effect<T>>,
+    ) {
+        // `Admitted` is not the last answer to its question: `Applied` follows.
+        if !matches!(response, PeerResponse::Admitted) {
+            self.flow.answered(around.now.instant, ask, &response, &mut self.unsent);
+        }
+        self.shows.answered(ask, &response);
+        if let Some(response) = self.defer(around.now.instant, ask, response) {
+            self.answered_one(around, ask, response, out);
+        }
+        self.serve_followers(around, out);
+        self.start_waiting(around, out);
+    }
+
+    fn answered_one(
+        &mut self,
+        around: ClusterView<'_>,
+        ask: RequestId,
+        response: PeerResponse,
+        out: &mut Vec<Effect<T>>,
+    ) {
+        let is_last = !matches!(response, PeerResponse::Admitted);
+        let asked = if is_last { self.asks.remove(&ask) } else { self.asks.get(&ask).copied() };
+        let Some(asked) = asked else { return self.abandoned.answered(ask) };
+        let took = around.now.instant.since(asked.at);
+        self.figures.answered(asked.to, &response, took);
+        if matches!(response, PeerResponse::State { .. } | PeerResponse::Same) && asked.to != around.me {
+            self.hedge.record(asked.to, took);
+        }
+        // The replica may be behind the new horizon, and show a value whose removal the others have forgotten.
+        let is_outdated = asked.horizon != around.calendar.horizon && response.shows_objects();
+        let response = if is_outdated { PeerResponse::Refused(Refusal::UnknownView) } else { response };
+        self.weigh_answer(asked.op, &response);
+        self.step(around, asked.op, out, |op, cx| op.answered(cx, asked.to, response));
+    }
+
+    /// Gives up the questions that `node` has not answered, because it cannot be reached any more.
+    pub fn peer_down(&mut self, around: ClusterView<'_>, node: NodeId, out: &mut Vec<Effect<T>>) {
+        self.flow.lost(node);
+        self.shows.lost(node);
+        let lost: Vec<_> = self.asks.select(|_, a| a.to == node).into_iter().map(|(id, a)| (*id, a.op)).collect();
+        for (ask, op) in lost {
+            self.asks.remove(&ask);
+            self.figures.of(node).lost += 1;
+            self.step(around, op, out, |op, cx| op.lost(cx, node));
+        }
+    }
+
+    /// Adapts all operations to a changed view: replicas of new layouts are asked as well.
+    pub fn view_changed(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
+        for id in self.ops_of(|_| true) {
+            // `step` compares the views itself.
+            self.step(around, id, out, |_, _| Step::Pending);
+        }
+    }
+
+    /// Ends the requests of clients that have gone, and releases their memory. Writes run on without a
+    /// client, because their missing acks must be noted for handoff.
+    pub fn forget(&mut self, now: Instant, is_gone: impl Fn(T) -> bool) {
+        self.backlog.forget(&is_gone);
+        for id in self.ops_of(is_gone) {
+            match self.ops.get_mut(&id) {
+                Some(RunningOp { op: Op::Write(write), origin, held, .. }) => {
+                    *origin = None;
+                    // Until now, the client's connection has counted these bytes.
+                    held.set(OP_BYTES + write.payload_bytes());
+                }
+                Some(&mut RunningOp { origin: Some(Origin::Write(write)), .. }) => {
+                    // The write has asked no replica, and would wait for this read until its deadline.
+                    self.remove(now, write);
+                    self.remove(now, id);
+                }
+                Some(_) | None => self.remove(now, id),
+            }
+        }
+    }
+
+    /// Returns when `tick` must be called next.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let timer = self.timers.first().map(|(at, _)| *at);
+        let queues = [self.flow.next_deadline(), self.waiting.next_deadline(), self.backlog.next_deadline()];
+        let answers = [self.shows.next_deadline(), self.next_deferred().map(|(at, _)| at)];
+        queues.into_iter().chain(answers).chain([timer, self.abandoned.next_deadline()]).flatten().min()
+    }
+
+    /// Starts waiting requests when it is their turn, wakes operations, and ends those that are at their
+    /// deadline.
+    pub fn tick(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
+        self.abandoned.tick(around.now.instant);
+        self.flow.tick(around.now.instant, &mut self.unsent);
+        self.serve_followers(around, out);
+        self.serve_deferred(around, out);
+        self.serve_backlog(around, out);
+        self.start_waiting(around, out);
+        self.fire_timers(around, out);
+    }
+
+    /// Returns the operations of the selected client requests, the oldest first.
+    fn ops_of(&self, is_selected: impl Fn(T) -> bool) -> Vec<OpId> {
+        self.ops.select(|_, entry| is_selected(entry.caller)).into_iter().map(|(id, _)| *id).collect()
+    }
+
+    fn insert(&mut self, around: ClusterView<'_>, reply: ReplySlot<T>, deadline: Instant, op: Op) -> OpId {
+        let ReplySlot { origin, caller, held } = reply;
+        self.next_id += 1;
+        let id = OpId(self.next_id);
+        self.timers.insert((deadline, id));
+        self.watches_count += usize::from(op.is_watch());
+        self.confirming_count += usize::from(matches!(op, Op::Confirming(_)));
+        held.account().began(op.is_watch());
+
+        let entry = RunningOp {
+            origin: Some(origin),
+            caller,
+            view: around.view,
+            began: around.now.instant,
+            deadline,
+            wake: None,
+            asked: SmallVec::new(),
+            lingers: false,
+            held,
+            op,
+        };
+        self.ops.insert(id, entry);
+        id
+    }
+
+    /// Calls an operation, and carries out what it asks for: questions, handoffs, timers and its answer.
+    fn step(
+        &mut self,
+        around: ClusterView<'_>,
+        id: OpId,
+        out: &mut Vec<Effect<T>>,
+        take: impl FnOnce(&mut Op, &mut StepContext<'_>) -> Step,
+    ) {
+        let Some(entry) = self.ops.get_mut(&id) else { return };
+        self.heaviest.note(entry.held.account().id(), 0);
+        let mut cx = StepContext {
+            around,
+            deadline: entry.deadline,
+            hedge: &self.hedge,
+            next_id: &mut self.next_id,
+            questions: std::mem::take(&mut self.questions),
+            exchange: Vec::new(),
+            missed_writes: Vec::new(),
+            wake: None,
+            noted: StepCounters::default(),
+            may_linger: entry.lingers || self.lingering_count < LINGERING_MAX && !self.flow.is_backed_up(),
+            answer_bytes_max: self.budget.answer_bytes_max(),
+            shared_rows: &mut self.shared_rows,
+            full_replicas: &mut self.full_replicas,
+        };
+
+        // If the view has changed, the operation must know its new quorums before it counts another answer.
+        if std::mem::replace(&mut entry.view, around.view) != around.view {
+            entry.op.view_changed(&mut cx);
+        }
+        let step = take(&mut entry.op, &mut cx);
+        let StepContext { mut questions, exchange, missed_writes, wake, noted, .. } = cx;
+        self.figures.noted.add(&noted);
+
+        // Send what the operation has asked for.
+        let (now, principal) = (around.now.instant, Some(entry.held.account().id()));
+        for (Ask { to, ask, deadline, request, horizon, .. }, is_awaited) in questions.drain(..) {
+            if is_awaited {
+                let waits_for_changes = matches!(&request, ReplicaRequest::Watch(ask) if ask.waits_for_changes());
+                self.asks.insert(ask, OpenAsk { op: id, to, at: now, horizon, waits_for_changes });
+                if entry.asked.len() == entry.asked.capacity() {
+                    entry.asked.retain(|earlier| self.asks.get(earlier).is_some());
+                    entry.asked.reserve(entry.asked.len());
+                }
+                entry.asked.push(ask);
+            }
+            let partition = entry.op.partition().filter(|_| !matches!(request, ReplicaRequest::Hold { .. }));
+            let question = Ask { to, ask, deadline, request, partition, principal, horizon, caller: entry.caller };
+            if let ReplicaRequest::Watch(WatchAsk::Show { place, .. }) = &question.request
+                && !self.shows.is_first(now, &question, place, |first| self.flow.is_waiting(first))
+            {
+                continue;
+            }
+            if to == around.me {
+                self.unsent.push_back(question);
+            } else if !self.flow.sheds(&question) {
+                self.flow.send(now, question, entry.held.account().held(), &mut self.unsent);
+            }
+        }
+        self.questions = questions;
+        out.extend(exchange.into_iter().map(|with| Effect::Exchange { with }));
+        out.extend(missed_writes.into_iter().map(Effect::MissedWrite));
+
+        if let Op::Write(write) = &entry.op
+            && write.has_answered()
+            && !std::mem::replace(&mut entry.lingers, true)
+        {
+            self.lingering_count += 1;
+        }
+        // The timer of the deadline wakes the operation in any case, and must not be replaced by this one.
+        if let Some(at) = wake.filter(|at| *at < entry.deadline) {
+            if let Some(earlier) = entry.wake.replace(at) {
+                self.timers.remove(&(earlier, id));
+            }
+            self.timers.insert((at, id));
+        }
+
+        self.answer_once(around, id, step, out);
+    }
+
+    /// Drops an operation that has answered and waits for no more replicas.
+    fn retire(&mut self, now: Instant, id: OpId) {
+        let Some(entry) = self.ops.get(&id) else { return };
+        // An answered read keeps its object for the repair of late replicas, and no share counts that.
+        let is_answered_read = matches!(entry.op, Op::Read(_)) && entry.origin.is_none();
+        if entry.op.is_finished() || (is_answered_read && self.in_flight() > LATE_READS_MAX) {
+            self.remove(now, id);
+        }
+    }
+
+    fn remove(&mut self, now: Instant, id: OpId) {
+        if let Some(entry) = self.ops.remove(&id) {
+            self.timers.remove(&(entry.deadline, id));
+            if let Some(wake) = entry.wake {
+                self.timers.remove(&(wake, id));
+            }
+            self.lingering_count -= usize::from(entry.lingers);
+            self.watches_count -= usize::from(entry.op.is_watch());
+            self.confirming_count -= usize::from(matches!(entry.op, Op::Confirming(_)));
+            entry.held.account().ended(entry.op.is_watch());
+            self.waiting.remove(entry.held.account(), id);
+            self.give_up_questions(now, &entry);
+        }
+    }
+}
+
+const fn overloaded() -> Step {
+    Step::Answer(Err(OVERLOADED))
+}
+
+/// The error for a client that uses all memory it may have, and for a request that could not start in time.
+const OVERLOADED: RequestError = RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS };
+
+/// With more open requests, a read does not wait for late replicas after its answer.
+const LATE_READS_MAX: usize = 256;
+/// Bytes counted for a request before replicas have answered: about what the coordinator stores for it.
+const OP_BYTES: usize = 1 << 10;
+/// Pause suggested to a client after `OVERLOADED`. Guess: the time in which it reads an answer, which frees
+/// memory.
+const RETRY_AFTER_MS: u32 = 1_000;
+
+/// Number of answered writes that may wait for further acks at the same time. Beyond it, the missing acks of a
+/// write are noted for handoff as soon as it is answered. Guess: the writes that a node answers in the second or so
+/// before a hung replica is noticed.
+const LINGERING_MAX: usize = 10_000;
+/// Pause before a question is repeated that was refused because of a differing view. Guess: a few round
+/// trips, in which the two nodes exchange their views.
+pub(crate) const VIEW_RETRY: Duration = Duration::from_millis(25);
+
+#[cfg(test)]
+mod tests;

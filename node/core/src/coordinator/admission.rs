@@ -1,0 +1,158 @@
+//! Starts requests: at once, in their turn, or when there is memory for them.
+//!
+//! Shape: a batch is split into its items. Each request counts against its client's share of the memory. If
+//! clients send more requests than the node can start at once, the requests wait in the `Backlog`. A scan
+//! also waits in `Waiting`, until there is memory for a page.
+//! A replica that *admits* a write does something else; see `admitters`.
+
+pub(crate) mod backlog;
+pub(crate) mod deferred;
+pub(crate) mod heaviest;
+pub(crate) mod size;
+pub(crate) mod waiting;
+
+use shoal_protocol::client::{BatchItem, DataRequest, check_batch};
+use shoal_protocol::id::PrincipalId;
+use shoal_protocol::time::Instant;
+
+use self::backlog::{PendingCall, SWEEP_EVERY, decoded_bytes};
+use super::batch::Batch;
+use super::op::Op;
+use super::watch::WATCHES_MAX;
+use super::{Call, ClusterView, Coordinator, Effect, OP_BYTES, OVERLOADED, Origin, ReplySlot, validate};
+use crate::admission::admits;
+
+impl<T: Copy> Coordinator<T> {
+    /// Starts no request of a client before `until`.
+    pub fn pause(&mut self, principal: PrincipalId, until: Instant) {
+        self.backlog.pause(principal, until);
+    }
+
+    /// Sets whether several clients use the node. Each then gets only a share of the links to other nodes.
+    pub const fn set_shared(&mut self, is_shared: bool) {
+        self.flow.set_shared(is_shared);
+    }
+
+    /// Starts the items of a batch. Their answers come back to the batch, which answers the client.
+    pub fn start_batch(
+        &mut self,
+        around: ClusterView<'_>,
+        from: T,
+        call: Call<Vec<BatchItem>>,
+        out: &mut Vec<Effect<T>>,
+    ) {
+        let (client, items) = call.split();
+        let held = client.account.hold();
+        if let Err(error) = check_batch(&items) {
+            out.push(Effect::Answer { to: from, result: Err(error), held });
+            return;
+        }
+        // The batch expires after its items, also after those that still wait for their turn. Their memory counts at the
+        // client's connection, and only until the batch is answered.
+        let expires = client.deadline.max(around.now.instant) + SWEEP_EVERY;
+        let batch = Op::Batch(Batch::new(items.len()));
+        let id = self.insert(around, ReplySlot { origin: Origin::Outside(from), caller: from, held }, expires, batch);
+        for (index, item) in items.into_iter().enumerate() {
+            let call = client.clone().with(item.into());
+            let reply = ReplySlot { origin: Origin::Batch { op: id, index }, caller: from, held: call.account.hold() };
+            self.admit(around, reply, call, out);
+        }
+    }
+
+    /// Starts a request, or lets it wait for its turn.
+    pub(super) fn admit(
+        &mut self,
+        around: ClusterView<'_>,
+        mut reply: ReplySlot<T>,
+        call: Call,
+        out: &mut Vec<Effect<T>>,
+    ) {
+        // A scan takes its memory in `start_waiting`.
+        if !matches!(call.request, DataRequest::Scan(_)) && !reply.held.grow_to(OP_BYTES) {
+            self.deliver(around, reply, Err(OVERLOADED), out);
+        } else if self.backlog.admits(around.now.instant, &call) {
+            self.start_one(around, reply, call, out);
+        } else {
+            self.backlog.push(PendingCall { reply, call });
+        }
+    }
+
+    /// Refuses the waiting requests that have expired, and starts those whose turn has come.
+    pub(super) fn serve_backlog(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
+        for expired in self.backlog.sweep(around.now.instant) {
+            self.start_late(around, expired, out);
+        }
+        while let Some(late) = self.backlog.pop(around.now.instant) {
+            self.start_late(around, late, out);
+        }
+    }
+
+    /// Starts a request that has waited for its turn. Refuses it if its deadline has passed, or if it is a
+    /// read and the answer of its batch is full.
+    fn start_late(&mut self, around: ClusterView<'_>, late: PendingCall<T>, out: &mut Vec<Effect<T>>) {
+        let PendingCall { reply, call } = late;
+        let refusal = match reply.origin {
+            _ if call.deadline <= around.now.instant => Some(OVERLOADED),
+            Origin::Batch { op, .. } if matches!(call.request, DataRequest::Get(_)) => {
+                self.ops.get(&op).and_then(|entry| entry.op.refuses_reads())
+            }
+            Origin::Batch { .. } | Origin::Outside(_) | Origin::Write(_) => None,
+        };
+        match refusal {
+            Some(error) => self.deliver(around, reply, Err(error), out),
+            None => self.start_one(around, reply, call, out),
+        }
+    }
+
+    /// Checks a request and starts its operation.
+    fn start_one(&mut self, around: ClusterView<'_>, reply: ReplySlot<T>, call: Call, out: &mut Vec<Effect<T>>) {
+        let Call { session, rights, account, deadline, request } = call;
+        // Checking a request takes time, also if it is refused.
+        self.heaviest.note(account.id(), decoded_bytes(&request));
+        let is_watch = matches!(request, DataRequest::Watch(_));
+        let op = if !is_watch || admits(WATCHES_MAX, self.watches_count, account.watches_count(), 1) {
+            validate::permit(around, &rights, &request).and_then(|()| {
+                let subject = request.subject();
+                self.hot.note(subject.keyspace, subject.collection.unwrap_or_default());
+                Op::new(around, session, request)
+            })
+        } else {
+            Err(OVERLOADED)
+        };
+
+        match op {
+            Err(error) => self.deliver(around, reply, Err(error), out),
+            Ok(op) => {
+                let is_scan = matches!(op, Op::Scan(_));
+                let read = op.read_before(around);
+                let caller = reply.caller;
+                let id = self.insert(around, reply, deadline, op);
+                if is_scan {
+                    self.waiting.push(around.now.instant, &account, id);
+                    self.start_waiting(around, out);
+                } else if let Some(read) = read {
+                    // The write keeps at least half of the client's time.
+                    let deadline = around.now.instant + deadline.since(around.now.instant) / 2;
+                    let reply = ReplySlot { origin: Origin::Write(id), caller, held: account.hold() };
+                    let id = self.insert(around, reply, deadline, read);
+                    self.step(around, id, out, Op::start);
+                } else {
+                    self.step(around, id, out, Op::start);
+                }
+            }
+        }
+    }
+
+    /// Starts waiting scans as long as there is memory for their pages.
+    pub(super) fn start_waiting(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
+        let bytes = self.budget.merged_answer_bytes();
+        while let Some(id) = self.waiting.first()
+            && let Some(entry) = self.ops.get_mut(&id)
+            && entry.held.grow_to(bytes)
+        {
+            self.waiting.remove(entry.held.account(), id);
+            self.step(around, id, out, Op::start);
+        }
+        self.waiting.looked(around.now.instant);
+    }
+}

@@ -1,0 +1,215 @@
+//! Starts requests in a fair order when clients send more than the node can start at once.
+//!
+//! Shape: a *turn* is everything that the node handles at one `now`, which is one round of the host's event
+//! loop. Requests start at once until they have used up the turn. The others wait here, and each later turn
+//! takes one request from every client, over and over. So a client that sends little waits for one turn at
+//! most, however much the others send.
+//! If an input keeps the event loop busy for long, turns get short. Requests of a client that pauses
+//! (`crate::admission::Pauses`) wait until its pause has ended.
+//! Invariants: requests of one client start in the order in which they came. A tick that comes `SWEEP_EVERY` after the
+//! deadline of a request leaves that request nowhere in a queue.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
+use std::time::Duration;
+
+use shoal_protocol::client::DataRequest;
+use shoal_protocol::id::PrincipalId;
+use shoal_protocol::time::Instant;
+
+use crate::admission::LONG_INPUT;
+use crate::coordinator::{Call, ReplySlot};
+
+/// A request that waits for its turn.
+#[derive(Debug)]
+pub(crate) struct PendingCall<T> {
+    pub(crate) reply: ReplySlot<T>,
+    pub(crate) call: Call,
+}
+
+/// The waiting requests, by the client's principal.
+#[derive(Debug)]
+pub(crate) struct Backlog<T> {
+    queues: BTreeMap<PrincipalId, VecDeque<PendingCall<T>>>,
+    /// The clients that pause, each with the end of its pause and its waiting requests.
+    pausing: BTreeMap<PrincipalId, (Instant, VecDeque<PendingCall<T>>)>,
+    /// Number of requests in `queues`.
+    count: usize,
+    /// The client whose request started last.
+    last: Option<PrincipalId>,
+    /// The `now` of the current turn.
+    turn: Instant,
+    /// The cost of the requests that this turn has started.
+    spent: usize,
+    /// The cost of the requests that a turn may start.
+    turn_cost_max: usize,
+    /// When expired requests were last removed.
+    swept_at: Instant,
+}
+
+impl<T: Copy> Backlog<T> {
+    pub(crate) fn new() -> Self {
+        Self {
+            queues: BTreeMap::new(),
+            pausing: BTreeMap::new(),
+            count: 0,
+            last: None,
+            turn: Instant(0),
+            spent: 0,
+            turn_cost_max: TURN_COST,
+            swept_at: Instant(0),
+        }
+    }
+
+    /// Returns the number of waiting requests.
+    pub(crate) fn len(&self) -> usize {
+        self.count + self.pausing.values().map(|(_, queue)| queue.len()).sum::<usize>()
+    }
+
+    /// Returns whether a request waits for the next turn. Requests of pausing clients wait for longer.
+    pub(crate) const fn is_behind(&self) -> bool {
+        self.count > 0
+    }
+
+    /// Returns whether a new request may start at once. If so, its cost is counted.
+    pub(crate) fn admits(&mut self, now: Instant, call: &Call) -> bool {
+        let admits = self.count == 0 && self.has_time(now) && !self.pausing.contains_key(&call.account.id());
+        if admits {
+            self.started(call);
+        }
+        admits
+    }
+
+    pub(crate) fn push(&mut self, late: PendingCall<T>) {
+        late.call.account.began(false);
+        let principal = late.call.account.id();
+        if let Some((_, queue)) = self.pausing.get_mut(&principal) {
+            queue.push_back(late);
+        } else {
+            self.queues.entry(principal).or_default().push_back(late);
+            self.count += 1;
+        }
+    }
+
+    /// Removes and returns the request that starts next; `None` if this turn is used up.
+    pub(crate) fn pop(&mut self, now: Instant) -> Option<PendingCall<T>> {
+        self.end_pauses(now);
+        if self.count == 0 || !self.has_time(now) {
+            return None;
+        }
+        let last = self.last.map_or(Bound::Unbounded, Bound::Excluded);
+        let next = self.queues.range((last, Bound::Unbounded)).next().or_else(|| self.queues.first_key_value())?;
+        let principal = *next.0;
+        let queue = self.queues.get_mut(&principal)?;
+        let late = queue.pop_front()?;
+        if queue.is_empty() {
+            self.queues.remove(&principal);
+        }
+        self.count -= 1;
+        // A request past its deadline costs nothing, because it is only refused.
+        if late.call.deadline > now {
+            self.started(&late.call);
+        }
+        late.call.account.ended(false);
+        Some(late)
+    }
+
+    /// Adapts the turns to the time that the last input has taken.
+    pub(crate) fn took(&mut self, time: Duration) {
+        self.turn_cost_max = if time < LONG_INPUT { (2 * self.turn_cost_max).min(TURN_COST) } else { 1 };
+    }
+
+    pub(crate) fn pause(&mut self, principal: PrincipalId, until: Instant) {
+        let queue = self.queues.remove(&principal).unwrap_or_default();
+        self.count -= queue.len();
+        let pause = self.pausing.entry(principal).or_default();
+        pause.0 = until;
+        pause.1.extend(queue);
+    }
+
+    /// Returns the end of a client's pause; a time in the past if it has none.
+    pub(crate) fn paused_until(&self, principal: PrincipalId) -> Instant {
+        self.pausing.get(&principal).map_or(Instant(0), |(until, _)| *until)
+    }
+
+    /// Drops the requests of callers that have gone.
+    pub(crate) fn forget(&mut self, is_gone: impl Fn(T) -> bool) {
+        self.take_if(|late| is_gone(late.reply.caller));
+    }
+
+    /// Removes and returns the requests that are past their deadline, unless that was done a moment ago.
+    pub(crate) fn sweep(&mut self, now: Instant) -> Vec<PendingCall<T>> {
+        if now < self.swept_at + SWEEP_EVERY {
+            return Vec::new();
+        }
+        self.swept_at = now;
+        self.take_if(|late| late.call.deadline <= now)
+    }
+
+    fn take_if(&mut self, is_taken: impl Fn(&PendingCall<T>) -> bool) -> Vec<PendingCall<T>> {
+        let mut taken = Vec::new();
+        for queue in self.queues.values_mut().chain(self.pausing.values_mut().map(|(_, queue)| queue)) {
+            if queue.iter().any(&is_taken) {
+                let mut all = Vec::from(std::mem::take(queue));
+                taken.extend(all.extract_if(.., |late| is_taken(late)));
+                *queue = all.into();
+            }
+        }
+        taken.iter().for_each(|late| late.call.account.ended(false));
+        self.queues.retain(|_, queue| !queue.is_empty());
+        self.count = self.queues.values().map(VecDeque::len).sum();
+        taken
+    }
+
+    /// Returns when the next waiting request can start.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        let next_turn = (self.count > 0).then(|| self.turn + Duration::from_micros(1));
+        let ends = self.pausing.values().filter(|(_, queue)| !queue.is_empty()).map(|(until, _)| *until);
+        ends.chain(next_turn).min()
+    }
+
+    /// Counts the cost of a request that starts now.
+    fn started(&mut self, call: &Call) {
+        self.spent += cost(&call.request);
+        self.last = Some(call.account.id());
+    }
+
+    fn end_pauses(&mut self, now: Instant) {
+        for (principal, (_, queue)) in self.pausing.extract_if(.., |_, (until, _)| *until <= now) {
+            self.count += queue.len();
+            if !queue.is_empty() {
+                self.queues.insert(principal, queue);
+            }
+        }
+    }
+
+    /// Returns whether the turn has time for another request. A new `now` begins a new turn.
+    fn has_time(&mut self, now: Instant) -> bool {
+        if std::mem::replace(&mut self.turn, now) != now {
+            self.spent = 0;
+        }
+        self.spent < self.turn_cost_max
+    }
+}
+
+/// Returns the cost of starting a request: 1 for a short one.
+fn cost(request: &DataRequest) -> usize {
+    1 + decoded_bytes(request) / DELTA_BYTES_PER_COST
+}
+
+/// Returns the length of a delta that takes as long to check as the request.
+pub(crate) fn decoded_bytes(request: &DataRequest) -> usize {
+    let divisor = if matches!(request, DataRequest::Write(_)) { 1 } else { BYTES_PER_COST / DELTA_BYTES_PER_COST };
+    request.written_bytes() / divisor + request.context_bytes()
+}
+
+/// Least time between two searches for expired requests. A search of ten thousand requests takes far less.
+pub(crate) const SWEEP_EVERY: Duration = Duration::from_millis(10);
+/// Cost of the requests that one turn may start. They take about a millisecond, measured with gets and small
+/// puts. A turn must be short, because a request waits for several turns of several nodes.
+const TURN_COST: usize = 32;
+/// Bytes of a value that cost as much as a short request. Guess: half of what was measured, because replicas
+/// read them, too.
+const BYTES_PER_COST: usize = 16 << 10;
+/// The same for a delta or a context, which may consist of many small parts. Measured with maps of counters.
+const DELTA_BYTES_PER_COST: usize = 1 << 10;

@@ -1,0 +1,101 @@
+//! Counts the memory of answers against the client's share.
+
+use shoal_protocol::client::{ClientResponse, Row};
+use shoal_protocol::error::RequestError;
+
+use crate::admission::Hold;
+use crate::coordinator::op::Op;
+use crate::coordinator::overloaded;
+use crate::coordinator::step::Step;
+
+/// Counts the bytes of a step's result in `held`. If there is no room for them, a read is refused; the second
+/// value tells whether this has happened.
+pub(crate) fn hold(held: &mut Hold, op: &Op, step: Step) -> (Step, bool) {
+    let needed = match &step {
+        Step::Pending => op.held_bytes(),
+        Step::Answer(result) if result.is_ok() || result_bytes(result) > 0 => result_bytes(result),
+        // The open questions of a scan take over its memory (`unanswered`).
+        Step::Answer(_) if matches!(op, Op::Scan(_)) => 0,
+        Step::Answer(_) => return (step, false),
+    };
+    match op {
+        // Never refused: there was room for each item, and the client must learn the results of its writes.
+        Op::Batch(_) => held.set(needed),
+        // Never refused, because a replica may have the write. The client's next reads are refused instead.
+        Op::Write(_) if needed > held.bytes() => held.set(needed),
+        Op::Write(_) => {}
+        Op::Proposing(proposing) if proposing.is_write() => {}
+        // Otherwise one long row could keep a backup from passing it while another client holds the budget.
+        Op::Scan(_) if matches!(step, Step::Answer(_)) && held.overdraw_to(needed) => held.set(needed),
+        Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Proposing(_) | Op::Confirming(_) if !held.grow_to(needed) => {
+            return (overloaded(), true);
+        }
+        Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Proposing(_) | Op::Confirming(_) => {
+            // The answer can be smaller than all that replicas have shown.
+            if matches!(step, Step::Answer(_)) {
+                held.set(needed);
+            }
+        }
+    }
+    (step, false)
+}
+
+/// Returns the approximate size of the objects and contexts in an answer.
+pub(crate) fn result_bytes(result: &Result<ClientResponse, RequestError>) -> usize {
+    match result {
+        Ok(response) => bytes_of(response),
+        Err(RequestError::Stale { object } | RequestError::ContextLost { object }) => object.len(),
+        Err(_) => 0,
+    }
+}
+
+pub(crate) fn bytes_of(response: &ClientResponse) -> usize {
+    match response {
+        ClientResponse::Got(got) => got.object.len(),
+        ClientResponse::Page(page) => rows_bytes(&page.rows),
+        ClientResponse::Changes(changes) => rows_bytes(&changes.rows),
+        ClientResponse::Batch(results) => results.iter().map(result_bytes).sum(),
+        ClientResponse::Written(written) => written.context.0.len() + written.delta.len(),
+        ClientResponse::Keyspace(_)
+        | ClientResponse::Keyspaces(_)
+        | ClientResponse::Routes(_)
+        | ClientResponse::Status(_)
+        | ClientResponse::MemberViews(_)
+        | ClientResponse::Layouts(_)
+        | ClientResponse::Repair(_)
+        | ClientResponse::Explained(_)
+        | ClientResponse::Credentials(_)
+        | ClientResponse::Decided(_) => 0,
+    }
+}
+
+fn rows_bytes(rows: &[Row]) -> usize {
+    rows.iter().map(|row| ROW_BYTES + row.collection.len() + row.key.len() + row.object.len()).sum()
+}
+
+/// Bytes of a row in addition to its names and its object: mainly the context.
+const ROW_BYTES: usize = 256;
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::causality::EncodedContext;
+    use shoal_protocol::client::Written;
+    use shoal_protocol::time::Hlc;
+
+    use super::*;
+
+    #[test]
+    fn the_context_in_the_answer_to_a_write_is_counted() {
+        let context = EncodedContext(vec![0; 500].into());
+        let written = Written {
+            acks: 1,
+            fallbacks: 0,
+            context,
+            weak: false,
+            hlc: Hlc(0),
+            delta: bytes::Bytes::new(),
+            at_least_once: false,
+        };
+        assert_eq!(bytes_of(&ClientResponse::Written(written)), 500);
+    }
+}

@@ -1,0 +1,63 @@
+//! Scans that wait for memory. The client that holds least memory comes first.
+//!
+//! Invariants: scans of one client start in the order in which they came, which is that of their ids. A scan that has
+//! ended does not stay here.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use shoal_protocol::time::Instant;
+
+use crate::admission::Account;
+use crate::coordinator::OpId;
+
+/// The waiting scans, by the name of the client's principal.
+#[derive(Debug, Default)]
+pub(crate) struct Waiting {
+    queues: BTreeMap<Arc<str>, (Account, BTreeSet<OpId>)>,
+    /// When to check again whether there is memory; `None` if no scan waits.
+    look_at: Option<Instant>,
+}
+
+impl Waiting {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queues.is_empty()
+    }
+
+    pub(crate) fn push(&mut self, now: Instant, account: &Account, op: OpId) {
+        let queue = self.queues.entry(Arc::clone(account.name())).or_insert_with(|| (account.clone(), BTreeSet::new()));
+        queue.1.insert(op);
+        self.look_at.get_or_insert(now + LOOK_AGAIN_AFTER);
+    }
+
+    /// Returns the scan that starts next.
+    pub(crate) fn first(&self) -> Option<OpId> {
+        let least = self.queues.values().min_by_key(|(account, _)| account.held())?;
+        least.1.first().copied()
+    }
+
+    /// Removes a scan of `account`, if it waits.
+    pub(crate) fn remove(&mut self, account: &Account, op: OpId) {
+        if let Some((_, queue)) = self.queues.get_mut(account.name())
+            && queue.remove(&op)
+            && queue.is_empty()
+        {
+            self.queues.remove(account.name());
+        }
+    }
+
+    /// Returns when to check again whether there is memory. A timer is needed because clients free memory by
+    /// reading their answers, and the coordinator is not told.
+    pub(crate) const fn next_deadline(&self) -> Option<Instant> {
+        self.look_at
+    }
+
+    /// Sets the time of the next check.
+    pub(crate) fn looked(&mut self, now: Instant) {
+        self.look_at = (!self.is_empty()).then_some(now + LOOK_AGAIN_AFTER);
+    }
+}
+
+/// Pause between two checks. Guess: a few round trips between nodes.
+const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(5);

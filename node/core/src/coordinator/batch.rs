@@ -1,0 +1,83 @@
+//! A batch: independent operations, whose answers the client gets together.
+//!
+//! Invariants: the answer has one result for each item, in the order of the items. Its objects take at most about
+//! `ANSWERS_COUNT` times the bytes of the largest single answer. Reads beyond that are refused, and the client can
+//! repeat them. From then on, reads that have not started are refused without asking a replica.
+
+use shoal_protocol::client::ClientResponse;
+use shoal_protocol::error::RequestError;
+
+use super::admission::size::result_bytes;
+use super::{Step, StepContext};
+
+/// The results of a batch so far.
+#[derive(Debug)]
+pub(crate) struct Batch {
+    results: Vec<Option<Result<ClientResponse, RequestError>>>,
+    missing: usize,
+    bytes: usize,
+    /// The error of the first read that did not fit into the answer. All further reads get the same.
+    full: Option<RequestError>,
+    answered: bool,
+}
+
+impl Batch {
+    pub(crate) fn new(count: usize) -> Self {
+        Self { results: vec![None; count], missing: count, bytes: 0, full: None, answered: false }
+    }
+
+    /// Takes the result of the item at `index`. Answers the client when it was the last one.
+    pub(crate) fn record(
+        &mut self,
+        cx: &StepContext<'_>,
+        index: usize,
+        mut result: Result<ClientResponse, RequestError>,
+    ) -> Step {
+        let (bytes, max) = (result_bytes(&result), ANSWERS_COUNT * cx.answer_bytes_max);
+        // The client must learn the result of a write, also from a full answer.
+        let is_read = bytes > 0 && !matches!(result, Ok(ClientResponse::Written(_)));
+        if is_read && self.bytes > 0 && self.bytes + bytes > max {
+            let (actual, max) = ((self.bytes + bytes) as u64, max as u64);
+            let error = RequestError::Limit { limit: "batch_answer".into(), actual, max };
+            result = Err(self.full.get_or_insert(error).clone());
+        } else {
+            self.bytes += bytes;
+        }
+        if self.results[index].replace(result).is_none() {
+            self.missing -= 1;
+        }
+        if self.missing == 0 { self.answer() } else { Step::Pending }
+    }
+
+    /// Answers at the deadline. All items have expired just before. If a result is missing all the same, it
+    /// is reported as unknown, which is never wrong.
+    pub(crate) fn expired(&mut self) -> Step {
+        if self.answered { Step::Pending } else { self.answer() }
+    }
+
+    /// Returns the error for reads that have not started, once the answer is full.
+    pub(crate) fn refuses_reads(&self) -> Option<RequestError> {
+        self.full.clone()
+    }
+
+    /// Returns the approximate size of the results so far.
+    pub(crate) const fn held_bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn is_finished(&self) -> bool {
+        self.answered
+    }
+
+    fn answer(&mut self) -> Step {
+        self.answered = true;
+        let unknown = || Err(RequestError::Unknown { acked: 0, needed: 1 });
+        Step::Answer(Ok(ClientResponse::Batch(
+            self.results.drain(..).map(|result| result.unwrap_or_else(unknown)).collect(),
+        )))
+    }
+}
+
+/// Number of largest answers for which a batch has room. Guess: together they fill a quarter of a frame,
+/// which takes a few milliseconds to write.
+const ANSWERS_COUNT: usize = 4;

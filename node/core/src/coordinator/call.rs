@@ -1,0 +1,136 @@
+//! A client's request as the coordinator gets it, and where the answer goes.
+
+use shoal_protocol::access::Rights;
+use shoal_protocol::client::{ClientResponse, DataRequest};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::Actor;
+use shoal_protocol::time::Instant;
+
+use super::admission::size;
+use super::confirming::Unconfirmed;
+use super::op::Op;
+use super::{ClusterView, Coordinator, Effect, Step};
+use crate::admission::{Account, Hold};
+
+/// Where the answer to a request goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin<T> {
+    /// To the client. The value is the node's id for the client's request.
+    Outside(T),
+    /// To a batch, or to a page that is being confirmed. It answers the client when it has the answers to all its items.
+    Batch {
+        /// The operation of the batch.
+        op: OpId,
+        /// The position of the request in the batch.
+        index: usize,
+    },
+    /// To a write, which starts when it has the answer to this read.
+    Write(OpId),
+}
+
+/// The place that is reserved for the answer to a request.
+#[derive(Debug)]
+pub(super) struct ReplySlot<T> {
+    pub(super) origin: Origin<T>,
+    /// The client's request. The items of a batch all have the request that brought the batch.
+    pub(super) caller: T,
+    /// The memory that the request takes of the client's share.
+    pub(super) held: Hold,
+}
+
+/// Identifies an operation in flight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct OpId(pub(super) u64);
+
+/// A client's request, and what the node knows about the client.
+#[derive(Clone, Debug)]
+pub struct Call<R = DataRequest> {
+    /// The session of the client's connection.
+    pub session: Actor,
+    /// The client's access rights.
+    pub rights: Rights,
+    /// The client's share of the memory.
+    pub account: Account,
+    /// When the client stops waiting for the answer.
+    pub deadline: Instant,
+    pub request: R,
+}
+
+impl<R> Call<R> {
+    /// Separates the request from what the node knows about the client.
+    #[must_use]
+    pub fn split(self) -> (Call<()>, R) {
+        let Self { session, rights, account, deadline, request } = self;
+        (Call { session, rights, account, deadline, request: () }, request)
+    }
+}
+
+impl Call<()> {
+    /// Adds a request of the same client.
+    #[must_use]
+    pub fn with<R>(self, request: R) -> Call<R> {
+        let Self { session, rights, account, deadline, request: () } = self;
+        Call { session, rights, account, deadline, request }
+    }
+}
+
+impl<T: Copy> Coordinator<T> {
+    /// Gives the caller the answer that a step has found, and drops the operation if it has ended.
+    pub(super) fn answer_once(&mut self, around: ClusterView<'_>, id: OpId, step: Step, out: &mut Vec<Effect<T>>) {
+        let (Some(entry), now) = (self.ops.get_mut(&id), around.now.instant) else { return };
+        let (step, is_refused) = size::hold(&mut entry.held, &entry.op, step);
+        if matches!(step, Step::Answer(Ok(_))) {
+            self.figures.reached(&entry.op, now.since(entry.began));
+        }
+        if let Step::Answer(result) = step
+            && let Some(origin) = entry.origin.take()
+        {
+            let mut rest = entry.held.account().hold();
+            // The client's connection stops counting the request now, but a write may still wait for its first replica.
+            if let Op::Write(write) = &entry.op
+                && let bytes @ 1.. = write.payload_bytes()
+            {
+                rest.set(bytes);
+            }
+            let held = std::mem::replace(&mut entry.held, rest);
+            let (reply, deadline) = (ReplySlot { origin, caller: entry.caller, held }, entry.deadline);
+            match (entry.op.unconfirmed_keyspace(), result) {
+                (Some(keyspace), Ok(response)) => {
+                    self.confirm(around, reply, Unconfirmed { keyspace, deadline, response }, out)
+                }
+                (_, result) => self.deliver(around, reply, result, out),
+            }
+        }
+        if is_refused { self.remove(now, id) } else { self.retire(now, id) }
+    }
+
+    /// Sends an answer to the client, or passes it to the operation that waits for it.
+    pub(super) fn deliver(
+        &mut self,
+        around: ClusterView<'_>,
+        reply: ReplySlot<T>,
+        result: Result<ClientResponse, RequestError>,
+        out: &mut Vec<Effect<T>>,
+    ) {
+        let ReplySlot { origin, held, .. } = reply;
+        match origin {
+            Origin::Outside(to) => out.push(Effect::Answer { to, result, held }),
+            Origin::Write(op) => self.step(around, op, out, |op, cx| match op {
+                Op::Write(write) => write.start_after(cx, result),
+                Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Batch(_) | Op::Proposing(_) | Op::Confirming(_) => {
+                    Step::Pending
+                }
+            }),
+            Origin::Batch { op, index } => {
+                // The batch counts the bytes of its items' answers itself.
+                drop(held);
+                self.step(around, op, out, |op, cx| match op {
+                    Op::Batch(batch) => batch.record(cx, index, result),
+                    Op::Confirming(confirming) => confirming.record(index, result),
+                    Op::Read(_) | Op::Write(_) | Op::Scan(_) | Op::Watch(_) | Op::Proposing(_) => Step::Pending,
+                });
+                self.confirm_more(around, op, out);
+            }
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! What the coordinator knows about its node and the cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_protocol::causality::ContextKeys;
+use shoal_protocol::client::KeyspaceInfo;
+use shoal_protocol::distance::Distance;
+use shoal_protocol::id::{KeyspaceId, NodeId, ViewId};
+use shoal_protocol::object::DigestKey;
+use shoal_protocol::peer::StoreGeneration;
+use shoal_protocol::time::{Calendar, Now};
+
+use crate::cluster::ring::Rings;
+
+/// The state of this node and the cluster at one moment, as far as the coordinator needs it.
+#[derive(Clone, Copy, Debug)]
+pub struct ClusterView<'a> {
+    pub now: Now,
+    /// Whether the clocks of nodes differ, or did so lately. A stored value may then have a date later than `now`.
+    pub clocks_differ: bool,
+    /// The largest difference between the clocks of nodes, if it is large and no majority decides which one is right.
+    pub clock_dispute_ms: Option<u64>,
+    pub calendar: Calendar,
+    /// This node's id.
+    pub me: NodeId,
+    /// The holders of each partition, under every active layout.
+    pub rings: &'a Rings,
+    /// Hash of the view that `rings` follows from.
+    pub view: ViewId,
+    /// Nodes that can be reached now, including this one.
+    pub alive: &'a BTreeSet<NodeId>,
+    /// Reachable nodes that gossip suspects to be down. They are asked last.
+    pub suspects: &'a BTreeSet<NodeId>,
+    /// Nodes that are not near this one.
+    pub far: &'a BTreeMap<NodeId, Distance>,
+    /// Nodes in another zone than this one.
+    pub in_other_zones: &'a BTreeSet<NodeId>,
+    /// The newest store generation of each holder whose store is not the one that an active layout names. These nodes
+    /// are catching up: they are not read from, they are asked last to admit or bind a write, and acks of their earlier
+    /// stores do not count.
+    pub replaced: &'a BTreeMap<NodeId, StoreGeneration>,
+    /// All keyspaces of the cluster.
+    pub keyspaces: &'a BTreeMap<KeyspaceId, KeyspaceInfo>,
+    /// Keys that seal and verify contexts.
+    pub context_keys: &'a ContextKeys,
+    pub digest_key: &'a DigestKey,
+}
+
+impl ClusterView<'_> {
+    /// Returns the distance of the farthest node.
+    pub(crate) fn farthest(&self) -> Distance {
+        self.far.values().copied().max().unwrap_or(Distance::NEAR)
+    }
+
+    /// Sorts replicas into the order in which they are asked: this node first, then the nearest ones, and those that are
+    /// suspected or catching up last. If this node is one of them, it prefers of equal ones the next after its own id, so that the
+    /// questions of one turn share a packet. Otherwise equal ones keep their order.
+    /// Source: docs/design/requests.md#nearest-replicas.
+    pub(crate) fn sort_by_preference(&self, replicas: &mut [NodeId]) {
+        let is_replica = replicas.contains(&self.me);
+        replicas.sort_by_key(|node| {
+            let after_me = is_replica.then(|| node.0.wrapping_sub(self.me.0));
+            let doubts = (self.replaced.contains_key(node), self.suspects.contains(node));
+            (doubts, *node != self.me, self.far.get(node), self.in_other_zones.contains(node), after_me)
+        });
+    }
+}

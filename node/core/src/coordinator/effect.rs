@@ -1,0 +1,59 @@
+//! Effects of the coordinator, which the node performs.
+
+use shoal_protocol::client::ClientResponse;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::{Lsn, NodeId, Partition, PrincipalId, RequestId};
+use shoal_protocol::peer::ReplicaRequest;
+use shoal_protocol::time::{Day, Instant};
+
+use crate::admission::Hold;
+
+#[derive(Debug)]
+pub enum Effect<T> {
+    Answer {
+        /// The request that is answered.
+        to: T,
+        result: Result<ClientResponse, RequestError>,
+        /// The memory that the answer takes of the client's share until the client has read it.
+        held: Hold,
+    },
+    /// Note for handoff that a primary has not acknowledged a write.
+    MissedWrite(MissedWrite),
+    /// Exchange system state, because views differ.
+    Exchange {
+        /// The node that has another view.
+        with: NodeId,
+    },
+}
+
+/// A question to a replica. Its answer is passed to `answered` with the same id.
+#[derive(Debug)]
+pub struct Ask<T> {
+    /// The node to ask; can be this node.
+    pub to: NodeId,
+    pub ask: RequestId,
+    /// When the answer becomes useless.
+    pub deadline: Instant,
+    pub request: ReplicaRequest,
+    /// The partition of a read or write for a primary. With it, this node's own replica need not hash the key again.
+    pub partition: Option<Partition>,
+    /// The client that the question is asked for.
+    pub principal: Option<PrincipalId>,
+    /// The horizon at which the question was made.
+    pub horizon: Day,
+    /// The client request that causes the question.
+    pub caller: T,
+}
+
+/// `by` must deliver the changes of a partition since `lsn` to `target`. See docs/design/repair.md#handoff.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MissedWrite {
+    /// The primary that missed a write.
+    pub target: NodeId,
+    pub partition: Partition,
+    /// A primary that has acknowledged the write, or may have it; can be this node.
+    pub by: NodeId,
+    /// Where `by` finds the write in its change feed: at this position or a later one. `None` if no replica
+    /// acknowledged the write: then both nodes compare the partition.
+    pub lsn: Option<Lsn>,
+}

@@ -1,0 +1,152 @@
+//! Passes a read or write of a consistent keyspace to the key's proposer, and its answer to the client.
+//!
+//! Shape: the proposer is the first replica that can be reached. If it is lost or silent, the next one is asked as well, and the
+//! first answer counts. The ticket of a write makes that safe.
+//! Source: docs/design/conditional-writes.md#proposers.
+//! Invariant: once a proposer may have applied a write, the answer is its outcome or `unknown`.
+
+use shoal_protocol::causality::EncodedContext;
+use shoal_protocol::client::{ClientResponse, Get, Got};
+use shoal_protocol::conditional::{Proposal, order_proposers, proposer_patience};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::NodeId;
+use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
+use shoal_protocol::sorted::SortedSet;
+use shoal_protocol::time::Day;
+use shoal_storage::rules::Rule;
+
+use super::{ClusterView, Step, StepContext, VIEW_RETRY, majorities, validate};
+
+#[derive(Debug)]
+pub(crate) struct Proposing {
+    proposal: Proposal,
+    /// The size of a majority.
+    needed: u8,
+    /// Replicas that were not asked yet, in the order in which they will be.
+    candidates: Vec<NodeId>,
+    waiting: SortedSet<NodeId>,
+    /// Whether a proposer that will not answer may have applied the write.
+    may_be_applied: bool,
+    /// The refusal of a proposer, while the answer of another one is awaited.
+    refusal: Option<RequestError>,
+    answered: bool,
+}
+
+impl Proposing {
+    pub(crate) fn new(around: ClusterView<'_>, proposal: Proposal) -> Result<Self, RequestError> {
+        let info = validate::keyspace(around, proposal.place.keyspace)?;
+        if !info.spec.is_consistent() {
+            let reason =
+                format!("keyspace `{}` is not consistent, so it has no versions, conditions or locks", info.name);
+            return Err(RequestError::BadRequest { reason });
+        }
+        let partition = validate::place(info, &proposal.place)?;
+        proposal.write.iter().try_for_each(|write| write.check())?;
+
+        // The holders of the newest layout come first, in the order that clients use.
+        let mut candidates = around.rings.owners(partition);
+        let newest_count = around.rings.target().preference(partition).primaries.len();
+        order_proposers(&proposal.place, &mut candidates[..newest_count]);
+        let has_memory = |node: &NodeId| !around.replaced.contains_key(node) || Rule::VotesNeedMemory.is_broken();
+        candidates.retain(|node| around.alive.contains(node) && has_memory(node));
+        candidates.sort_by_key(|node| (!proposal.is_failover || *node != around.me, around.suspects.contains(node)));
+
+        let (replied, needed) = majorities(around.rings, partition).reach(|node| candidates.contains(node));
+        if replied < needed {
+            return Err(RequestError::Unavailable { replied, needed });
+        }
+
+        let waiting = SortedSet::new();
+        Ok(Self { proposal, needed, candidates, waiting, may_be_applied: false, refusal: None, answered: false })
+    }
+
+    /// Creates the read for an ordinary `Get`. Its answer includes every context that a client can have.
+    pub(crate) fn of_get(around: ClusterView<'_>, get: Get) -> Result<Self, RequestError> {
+        validate::no_replies(get.r)?;
+        Self::new(around, Proposal { place: get.place, write: None, is_failover: false })
+    }
+
+    /// Asks the next replica to propose.
+    pub(crate) fn ask_next(&mut self, cx: &mut StepContext<'_>) -> Step {
+        if self.candidates.is_empty() {
+            return if self.waiting.is_empty() { self.give_up() } else { Step::Pending };
+        }
+
+        let node = self.candidates.remove(0);
+        self.waiting.insert(node);
+        cx.ask(node, ReplicaRequest::Propose(self.proposal.clone()));
+        // This node's own proposer needs no time limit, because it cannot die alone.
+        if node != cx.around.me {
+            cx.wake_at(cx.around.now.instant + proposer_patience(cx.around.farthest()));
+        }
+        Step::Pending
+    }
+
+    pub(crate) fn answered(&mut self, cx: &mut StepContext<'_>, from: NodeId, response: PeerResponse) -> Step {
+        self.waiting.remove(&from);
+        if let PeerResponse::Decided(outcome) = response {
+            return self.answer(Ok(ClientResponse::Decided(outcome)));
+        }
+        if let PeerResponse::Current { object } = &response
+            && let Ok(context) = EncodedContext::seal_of(cx.around.context_keys, &self.proposal.place, object)
+        {
+            let got = Got { object: object.clone(), context, replies: self.needed, weak: false, horizon: Day::NONE };
+            return self.answer(Ok(ClientResponse::Got(got)));
+        }
+
+        let PeerResponse::Refused(refusal) = response else { return self.lost(cx, from) };
+        if refusal == Refusal::UnknownView {
+            cx.exchange(from);
+            self.candidates.insert(0, from);
+            cx.wake_at(cx.around.now.instant + VIEW_RETRY);
+            return Step::Pending;
+        }
+
+        // After a proposer's own refusal no other one is asked: two proposers of one key slow each other down. But one that cannot
+        // reach a majority may be the only one that is cut off.
+        if let Refusal::Request(error) = refusal {
+            self.may_be_applied |= error.may_have_happened();
+            if !matches!(error, RequestError::Unavailable { .. }) {
+                self.candidates.clear();
+            }
+            self.refusal = Some(error);
+        } else if refusal == Refusal::Full {
+            self.refusal = Some(RequestError::DiskFull);
+        }
+        self.ask_next(cx)
+    }
+
+    pub(crate) fn lost(&mut self, cx: &mut StepContext<'_>, node: NodeId) -> Step {
+        self.waiting.remove(&node);
+        self.may_be_applied = true;
+        self.ask_next(cx)
+    }
+
+    /// Ends the request without an outcome.
+    pub(crate) fn give_up(&mut self) -> Step {
+        let needed = self.needed;
+        let error = if self.is_write() && (self.may_be_applied || !self.waiting.is_empty()) {
+            RequestError::Unknown { acked: 0, needed }
+        } else {
+            self.refusal.take().unwrap_or(RequestError::Unavailable { replied: 0, needed })
+        };
+        self.answer(Err(error))
+    }
+
+    pub(crate) const fn is_write(&self) -> bool {
+        self.proposal.write.is_some()
+    }
+
+    pub(crate) fn outstanding(&self) -> usize {
+        self.waiting.len()
+    }
+
+    pub(crate) const fn is_finished(&self) -> bool {
+        self.answered
+    }
+
+    fn answer(&mut self, result: Result<ClientResponse, RequestError>) -> Step {
+        self.answered = true;
+        Step::Answer(result)
+    }
+}

@@ -1,0 +1,94 @@
+//! One step of an operation: the data that it can use, and the effects that it asks for.
+
+use shoal_protocol::client::ClientResponse;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::{NodeId, RequestId};
+use shoal_protocol::peer::ReplicaRequest;
+use shoal_protocol::time::Instant;
+
+use super::metrics::StepCounters;
+use super::read::hedge::Hedge;
+use super::watch::shared_rows::SharedRows;
+use super::write::validators::FullReplicas;
+use super::{Ask, ClusterView, MissedWrite};
+
+/// The result of a step.
+pub(crate) enum Step {
+    /// There is no answer yet.
+    Pending,
+    /// Answer the caller. The operation can go on afterwards, to repair replicas or to count further acks.
+    Answer(Result<ClientResponse, RequestError>),
+}
+
+/// The context of a step: data to use, and effects to collect.
+pub(crate) struct StepContext<'a> {
+    pub(crate) around: ClusterView<'a>,
+    pub(crate) deadline: Instant,
+    pub(crate) hedge: &'a Hedge,
+    pub(super) next_id: &'a mut u64,
+    /// Questions to send, each with whether its answer is passed to the operation. The coordinator adds the caller.
+    pub(super) questions: Vec<(Ask<()>, bool)>,
+    pub(super) exchange: Vec<NodeId>,
+    pub(super) missed_writes: Vec<MissedWrite>,
+    pub(super) wake: Option<Instant>,
+    /// Counters to add to the coordinator's figures.
+    pub(crate) noted: StepCounters,
+    /// Whether a write may wait for further acks after its answer.
+    pub(crate) may_linger: bool,
+    /// Approximate limit for the objects in one answer, in bytes.
+    pub(crate) answer_bytes_max: usize,
+    pub(crate) shared_rows: &'a mut SharedRows,
+    pub(crate) full_replicas: &'a mut FullReplicas,
+}
+
+impl StepContext<'_> {
+    /// Asks a replica. The answer is passed to this operation.
+    pub(crate) fn ask(&mut self, to: NodeId, request: ReplicaRequest) {
+        self.push(to, request, true);
+    }
+
+    /// Returns the `bytes_max` of a question for an object. This node's own replica needs none.
+    pub(crate) fn limit_for(&self, to: NodeId, bytes: u32) -> Option<u32> {
+        (to != self.around.me).then_some(bytes)
+    }
+
+    /// Returns the id that the next question will get.
+    pub(crate) const fn next_ask(&self) -> RequestId {
+        RequestId(*self.next_id + 1)
+    }
+
+    /// Sends a replica a request, and ignores the answer.
+    pub(crate) fn notify(&mut self, to: NodeId, request: ReplicaRequest) {
+        self.push(to, request, false);
+    }
+
+    /// Requests an exchange of system state with a node that has another view.
+    pub(crate) fn exchange(&mut self, with: NodeId) {
+        self.exchange.push(with);
+    }
+
+    /// Notes that a primary did not acknowledge a write.
+    pub(crate) fn note_missed_write(&mut self, missed: MissedWrite) {
+        self.missed_writes.push(missed);
+    }
+
+    /// Wakes this operation at `at`. A later call replaces an earlier one.
+    pub(crate) fn wake_at(&mut self, at: Instant) {
+        self.wake = Some(at);
+    }
+
+    fn push(&mut self, to: NodeId, request: ReplicaRequest, is_awaited: bool) {
+        *self.next_id += 1;
+        let ask = Ask {
+            to,
+            ask: RequestId(*self.next_id),
+            deadline: self.deadline,
+            request,
+            partition: None,
+            principal: None,
+            horizon: self.around.calendar.horizon,
+            caller: (),
+        };
+        self.questions.push((ask, is_awaited));
+    }
+}

@@ -1,0 +1,453 @@
+//! Golden traces of the coordinator: its questions, the answers and its effects as text, so that a change
+//! shows as a diff.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use shoal_protocol::access::Rights;
+use shoal_protocol::address::{KeyspaceName, Place};
+use shoal_protocol::causality::{Context, ContextKey, ContextKeys, Dot, EncodedContext};
+use shoal_protocol::client::{
+    self, BatchItem, ClientResponse, DataRequest, Get, KeyspaceInfo, KeyspaceLayout, KeyspaceSpec, QuorumMode,
+};
+use shoal_protocol::distance::Distance;
+use shoal_protocol::id::{Actor, Class, KeyspaceId, Lsn, RefillCount, ViewId};
+use shoal_protocol::layout::{Intent, Layout, NodeRole, StoreMark};
+use shoal_protocol::object::{Conflict, DigestKey, Mint, Object, Operation, Value, bind};
+use shoal_protocol::peer::{Applied, Refusal, StoreGeneration};
+use shoal_protocol::time::{Calendar, Hlc, Now, WallTime};
+use shoal_protocol::watch::{WatchAnswer, WatchAsk};
+
+use self::words::{said, verdict, word};
+use super::*;
+use crate::cluster::ring::Rings;
+
+mod blind_writes;
+mod confirmed_rows;
+mod large_objects;
+mod lasting_values;
+mod nearest;
+mod pending_handoffs;
+mod scanning;
+mod shares;
+mod slow_validators;
+mod sums;
+mod watching;
+mod words;
+
+/// A coordinator on node 1 of three, and the trace of its effects.
+struct Scene {
+    coordinator: Coordinator<u8>,
+    rings: Rings,
+    alive: BTreeSet<NodeId>,
+    suspects: BTreeSet<NodeId>,
+    far: BTreeMap<NodeId, Distance>,
+    in_other_zones: BTreeSet<NodeId>,
+    replaced: BTreeMap<NodeId, StoreGeneration>,
+    keyspaces: BTreeMap<KeyspaceId, KeyspaceInfo>,
+    keys: ContextKeys,
+    digest_key: DigestKey,
+    now: Now,
+    clocks_differ: bool,
+    calendar: Calendar,
+    asks: Vec<(RequestId, NodeId)>,
+    trace: String,
+    /// The last answer to a caller.
+    answered: Option<Result<ClientResponse, RequestError>>,
+    /// The name of the client that sends the next request.
+    principal: &'static str,
+    /// How long clients wait for an answer.
+    deadline: Duration,
+}
+
+impl Scene {
+    fn new() -> Self {
+        let nodes = (1..=3).map(|n| (NodeId(n), NodeRole::active("z"))).collect();
+        let stores = (1..=3).map(|n| (NodeId(n), StoreMark::first(Actor::incarnation(n)))).collect();
+        let spec = KeyspaceSpec {
+            class: CLASS,
+            layout: KeyspaceLayout::Collection,
+            conflict: Conflict::Siblings,
+            quorum: QuorumMode::Strict,
+            ttl_s: None,
+            ttl_max_s: None,
+        };
+        let info = KeyspaceInfo { id: KeyspaceId(7), name: KeyspaceName::new("app").unwrap(), spec };
+
+        Self {
+            coordinator: Coordinator::new(0, Budget::new(256 << 20)),
+            rings: Rings::new(&[Layout::new(Intent { nodes }, stores)], None).unwrap(),
+            alive: (1..=3).map(NodeId).collect(),
+            suspects: BTreeSet::new(),
+            far: BTreeMap::new(),
+            in_other_zones: BTreeSet::new(),
+            replaced: BTreeMap::new(),
+            keyspaces: BTreeMap::from([(info.id, info)]),
+            keys: ContextKeys(vec![ContextKey { id: 1, key: [1; 32] }]),
+            digest_key: DigestKey([2; 32]),
+            now: Now { instant: Instant(0), wall: WallTime(1_000_000) },
+            clocks_differ: false,
+            calendar: Calendar::default(),
+            asks: Vec::new(),
+            trace: String::new(),
+            answered: None,
+            principal: "",
+            deadline: Duration::from_secs(1),
+        }
+    }
+
+    fn run(&mut self, act: impl FnOnce(&mut Coordinator<u8>, ClusterView<'_>, &mut Vec<Effect<u8>>)) {
+        let around = ClusterView {
+            now: self.now,
+            clocks_differ: self.clocks_differ,
+            clock_dispute_ms: None,
+            calendar: self.calendar,
+            me: NodeId(1),
+            rings: &self.rings,
+            view: ViewId(0),
+            alive: &self.alive,
+            suspects: &self.suspects,
+            far: &self.far,
+            in_other_zones: &self.in_other_zones,
+            replaced: &self.replaced,
+            keyspaces: &self.keyspaces,
+            context_keys: &self.keys,
+            digest_key: &self.digest_key,
+        };
+
+        let mut out = Vec::new();
+        act(&mut self.coordinator, around, &mut out);
+
+        while let Some(Ask { to, ask, request, .. }) = self.coordinator.poll_ask() {
+            self.asks.push((ask, to));
+            self.trace.push_str(&format!("ask {} {}\n", to.0, word(&request)));
+        }
+        for effect in out {
+            self.trace.push_str(&match effect {
+                Effect::Answer { to, result, held: _ } => {
+                    let text = format!("answer {to} {}\n", verdict(&result));
+                    self.answered = Some(result);
+                    text
+                }
+                Effect::MissedWrite(MissedWrite { target, by, lsn: Some(_), .. }) => {
+                    format!("{} owes it to {}\n", by.0, target.0)
+                }
+                Effect::MissedWrite(MissedWrite { target, by, lsn: None, .. }) => {
+                    format!("{} compares with {}\n", by.0, target.0)
+                }
+                Effect::Exchange { with } => format!("exchange {}\n", with.0),
+            });
+        }
+    }
+
+    fn call<R>(&self, request: R) -> Call<R> {
+        let deadline = self.now.instant + self.deadline;
+        let account = self.coordinator.budget.account(self.principal);
+        Call { session: SESSION, rights: Rights::ALL, account, deadline, request }
+    }
+
+    fn start(&mut self, request: impl Into<DataRequest>) {
+        let call = self.call(request.into());
+        self.run(|c, around, out| c.start(around, 9, call, out));
+    }
+
+    fn start_batch(&mut self, items: Vec<BatchItem>) {
+        let call = self.call(items);
+        self.run(|c, around, out| c.start_batch(around, 9, call, out));
+    }
+
+    /// Answers the newest question to `node`.
+    fn answer(&mut self, node: u64, response: PeerResponse) {
+        let ask = self.asks.iter().rev().find(|(_, to)| to.0 == node).expect("it was asked").0;
+        self.trace.push_str(&format!("  {node} says {}\n", said(&response)));
+        self.run(|c, around, out| c.answered(around, ask, response, out));
+    }
+
+    fn down(&mut self, node: u64) {
+        self.alive.remove(&NodeId(node));
+        self.trace.push_str(&format!("  {node} is down\n"));
+        self.run(|c, around, out| c.peer_down(around, NodeId(node), out));
+    }
+
+    fn wait(&mut self, ms: u64) {
+        self.now.instant = self.now.instant + Duration::from_millis(ms);
+        self.trace.push_str(&format!("  {ms} ms later\n"));
+        self.run(|c, around, out| c.tick(around, out));
+    }
+
+    fn state(&self, object: &Object) -> PeerResponse {
+        PeerResponse::State { object: object.encode(), digest: object.digest(&self.digest_key, &place()) }
+    }
+}
+
+fn place() -> Place {
+    Place { keyspace: KeyspaceId(7), collection: "c".into(), key: "k".into() }
+}
+
+fn put(n: u64) -> Object {
+    let mint = Mint { dot: Dot { actor: SESSION, n }, prev: n - 1, hlc: Hlc(1), total: None };
+    bind(&Operation::AddSibling { value: Value::json("1") }, &mint, &Object::default()).unwrap()
+}
+
+fn write(w: Option<u8>) -> BatchItem {
+    BatchItem::Write(client::Write {
+        place: place(),
+        delta: put(1).encode(),
+        contexts: Vec::new(),
+        w,
+        quorum: None,
+        can_fall_back: false,
+    })
+}
+
+fn get(r: Option<u8>) -> BatchItem {
+    BatchItem::Get(Get { place: place(), r, min_ctx: None })
+}
+
+fn applied() -> PeerResponse {
+    applied_under(0, &[])
+}
+
+/// Returns an ack of a store of this generation. `known` has the generations of other nodes' stores that it
+/// names.
+fn applied_under(generation: u64, known: &[(u64, u64)]) -> PeerResponse {
+    let known = known.iter().map(|&(node, generation)| (NodeId(node), store_generation(generation))).collect();
+    PeerResponse::Applied(Applied { store: store_generation(generation), cell: 0, lsn: Lsn(1), known })
+}
+
+fn store_generation(generation: u64) -> StoreGeneration {
+    StoreGeneration { generation, incarnation: Actor::incarnation(1), refill: RefillCount::default() }
+}
+
+const CLASS: Class = Class { n: 3, r: 0, w: 0 };
+const SESSION: Actor = Actor::session(20_000, 1);
+
+#[test]
+fn a_write_is_admitted_by_one_replica_and_answered_after_w_acks() {
+    let mut scene = Scene::new();
+    scene.start(write(None));
+    scene.answer(1, PeerResponse::Admitted);
+    scene.answer(3, applied());
+    scene.answer(1, applied());
+    insta::assert_snapshot!(scene.trace);
+}
+
+#[test]
+fn a_refusal_is_a_verdict_only_while_no_replica_can_have_accepted() {
+    let mut scene = Scene::new();
+    scene.start(write(None));
+    scene.answer(1, PeerResponse::Refused(Refusal::Request(RequestError::ForgedContext)));
+    scene.start(write(None));
+    scene.down(1);
+    scene.answer(2, PeerResponse::Refused(Refusal::Request(RequestError::ForgedContext)));
+    insta::assert_snapshot!(scene.trace);
+}
+
+#[test]
+fn a_lost_ack_makes_the_outcome_unknown_at_the_deadline() {
+    let mut scene = Scene::new();
+    scene.start(write(Some(3)));
+    scene.answer(1, PeerResponse::Admitted);
+    scene.answer(1, applied());
+    scene.answer(2, applied());
+    scene.wait(1_000);
+    insta::assert_snapshot!(scene.trace);
+}
+
+#[test]
+fn long_contexts_are_refused_before_they_are_decoded() {
+    let long = Bytes::from(vec![0; 2 << 20]);
+    let seen = Some(long.clone());
+    let on_copy = client::OperateOnCopy { place: place(), operation: Operation::Delete, seen, contexts: Vec::new() };
+    let get = Get { place: place(), r: None, min_ctx: Some(EncodedContext(long)) };
+    for request in [DataRequest::OperateOnCopy(on_copy), DataRequest::Get(get)] {
+        let mut scene = Scene::new();
+        scene.start(request);
+        assert!(matches!(scene.answered, Some(Err(RequestError::Limit { .. }))), "{:?}", scene.answered);
+    }
+}
+
+#[test]
+fn a_mint_is_never_tried_at_a_second_replica() {
+    let mut scene = Scene::new();
+    let operation = Operation::CounterAdd { by: 1 };
+    scene.start(DataRequest::Operate(client::Operate {
+        place: place(),
+        operation,
+        context: None,
+        w: None,
+        quorum: None,
+    }));
+    scene.down(1);
+    insta::assert_snapshot!(scene.trace);
+}
+
+#[test]
+fn a_stale_replica_is_repaired_after_the_answer() {
+    let mut scene = Scene::new();
+    scene.start(get(None));
+    let fresh = scene.state(&put(1));
+    scene.answer(1, fresh);
+    let nothing = scene.state(&Object::default());
+    scene.answer(2, nothing);
+    insta::assert_snapshot!(scene.trace);
+}
+
+#[test]
+fn a_suspect_is_not_read_from_while_another_can_be() {
+    for (suspect, other) in [(2, 3), (3, 2)] {
+        let mut scene = Scene::new();
+        scene.suspects.insert(NodeId(suspect));
+        scene.start(get(None));
+        let fresh = scene.state(&put(1));
+        scene.answer(1, fresh);
+        let asked = |node| scene.asks.iter().any(|(_, asked)| *asked == NodeId(node));
+        assert!(asked(other) && !asked(suspect), "{:?}", scene.asks);
+    }
+}
+
+#[test]
+fn a_slow_replica_is_hedged_and_its_late_answer_is_repaired_too() {
+    let mut scene = Scene::new();
+    scene.start(get(None));
+    let fresh = scene.state(&put(1));
+    scene.answer(1, fresh);
+    scene.wait(50);
+    scene.answer(3, PeerResponse::Same);
+    let nothing = scene.state(&Object::default());
+    scene.answer(2, nothing);
+    insta::assert_snapshot!(scene.trace);
+}
+
+#[test]
+fn a_request_that_cannot_reach_its_quorum_is_refused_before_any_replica_is_asked() {
+    let mut scene = Scene::new();
+    scene.down(2);
+    scene.down(3);
+    scene.start(write(None));
+    scene.start(get(None));
+    scene.start(get(Some(1)));
+    scene.start(get(Some(4)));
+    insta::assert_snapshot!(scene.trace);
+}
+
+#[test]
+fn a_batch_answers_once_with_every_verdict() {
+    let mut scene = Scene::new();
+    scene.start_batch(vec![get(Some(1)), get(Some(4))]);
+    let nothing = scene.state(&Object::default());
+    scene.answer(1, nothing);
+    assert_eq!(scene.trace.matches("answer 9").count(), 1);
+    assert!(scene.trace.contains("TooFewNodes { asked: 4, nodes: 3 }"));
+    assert_eq!(scene.coordinator.in_flight(), 0);
+}
+
+#[test]
+fn an_ack_of_a_store_that_another_acker_knows_to_be_replaced_does_not_count() {
+    let mut scene = Scene::new();
+    scene.start(write(None));
+    scene.answer(1, PeerResponse::Admitted);
+    scene.answer(1, applied());
+    scene.answer(2, applied_under(0, &[(1, 1)]));
+    scene.answer(3, applied_under(0, &[(1, 1)]));
+    // With w = 3 there is no other replica that could make up for the ack that does not count.
+    scene.start(write(Some(3)));
+    scene.answer(1, PeerResponse::Admitted);
+    scene.answer(1, applied());
+    scene.answer(2, applied_under(0, &[(1, 1)]));
+    insta::assert_snapshot!(scene.trace);
+}
+
+#[test]
+fn acks_of_a_store_that_this_node_knows_to_be_replaced_do_not_count() {
+    let mut scene = Scene::new();
+    scene.replaced.insert(NodeId(2), store_generation(1));
+    scene.start(write(None));
+    scene.answer(1, PeerResponse::Admitted);
+    scene.answer(2, applied());
+    scene.answer(1, applied());
+    scene.answer(3, applied());
+    scene.start(write(None));
+    scene.answer(1, PeerResponse::Admitted);
+    scene.answer(2, applied_under(1, &[]));
+    scene.answer(1, applied_under(0, &[(2, 1)]));
+    insta::assert_snapshot!(scene.trace);
+}
+
+#[test]
+fn a_replica_that_is_catching_up_is_not_read_from_and_admits_writes_last() {
+    let mut scene = Scene::new();
+    scene.replaced.insert(NodeId(1), store_generation(1));
+    scene.start(get(None));
+    let fresh = scene.state(&put(1));
+    scene.answer(2, fresh.clone());
+    scene.answer(3, fresh.clone());
+    scene.start(get(Some(3)));
+    scene.start(write(None));
+    scene.answer(2, PeerResponse::Refused(Refusal::Overloaded));
+    scene.answer(3, PeerResponse::Refused(Refusal::Overloaded));
+    // Replicas know before this node that they are catching up. The one object is not enough for an answer,
+    // and the two refusals do not count as "absent".
+    scene.replaced.clear();
+    scene.start(get(None));
+    scene.answer(1, PeerResponse::Refused(Refusal::NotSynced));
+    scene.answer(2, fresh);
+    scene.answer(3, PeerResponse::Refused(Refusal::NotSynced));
+    insta::assert_snapshot!(scene.trace);
+}
+
+/// Returns the code with which a request is refused. Checks that no replica is asked.
+fn refused(request: DataRequest) -> String {
+    let mut scene = Scene::new();
+    scene.start(request);
+    assert!(scene.asks.is_empty(), "{}", scene.trace);
+    scene.trace.trim_start_matches("answer 9 ").split(':').next().unwrap_or_default().to_owned()
+}
+
+#[test]
+fn bad_contexts_and_forged_deltas_fail_validation() {
+    let scene = Scene::new();
+    let seen = put(1).context().clone();
+    let elsewhere = Place { key: "other".into(), ..place() };
+    let foreign = EncodedContext::seal(&scene.keys, &elsewhere, &seen);
+    let unknown_key = ContextKeys(vec![ContextKey { id: 9, key: [9; 32] }]);
+    let made_up = EncodedContext::seal(&unknown_key, &place(), &seen);
+    let reading = |context| DataRequest::Get(Get { place: place(), r: None, min_ctx: Some(context) });
+    assert_eq!(refused(reading(foreign)), "context_mismatch");
+    assert_eq!(refused(reading(made_up)), "context_invalid");
+
+    let other = Actor::session(20_000, 2);
+    let covers_other = |contexts| {
+        let mut context = Context::default();
+        context.insert_range(other, 0, 7);
+        let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+        let delta = bind(&Operation::Delete, &mint, &Object::of_context(context)).unwrap().encode();
+        DataRequest::Write(client::Write {
+            place: place(),
+            delta,
+            contexts,
+            w: None,
+            quorum: None,
+            can_fall_back: false,
+        })
+    };
+    assert_eq!(refused(covers_other(Vec::new())), "forged_context");
+    let mint = Mint { dot: Dot { actor: other, n: 1 }, prev: 0, hlc: Hlc(1), total: None };
+    let delta = bind(&Operation::Enable, &mint, &Object::default()).unwrap().encode();
+    let write = |delta| {
+        DataRequest::Write(client::Write {
+            place: place(),
+            delta,
+            contexts: Vec::new(),
+            w: None,
+            quorum: None,
+            can_fall_back: false,
+        })
+    };
+    assert_eq!(refused(write(delta)), "foreign_session");
+    let mint = Mint { dot: Dot { actor: SESSION, n: 1 }, prev: 0, hlc: Hlc(u64::MAX), total: None };
+    let operation = Operation::AddSibling { value: Value::json("1") };
+    let delta = bind(&operation, &mint, &Object::default()).unwrap().encode();
+    assert_eq!(refused(write(delta)), "clock_skew");
+    assert_eq!(refused(write("no delta".into())), "bad_request");
+}

@@ -1,0 +1,76 @@
+//! The words for questions and answers in traces.
+
+use super::*;
+
+pub(super) fn word(request: &ReplicaRequest) -> String {
+    match request {
+        ReplicaRequest::Apply { cause, .. } => format!("apply ({cause:?})"),
+        ReplicaRequest::Get { bytes_max: Some(bytes), .. }
+        | ReplicaRequest::Watch(WatchAsk::Show { bytes_max: Some(bytes), .. })
+            if *bytes > flow_control::MEDIUM_BYTES =>
+        {
+            format!("an object of up to {bytes} bytes")
+        }
+        ReplicaRequest::Get { have, .. } => if have.is_some() { "get, have" } else { "get" }.into(),
+        ReplicaRequest::Scan(scan) => format!("scan up to {}", scan.rows_max),
+        ReplicaRequest::Admit { .. } => "admit".into(),
+        ReplicaRequest::Mint { dated_after, .. } if dated_after.0 > 0 => format!("mint after {}", dated_after.0),
+        ReplicaRequest::Mint { observed: Some(seen), .. } => format!("mint over {} actors", seen.actors().count()),
+        ReplicaRequest::Mint { .. } => "mint".into(),
+        ReplicaRequest::Bind { .. } => "bind".into(),
+        ReplicaRequest::Hold { target, .. } => format!("hold for {}", target.0),
+        ReplicaRequest::Propose(_) => "propose".into(),
+        ReplicaRequest::Vote { .. } => "vote".into(),
+        ReplicaRequest::Held { .. } => "held".into(),
+        ReplicaRequest::Watch(WatchAsk::Changes { after, .. } | WatchAsk::PartitionChanges { after, .. }) => {
+            if after.is_some() { "what changes" } else { "where it is" }.into()
+        }
+        ReplicaRequest::Watch(WatchAsk::Cancel { ticket, .. }) => format!("cancel {ticket}"),
+        ReplicaRequest::Watch(WatchAsk::Show { .. }) => "show".into(),
+    }
+}
+
+pub(super) fn said(response: &PeerResponse) -> String {
+    match response {
+        PeerResponse::Refused(refusal) => format!("refused: {refusal}"),
+        PeerResponse::Applied(_) => "applied".into(),
+        PeerResponse::Admitted => "admitted".into(),
+        PeerResponse::Minted { .. } => "minted".into(),
+        PeerResponse::Bound { .. } => "bound".into(),
+        PeerResponse::Same => "same".into(),
+        PeerResponse::TooLong { bytes, .. } => format!("{bytes} bytes"),
+        PeerResponse::State { object, .. } if Object::decode(object).unwrap().is_vacant() => "nothing".into(),
+        PeerResponse::State { .. } => "an object".into(),
+        PeerResponse::Rows { rows, finished } => format!("{} rows{}", rows.len(), if *finished { ", all" } else { "" }),
+        PeerResponse::Watch(WatchAnswer::Changed { keys, .. }) => format!("{} keys changed", keys.len()),
+        PeerResponse::Watch(WatchAnswer::Shown { at, .. }) => format!("an object of {}", at.lsn.0),
+        PeerResponse::System { .. }
+        | PeerResponse::Voted(_)
+        | PeerResponse::Current { .. }
+        | PeerResponse::Decided(_)
+        | PeerResponse::Leases { .. }
+        | PeerResponse::Members(_)
+        | PeerResponse::Owed
+        | PeerResponse::Report(_)
+        | PeerResponse::Repair(_) => panic!("no replica answers this: {response:?}"),
+    }
+}
+
+pub(super) fn verdict(result: &Result<ClientResponse, RequestError>) -> String {
+    match result {
+        Ok(ClientResponse::Got(got)) => format!("got from {}{}", got.replies, if got.weak { ", weak" } else { "" }),
+        Ok(ClientResponse::Written(w)) if w.fallbacks > 0 => {
+            format!("written with {}, {} by fallbacks", w.acks, w.fallbacks)
+        }
+        Ok(ClientResponse::Written(w)) => format!("written with {}{}", w.acks, if w.weak { ", weak" } else { "" }),
+        Ok(ClientResponse::Page(client::Page { rows, left_out: Some((_, key)), .. })) => {
+            format!("{} rows, without {key:?}", rows.len())
+        }
+        Ok(ClientResponse::Page(page)) => format!("{} rows, complete {}", page.rows.len(), page.complete),
+        Ok(ClientResponse::Changes(changes)) => {
+            format!("{} changes, cursor {}", changes.rows.len(), changes.cursor.is_some())
+        }
+        Ok(other) => format!("{other:?}"),
+        Err(error) => format!("{}: {error}", error.code()),
+    }
+}

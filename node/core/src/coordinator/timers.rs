@@ -1,0 +1,48 @@
+//! Wakes operations at their time, and ends them at their deadline.
+
+use std::time::Duration;
+
+use super::admission::deferred::PORTION_BYTES;
+use super::op::Op;
+use super::{ClusterView, Coordinator, Effect, overloaded};
+
+impl<T: Copy> Coordinator<T> {
+    /// Handles the timers that are due, the earliest first.
+    pub(super) fn fire_timers(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
+        // A read that has merged long objects takes milliseconds to end. Further timers then wait for the next turn.
+        let mut work_bytes = 0;
+        while work_bytes < PORTION_BYTES
+            && let Some(&(at, id)) = self.timers.first().filter(|(at, _)| *at <= around.now.instant)
+        {
+            self.timers.remove(&(at, id));
+            let Some(entry) = self.ops.get_mut(&id) else { continue };
+
+            let acks_until = entry.began + ACKS_WITHIN;
+            if entry.deadline <= around.now.instant
+                && acks_until > around.now.instant
+                && matches!(entry.op, Op::Write(_))
+            {
+                // The client gets its answer now. The write goes on, because each missing ack is noted for handoff.
+                entry.deadline = acks_until;
+                self.timers.insert((acks_until, id));
+                self.step(around, id, out, Op::out_of_time);
+            } else if entry.deadline <= around.now.instant {
+                let joined_bytes = if let Op::Read(read) = &entry.op { read.joined_bytes() } else { 0 };
+                self.heaviest.note(entry.held.account().id(), joined_bytes);
+                work_bytes += joined_bytes;
+
+                // A scan without memory has waited for it until now, and has asked no replica.
+                let waits = matches!(entry.op, Op::Scan(_)) && entry.held.bytes() == 0;
+                self.step(around, id, out, |op, cx| if waits { overloaded() } else { op.expired(cx) });
+                self.remove(around.now.instant, id);
+            } else {
+                entry.wake = None;
+                self.step(around, id, out, Op::woken);
+            }
+        }
+    }
+}
+
+/// The least time that a write waits for missing acks, however short the client's deadline is. Guess: much longer than
+/// a sync of the log takes.
+const ACKS_WITHIN: Duration = Duration::from_secs(1);

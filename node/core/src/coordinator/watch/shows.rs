@@ -1,0 +1,340 @@
+//! Shares answers between watches: a changed object is fetched once from each node, however many clients
+//! watch it.
+//!
+//! Shape: the first question for an object is sent. While it is not answered, further questions for the same
+//! object *follow* it: they are not sent, and get its answer. If that answer is older than the change that a
+//! watch has heard of, the watch asks again. A watch also asks again if the replica has refused another principal as overloaded.
+//! `shared_rows` merges the answers once for all watches.
+//! An answer can have thousands of followers. So they get it in portions, over several turns of the event loop.
+//! Invariant: a question never waits for one that may stay without an answer. When the first question is
+//! close to its deadline, the next one with a later deadline is sent, and takes over the followers. A principal can delay its
+//! own questions at a replica, so the followers of other principals ask again after `PATIENCE`.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use shoal_protocol::address::Place;
+use shoal_protocol::id::{NodeId, PrincipalId, RequestId};
+use shoal_protocol::peer::{PeerResponse, Refusal};
+use shoal_protocol::time::Instant;
+
+use crate::coordinator::{Ask, ClusterView, Coordinator, Effect};
+
+/// The questions for changed objects that are not answered yet.
+#[derive(Debug, Default)]
+pub(crate) struct Shows {
+    /// The question that others can follow, for each node and object.
+    leading: BTreeMap<(NodeId, Place), RequestId>,
+    open: BTreeMap<RequestId, OpenShow>,
+    /// The questions that other principals follow, by the time at which these ask again.
+    followed: BTreeSet<(Instant, RequestId)>,
+    /// The answers that some followers have not got yet. They take turns.
+    due: VecDeque<(SharedAnswer, VecDeque<RequestId>)>,
+    /// The current turn, and the followers that it has served.
+    served: (Instant, usize),
+}
+
+#[derive(Debug)]
+struct OpenShow {
+    to: NodeId,
+    place: Place,
+    principal: Option<PrincipalId>,
+    deadline: Instant,
+    followers: Vec<(RequestId, Option<PrincipalId>)>,
+    /// When the followers of other principals ask again; `None` if there are none.
+    followed_until: Option<Instant>,
+}
+
+/// The answer to a question that has followers.
+#[derive(Clone, Debug)]
+struct SharedAnswer {
+    place: Place,
+    /// The principal that the replica has answered.
+    principal: Option<PrincipalId>,
+    /// `None` if the followers get no answer, and must ask again.
+    response: Option<PeerResponse>,
+}
+
+impl Shows {
+    /// Returns whether a question for the object at `place` must be sent. If not, it follows a question that was sent
+    /// before. It follows none of another principal that `is_waiting` for room, because that can take long.
+    pub(crate) fn is_first<T>(
+        &mut self,
+        now: Instant,
+        question: &Ask<T>,
+        place: &Place,
+        is_waiting: impl Fn(RequestId) -> bool,
+    ) -> bool {
+        let Ask { to, ask, deadline, principal, .. } = *question;
+        let is_live = |open: &OpenShow| open.deadline >= now + ANSWERED_WITHIN;
+        let first = self.leading.insert((to, place.clone()), ask);
+        let mut followers = Vec::new();
+        let is_stuck = |first: &RequestId| {
+            self.open.get(first).is_some_and(|open| open.principal != principal) && is_waiting(*first)
+        };
+        if let Some(first) = first.filter(|first| !is_stuck(first))
+            && let Some(open) = self.open.get(&first)
+        {
+            if is_live(open) || (now < deadline && deadline <= open.deadline) {
+                self.leading.insert((to, place.clone()), first);
+                self.follow(now, first, (ask, principal));
+                return false;
+            }
+            followers = self.remove(first).map(|open| open.followers).unwrap_or_default();
+        }
+
+        // Drop expired questions whenever the table has doubled.
+        if self.open.len() >= OPEN_COUNT_MIN && self.open.len().is_power_of_two() {
+            self.open.retain(|_, open| is_live(open) || open.followed_until.is_some());
+            self.leading.retain(|_, first| *first == ask || self.open.contains_key(first));
+        }
+
+        let open =
+            OpenShow { to, place: place.clone(), principal, deadline, followers: Vec::new(), followed_until: None };
+        self.open.insert(ask, open);
+        followers.into_iter().for_each(|follower| self.follow(now, ask, follower));
+        true
+    }
+
+    fn follow(&mut self, now: Instant, first: RequestId, follower: (RequestId, Option<PrincipalId>)) {
+        let Some(open) = self.open.get_mut(&first) else { return };
+        open.followers.push(follower);
+        if follower.1 != open.principal && open.followed_until.is_none() {
+            self.followed.insert((*open.followed_until.insert(now + PATIENCE), first));
+        }
+    }
+
+    fn remove(&mut self, ask: RequestId) -> Option<OpenShow> {
+        let open = self.open.remove(&ask)?;
+        if let Some(until) = open.followed_until {
+            self.followed.remove(&(until, ask));
+        }
+        Some(open)
+    }
+
+    /// Lets the followers that have waited too long for another principal ask again.
+    fn release_followers(&mut self, now: Instant) {
+        while let Some(&(until, first)) = self.followed.first().filter(|(until, _)| *until <= now) {
+            self.followed.remove(&(until, first));
+            let Some(open) = self.open.get_mut(&first) else { continue };
+            open.followed_until = None;
+            self.leading.remove(&(open.to, open.place.clone()));
+            let others = open.followers.extract_if(.., |(_, principal)| *principal != open.principal);
+            let answer = SharedAnswer { place: open.place.clone(), principal: open.principal, response: None };
+            self.due.push_back((answer, others.map(|(ask, _)| ask).collect()));
+        }
+    }
+
+    /// Keeps the answer to `ask` for the questions that follow it.
+    pub(crate) fn answered(&mut self, ask: RequestId, response: &PeerResponse) {
+        self.end(ask, Some(response));
+    }
+
+    /// Lets the followers of `ask` ask again, because it will not be sent.
+    pub(crate) fn withdrawn(&mut self, ask: RequestId) {
+        self.end(ask, None);
+    }
+
+    fn end(&mut self, ask: RequestId, response: Option<&PeerResponse>) {
+        let Some(open) = self.remove(ask) else { return };
+        let object = (open.to, open.place);
+        if self.leading.get(&object) == Some(&ask) {
+            self.leading.remove(&object);
+        }
+        if !open.followers.is_empty() {
+            let answer = SharedAnswer { place: object.1, principal: open.principal, response: response.cloned() };
+            self.due.push_back((answer, open.followers.into_iter().map(|(ask, _)| ask).collect()));
+        }
+    }
+
+    /// Returns an answer with some of its followers; `None` if this turn has served enough of them.
+    fn next_portion(&mut self, now: Instant) -> Option<(SharedAnswer, Vec<RequestId>)> {
+        self.release_followers(now);
+        let served_count = if self.served.0 == now { self.served.1 } else { 0 };
+        let (answer, mut followers) = self.due.pop_front_if(|_| served_count < TURN_COUNT)?;
+        let portion: Vec<_> = followers.drain(..followers.len().min(PORTION_COUNT)).collect();
+        self.served = (now, served_count + portion.len());
+        if !followers.is_empty() {
+            self.due.push_back((answer.clone(), followers));
+        }
+        Some((answer, portion))
+    }
+
+    /// Takes back the rest of a portion, and serves no further one in this turn.
+    fn end_turn(&mut self, answer: SharedAnswer, followers: VecDeque<RequestId>) {
+        self.served.1 = TURN_COUNT;
+        self.due.push_back((answer, followers));
+    }
+
+    /// Returns whether followers wait only for the next turn.
+    pub(crate) fn has_due_answers(&self) -> bool {
+        !self.due.is_empty()
+    }
+
+    /// Returns when further followers get their answers.
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        let due = self.has_due_answers().then(|| self.served.0 + Duration::from_micros(1));
+        due.or(self.followed.first().map(|(until, _)| *until))
+    }
+
+    /// Forgets the questions to `node`, because the connection to it is lost.
+    pub(crate) fn lost(&mut self, node: NodeId) {
+        self.leading.retain(|(to, _), _| *to != node);
+        self.open.retain(|_, open| open.to != node);
+    }
+}
+
+impl<T: Copy> Coordinator<T> {
+    /// Gives followers their answers, as far as this turn has time for them.
+    pub(crate) fn serve_followers(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
+        // Followers that were shown different objects share no row.
+        let work_bytes_max = self.shared_rows.work_bytes() + TURN_BYTES;
+        while let Some((answer, followers)) = self.shows.next_portion(around.now.instant) {
+            let mut followers = VecDeque::from(followers);
+            while let Some(follower) = followers.pop_front_if(|_| self.shared_rows.work_bytes() < work_bytes_max) {
+                self.serve_follower(around, follower, &answer, out);
+            }
+            if !followers.is_empty() {
+                self.shows.end_turn(answer, followers);
+            }
+        }
+        self.shared_rows.end_input(self.shows.has_due_answers());
+    }
+
+    fn serve_follower(
+        &mut self,
+        around: ClusterView<'_>,
+        follower: RequestId,
+        answer: &SharedAnswer,
+        out: &mut Vec<Effect<T>>,
+    ) {
+        let Some(asked) = self.asks.get(&follower).copied() else { return };
+        let principal = self.ops.get(&asked.op).map(|entry| entry.held.account().id());
+        let is_meant = |response: &PeerResponse| {
+            *response != PeerResponse::Refused(Refusal::Overloaded) || principal == answer.principal
+        };
+        let Some(response) = answer.response.clone().filter(is_meant) else {
+            self.asks.remove(&follower);
+            return self.step(around, asked.op, out, |op, cx| op.show_again(cx, asked.to, &answer.place));
+        };
+        if let Some(response) = self.defer(around.now.instant, follower, response) {
+            self.answered_one(around, follower, response, out);
+        }
+    }
+}
+
+/// Followers that get an answer in one turn. Guess: about a millisecond.
+const TURN_COUNT: usize = 256;
+/// Bytes of objects that are merged for followers, after which their turn ends.
+const TURN_BYTES: usize = 32 << 10;
+/// Followers that get an answer before the next answer has its turn.
+const PORTION_COUNT: usize = 64;
+/// Time that a question must have until its deadline so that others can follow it. Guess.
+const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
+/// Longest time that a question follows that of another principal. Guess: more than a round trip around the world.
+const PATIENCE: Duration = Duration::from_millis(500);
+/// Expired questions are removed only when at least this many questions are open.
+const OPEN_COUNT_MIN: usize = 1_024;
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use shoal_protocol::id::KeyspaceId;
+    use shoal_protocol::peer::ReplicaRequest;
+    use shoal_protocol::time::Day;
+    use shoal_protocol::watch::WatchAsk;
+
+    use super::*;
+
+    fn followers(shows: &mut Shows, ask: u64) -> Vec<RequestId> {
+        shows.answered(RequestId(ask), &PeerResponse::Same);
+        shows.next_portion(Instant(0)).map(|(_, followers)| followers).unwrap_or_default()
+    }
+
+    fn show(to: NodeId, ask: RequestId, deadline: Instant) -> Ask<()> {
+        let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: "k".into() };
+        Ask {
+            to,
+            ask,
+            deadline,
+            horizon: Day::NONE,
+            request: ReplicaRequest::Watch(WatchAsk::Show { place, bytes_max: None }),
+            partition: None,
+            principal: None,
+            caller: (),
+        }
+    }
+
+    #[test]
+    fn the_same_object_is_asked_for_once_until_it_is_shown() {
+        let place = |key: &'static str| Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: key.into() };
+        let mut shows = Shows::default();
+        let late = Instant(60_000_000);
+        let ask = |shows: &mut Shows, node, key, number| {
+            shows.is_first(Instant(0), &show(NodeId(node), RequestId(number), late), &place(key), |_| false)
+        };
+        assert!(ask(&mut shows, 1, "a", 1) && ask(&mut shows, 2, "a", 2) && ask(&mut shows, 1, "b", 3));
+        assert!(!ask(&mut shows, 1, "a", 4) && !ask(&mut shows, 1, "a", 5));
+        assert_eq!(followers(&mut shows, 1), [4, 5].map(RequestId));
+        assert_eq!(followers(&mut shows, 1), []);
+        assert!(ask(&mut shows, 1, "a", 6), "it may have changed since");
+        shows.lost(NodeId(1));
+        assert!(ask(&mut shows, 1, "a", 7) && !ask(&mut shows, 2, "a", 8));
+    }
+
+    #[test]
+    fn a_question_follows_that_of_another_principal_only_if_it_was_sent() {
+        let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
+        let mut shows = Shows::default();
+        let mut ask = |number, principal| {
+            let question = Ask {
+                principal: Some(PrincipalId(principal)),
+                ..show(NodeId(1), RequestId(number), Instant(60_000_000))
+            };
+            shows.is_first(Instant(0), &question, &place, |first| first == RequestId(1))
+        };
+        assert_eq!([ask(1, 7), ask(2, 7), ask(3, 8), ask(4, 9)], [true, false, true, false]);
+        assert_eq!([1, 3].map(|first| followers(&mut shows, first)), [[RequestId(2)], [RequestId(4)]]);
+    }
+
+    #[test]
+    fn a_question_follows_a_slow_one_of_another_principal_only_for_a_short_time() {
+        let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
+        let ask = |shows: &mut Shows, now, number, principal| {
+            let question = show(NodeId(1), RequestId(number), Instant(60_000_000));
+            shows.is_first(now, &Ask { principal: Some(PrincipalId(principal)), ..question }, &place, |_| false)
+        };
+        let mut shows = Shows::default();
+        let asked = [(1, 7), (2, 7), (3, 8)].map(|(number, principal)| ask(&mut shows, Instant(0), number, principal));
+        assert_eq!(asked, [true, false, false]);
+
+        let later = Instant(0) + PATIENCE;
+        assert_eq!(shows.next_deadline(), Some(later));
+        let (answer, released) = shows.next_portion(later).unwrap();
+        assert_eq!((answer.response, released), (None, vec![RequestId(3)]));
+        assert!(ask(&mut shows, later, 4, 8) && !ask(&mut shows, later, 5, 9));
+        assert_eq!([1, 4].map(|first| followers(&mut shows, first)), [[RequestId(2)], [RequestId(5)]]);
+        assert_eq!(shows.next_deadline(), None);
+    }
+
+    #[test]
+    fn a_question_without_an_answer_holds_up_no_later_one() {
+        let place =
+            |number: usize| Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: number.to_string().into() };
+        let mut shows = Shows::default();
+        let late = Instant(60_000_000);
+        let mut ask =
+            |now, number| shows.is_first(Instant(now), &show(NodeId(1), RequestId(number), late), &place(0), |_| false);
+        assert!(ask(0, 1) && !ask(1, 2));
+        assert!(ask(late.0, 3), "the first may never be answered");
+        assert_eq!(followers(&mut shows, 1), []);
+        assert_eq!(followers(&mut shows, 3), [RequestId(2)]);
+
+        for number in 0..10 * OPEN_COUNT_MIN {
+            let now = Instant(number as u64 * 1_000_000);
+            let ask = RequestId(number as u64);
+            assert!(shows.is_first(now, &show(NodeId(1), ask, now), &place(number), |_| false));
+        }
+        assert!(shows.open.len() <= OPEN_COUNT_MIN && shows.leading.len() <= OPEN_COUNT_MIN);
+    }
+}

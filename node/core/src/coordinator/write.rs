@@ -1,0 +1,424 @@
+//! Writes one object: one replica admits the write, all replicas apply it, and W acks complete it.
+//!
+//! Shape: the first replica checks the delta against its object and applies it. This is the node's own replica if it
+//! has one. Then all other replicas apply the same bytes. An operation without a session must be bound first; see
+//! `binding`.
+//! A sloppy write asks a fallback to hold it for each primary that is missing for the quorum.
+//! After its answer the write waits, without its bytes, until all replicas have answered. A primary that did not
+//! acknowledge the write gets it later from one that did.
+//! Source: docs/design/requests.md#writes. Invariant: once a replica may have accepted the write, the answer is
+//! success or `unknown`, never a refusal.
+
+pub(crate) mod acks;
+mod binding;
+pub(crate) mod payload;
+mod settling;
+pub(crate) mod sloppy_quorum;
+mod validating;
+pub(crate) mod validators;
+
+use bytes::Bytes;
+use shoal_protocol::address::Place;
+use shoal_protocol::causality::{Context, EncodedContext};
+use shoal_protocol::client::{self, ClientResponse, KeyspaceInfo, Written, check_contexts};
+use shoal_protocol::error::{RequestError, saturating_u8};
+use shoal_protocol::id::{Actor, NodeId, Partition};
+use shoal_protocol::object::Object;
+use shoal_protocol::peer::{Applied, PeerResponse};
+use shoal_protocol::sorted::SortedSet;
+use shoal_protocol::time::{Hlc, Instant};
+
+use self::acks::WriteAcks;
+use self::payload::{Payload, WriteRole};
+use self::sloppy_quorum::StandIns;
+use self::validators::Admitters;
+use super::quorum::{QuorumVerdict, Tally};
+use super::{ClusterView, Step, StepContext, validate};
+
+#[derive(Debug)]
+pub(crate) struct Write {
+    place: Place,
+    pub(super) partition: Partition,
+    w: Option<u8>,
+    payload: Payload,
+    /// The delta's context and hlc, known once it is bound.
+    bound: Option<(Context, Hlc)>,
+    weak: bool,
+    /// Whether the answer contains the delta.
+    returns_delta: bool,
+    /// The replicas that can admit the write.
+    admitters: Admitters,
+    /// Replicas that were asked to bind the operation and have not answered. They have applied nothing.
+    binders: SortedSet<NodeId>,
+    primaries: Vec<NodeId>,
+    /// Primaries that get the delta once it is admitted.
+    others: SortedSet<NodeId>,
+    stand_ins: StandIns,
+    /// When fallbacks may be asked to stand in for primaries that have not answered.
+    patience: Option<Instant>,
+    /// Replicas and stand-ins that were asked and have not given their last answer.
+    waiting: SortedSet<NodeId>,
+    /// Replicas that refused because of a differing view. They are asked again.
+    behind: SortedSet<NodeId>,
+    tally: Tally,
+    acks: WriteAcks,
+    /// Whether some replica has accepted the write, or may have.
+    may_be_stored: bool,
+    /// Whether a replica refused because its disk is nearly full.
+    is_full: bool,
+    /// Whether a replica has refused the delta for its content, for lack of space, or for the load of its sender.
+    is_unfit: bool,
+    stage: WriteStage,
+}
+
+/// How far a write has come. It never goes back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum WriteStage {
+    /// The client waits for the answer.
+    Running,
+    /// The client has its answer, and more acks may come.
+    Answered,
+    /// No more acks are expected, and the primaries that missed the write were noted.
+    Settled,
+}
+
+impl Write {
+    /// Creates a write from a delta that the session of the client's connection has bound.
+    pub(crate) fn bound(around: ClusterView<'_>, session: Actor, write: client::Write) -> Result<Self, RequestError> {
+        let info = validate::keyspace(around, write.place.keyspace)?;
+        check_contexts(&write.contexts)?;
+        let delta = validate::delta(around, session, &write)?;
+        info.spec.check_delta(&delta)?;
+        let has_value = || delta.hlc_max() != Hlc::default();
+        validate::time_known(around, info, || has_value().then(|| !delta.expiring().is_empty()))?;
+        let wanted = validate::Wanted { w: write.w, quorum: write.quorum };
+        let payload = Payload::Bound { delta: write.delta, visitor: write.can_fall_back.then_some(session) };
+        let mut op = Self::new(around, info, write.place, wanted, payload)?;
+        op.bound = Some((delta.context().clone(), delta.hlc_max()));
+        Ok(op)
+    }
+
+    fn new(
+        around: ClusterView<'_>,
+        info: &KeyspaceInfo,
+        place: Place,
+        wanted: validate::Wanted,
+        payload: Payload,
+    ) -> Result<Self, RequestError> {
+        validate::merges(info)?;
+        let partition = validate::place(info, &place)?;
+        let (tally, weak) = validate::quorum(around.rings, partition, wanted.w, |numbers| numbers.w)?;
+
+        let primaries = around.rings.owners(partition);
+        let admitters = Admitters::of(around, &primaries);
+        let mode = wanted.quorum.unwrap_or(info.spec.quorum);
+        let stand_ins = StandIns::of(around, mode, partition, &primaries);
+
+        // Refuse at once if the reachable nodes cannot make a quorum.
+        let (replied, needed) = tally.reach(|node| around.alive.contains(node));
+        // Only a primary can bind an operation.
+        let cannot_bind = matches!(payload, Payload::Unbound { .. }) && !admitters.has_more();
+        if usize::from(replied) + stand_ins.left() < usize::from(needed) || cannot_bind {
+            return Err(RequestError::Unavailable { replied, needed });
+        }
+
+        Ok(Self {
+            tally,
+            others: primaries.iter().copied().collect(),
+            primaries,
+            stand_ins,
+            patience: None,
+            place,
+            partition,
+            w: wanted.w,
+            payload,
+            bound: None,
+            weak,
+            returns_delta: false,
+            admitters,
+            binders: SortedSet::new(),
+            waiting: SortedSet::new(),
+            behind: SortedSet::new(),
+            acks: WriteAcks::default(),
+            may_be_stored: false,
+            is_full: false,
+            is_unfit: false,
+            stage: WriteStage::Running,
+        })
+    }
+
+    /// Adds the quorums of newly active layouts, and sends the delta to their holders.
+    pub(crate) fn view_changed(&mut self, cx: &mut StepContext<'_>) {
+        if self.has_answered() {
+            return;
+        }
+
+        if let Ok((tally, _)) = validate::quorum(cx.around.rings, self.partition, self.w, |numbers| numbers.w) {
+            self.tally.also(tally);
+        }
+
+        let is_admitted = self.admitters.at().is_none() && self.may_be_stored;
+        for node in cx.around.rings.owners(self.partition) {
+            if self.primaries.contains(&node) {
+                continue;
+            }
+            self.primaries.push(node);
+            if !is_admitted {
+                self.others.insert(node);
+            } else if cx.around.alive.contains(&node) {
+                self.send(cx, node);
+            } else {
+                self.tally.lose(node);
+            }
+        }
+    }
+
+    pub(crate) fn start(&mut self, cx: &mut StepContext<'_>) -> Step {
+        self.admitters.leave_to_full(cx.full_replicas, self.primaries.len(), cx.around.now.instant);
+        let step = self.ask_next_admitter(cx);
+        self.settle(cx, false);
+        step
+    }
+
+    pub(crate) fn answered(&mut self, cx: &mut StepContext<'_>, from: NodeId, response: PeerResponse) -> Step {
+        if !matches!(response, PeerResponse::Admitted) {
+            self.waiting.remove(&from);
+        }
+        let is_binder = self.binders.remove(&from);
+        let is_late = is_binder && (self.has_answered() || !self.is_unbound());
+
+        let step = match (response, is_late) {
+            (response, true) => self.bound_late(cx, from, &response),
+            (PeerResponse::Bound { delta, .. }, false) => self.bound_by(cx, from, delta),
+            (PeerResponse::Admitted, false) => {
+                self.admitted_by(cx, from);
+                self.decide(cx)
+            }
+            (PeerResponse::Applied(applied), false) => {
+                self.admitted_by(cx, from);
+                self.acked(cx, from, applied);
+                self.decide(cx)
+            }
+            (PeerResponse::Minted { delta, applied }, false) => match Object::decode(&delta) {
+                Ok(object) => {
+                    self.bound = Some((object.context().clone(), object.hlc_max()));
+                    self.payload = Payload::Bound { delta, visitor: None };
+                    self.admitted_by(cx, from);
+                    self.acked(cx, from, applied);
+                    self.decide(cx)
+                }
+                Err(_) => self.gone(cx, from),
+            },
+            (PeerResponse::Refused(refusal), false) => self.refused(cx, from, refusal),
+            // A response that does not fit a write.
+            _ => self.gone(cx, from),
+        };
+
+        self.settle(cx, false);
+        step
+    }
+
+    /// Continues without `node`, which will not answer but may have accepted the write.
+    pub(crate) fn lost(&mut self, cx: &mut StepContext<'_>, node: NodeId) -> Step {
+        let step = self.gone(cx, node);
+        self.settle(cx, false);
+        step
+    }
+
+    /// Repeats questions that were refused because of a differing view, and replaces slow replicas.
+    pub(crate) fn woken(&mut self, cx: &mut StepContext<'_>) -> Step {
+        for node in std::mem::take(&mut self.behind) {
+            self.send(cx, node);
+        }
+        let now = cx.around.now.instant;
+        let is_open = self.admitters.until().is_none_or(|until| until > now);
+        let step = if is_open { self.decide(cx) } else { self.pass_by(cx) };
+        if let Some(at) = self.admitters.until().or(self.patience).filter(|at| *at > now) {
+            cx.wake_at(at);
+        }
+        step
+    }
+
+    /// Answers the client at its deadline, if that has not happened yet, and keeps waiting for acks.
+    pub(crate) fn out_of_time(&mut self, cx: &mut StepContext<'_>) -> Step {
+        if self.has_answered() {
+            return Step::Pending;
+        }
+        let verdict = Err(self.outcome_unknown());
+        self.stage = self.stage.max(WriteStage::Answered);
+        self.settle(cx, false);
+        Step::Answer(verdict)
+    }
+
+    /// Ends the write at its deadline. Missing acks are noted for handoff.
+    pub(crate) fn expired(&mut self, cx: &mut StepContext<'_>) -> Step {
+        let verdict = Err(self.outcome_unknown());
+        self.stage = self.stage.max(WriteStage::Answered);
+        self.settle(cx, true);
+        Step::Answer(verdict)
+    }
+
+    pub(crate) fn payload_bytes(&self) -> usize {
+        self.payload.bytes_count()
+    }
+
+    pub(crate) fn outstanding(&self) -> usize {
+        self.waiting.len()
+    }
+
+    pub(crate) fn has_answered(&self) -> bool {
+        self.stage >= WriteStage::Answered
+    }
+
+    pub(crate) fn is_finished(&self) -> bool {
+        self.stage == WriteStage::Settled
+    }
+
+    /// Returns the error of a write without quorum: `Unknown` if some replica may have stored it.
+    fn outcome_unknown(&self) -> RequestError {
+        let (acked, needed) = (self.tally.answered_count(), self.tally.needed());
+        if self.may_apply() || acked > 0 {
+            RequestError::Unknown { acked, needed }
+        } else if self.is_full {
+            RequestError::DiskFull
+        } else if self.stand_ins.is_full() {
+            RequestError::HintsFull
+        } else {
+            RequestError::Unavailable { replied: acked, needed }
+        }
+    }
+
+    /// Returns whether a replica may have applied the write.
+    fn may_apply(&self) -> bool {
+        self.may_be_stored || self.waiting.iter().any(|node| !self.binders.contains(node))
+    }
+
+    /// Stops waiting for `node`, which may have accepted the write.
+    fn gone(&mut self, cx: &mut StepContext<'_>, node: NodeId) -> Step {
+        self.waiting.remove(&node);
+        self.behind.remove(&node);
+        self.may_be_stored |= !self.binders.remove(&node);
+        self.lose(node);
+        self.admitters.close(node);
+        if self.admitters.at() == Some(node) {
+            return match self.payload {
+                Payload::Bound { .. } => self.ask_next_admitter(cx),
+                Payload::Unbound { .. } if !self.may_be_stored => self.ask_next_admitter(cx),
+                Payload::Unbound { .. } | Payload::Sent => self.answer(Err(self.outcome_unknown())),
+            };
+        }
+        self.decide(cx)
+    }
+
+    /// Stops counting on an ack of `node`, be it a primary or a stand-in.
+    fn lose(&mut self, node: NodeId) {
+        if let Some(primary) = self.stand_ins.lose(node) {
+            if !self.waiting.contains(&primary) && !self.acks.has(primary) {
+                self.tally.lose(primary);
+            }
+        } else if !self.stand_ins.stands_in(node) {
+            self.tally.lose(node);
+        }
+    }
+
+    /// Counts an ack, and revokes earlier acks of stores that are now known to be replaced.
+    fn acked(&mut self, cx: &StepContext<'_>, from: NodeId, applied: Applied) {
+        self.tally.answer(self.stand_ins.hold(from).unwrap_or(from));
+        self.acks.take(from, applied);
+        let void: Vec<NodeId> = self.acks.void(cx.around.replaced).collect();
+        for node in void {
+            let primary = self.stand_ins.lose(node).unwrap_or(node);
+            let is_acked = self.acks.counts(primary, cx.around.replaced) || self.stand_ins.holds_for(primary);
+            if !is_acked {
+                self.tally.revoke(primary);
+            }
+        }
+    }
+
+    fn decide(&mut self, cx: &mut StepContext<'_>) -> Step {
+        if self.has_answered() || self.admitters.at().is_some() {
+            return Step::Pending;
+        }
+        self.ask_stand_ins(cx);
+        match self.tally.verdict() {
+            QuorumVerdict::Pending => Step::Pending,
+            // No replica has accepted the write yet. The missing answers decide whether it is refused or unknown.
+            QuorumVerdict::Impossible if !self.may_be_stored && !self.waiting.is_empty() => Step::Pending,
+            QuorumVerdict::Impossible => self.answer(Err(self.outcome_unknown())),
+            QuorumVerdict::Reached => {
+                let (context, hlc) = self.bound.clone().unwrap_or_default();
+                let delta = match &self.payload {
+                    Payload::Bound { delta, .. } if self.returns_delta => delta.clone(),
+                    Payload::Bound { .. } | Payload::Unbound { .. } | Payload::Sent => Bytes::new(),
+                };
+                self.answer(Ok(ClientResponse::Written(Written {
+                    acks: self.tally.answered_count(),
+                    fallbacks: self.fallbacks_count(),
+                    context: EncodedContext::seal(cx.around.context_keys, &self.place, &context),
+                    weak: self.weak,
+                    hlc,
+                    delta,
+                    at_least_once: false,
+                })))
+            }
+        }
+    }
+
+    fn answer(&mut self, result: Result<ClientResponse, RequestError>) -> Step {
+        self.stage = self.stage.max(WriteStage::Answered);
+        self.admitters.leave();
+        Step::Answer(result)
+    }
+
+    /// Returns the number of acks that came from stand-ins.
+    fn fallbacks_count(&self) -> u8 {
+        let stood_in = |node: &&NodeId| self.stand_ins.holds_for(**node) && !self.acks.has(**node);
+        saturating_u8(self.primaries.iter().filter(stood_in).count())
+    }
+
+    /// Asks fallbacks to stand in for primaries that will not answer, if the quorum cannot be reached without them.
+    /// Once `patience` is over, they also stand in for primaries that have not answered yet.
+    fn ask_stand_ins(&mut self, cx: &mut StepContext<'_>) {
+        if self.stand_ins.left() == 0 || !matches!(self.payload, Payload::Bound { .. }) {
+            return;
+        }
+
+        let is_patient = self.patience.is_some_and(|until| until > cx.around.now.instant);
+        for primary in self.primaries.clone() {
+            let verdict = self.tally.verdict();
+            let missing = usize::from(self.tally.needed().saturating_sub(self.tally.answered_count()));
+            let is_slow = !is_patient && self.waiting.contains(&primary) && self.stand_ins.open_count() < missing;
+            let is_needed = match verdict {
+                QuorumVerdict::Reached => false,
+                QuorumVerdict::Impossible => !self.waiting.contains(&primary) || is_slow,
+                QuorumVerdict::Pending => is_slow,
+            };
+            if !is_needed || self.acks.has(primary) {
+                continue;
+            }
+
+            let can_be_asked = |node| cx.around.alive.contains(&node);
+            if let Some(fallback) = self.stand_ins.ask(primary, can_be_asked) {
+                self.tally.hope(primary);
+                self.send(cx, fallback);
+            }
+        }
+    }
+
+    fn send(&mut self, cx: &mut StepContext<'_>, node: NodeId) {
+        let role = match self.stand_ins.primary_of(node) {
+            Some(target) => WriteRole::Hold { target },
+            // While a slow replica may still bind the operation, a mint here could make it count twice.
+            None if self.is_unbound() && (node != cx.around.me || self.admitters.has_passed()) => WriteRole::Bind,
+            None if self.admitters.at().is_some() => WriteRole::Admit,
+            None => WriteRole::Apply,
+        };
+        if matches!(role, WriteRole::Bind) {
+            self.binders.insert(node);
+        }
+        // `None` if every replica was sent the write already.
+        let Some(request) = self.payload.request(&self.place, role) else { return };
+        self.waiting.insert(node);
+        cx.ask(node, request);
+    }
+}

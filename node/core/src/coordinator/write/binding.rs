@@ -1,0 +1,138 @@
+//! Writes of clients without a session: a replica *binds* the operation, which turns it into a delta with a dot.
+//!
+//! Shape: this node's own replica *mints* the operation: it binds and applies it at once. A replica on another node
+//! only binds it, so that the next one can be asked if that node fails. Each replica that is asked binds the
+//! operation for itself. The first delta that comes back becomes the write, and all primaries get it, including the
+//! replica that has bound it. Source: docs/decisions/0042.
+//! Invariants: if several replicas have bound the operation, only one delta is ever applied. If this node's replica may
+//! have minted it, no other replica is asked to bind it, because the operation could then count twice.
+
+use bytes::Bytes;
+use shoal_protocol::causality::Context;
+use shoal_protocol::client::{ClientResponse, Get, KeyspaceInfo, Operate, OperateOnCopy, check_contexts, decode_seen};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::NodeId;
+use shoal_protocol::object::Object;
+use shoal_protocol::peer::{ApplyCause, PeerResponse, ReplicaRequest};
+use shoal_protocol::time::Hlc;
+
+use super::{Write, WriteStage, validate};
+use crate::coordinator::write::payload::Payload;
+use crate::coordinator::{ClusterView, Step, StepContext};
+
+impl Write {
+    /// Creates a write from an operation that no session has bound.
+    pub(crate) fn minted(around: ClusterView<'_>, operate: Operate) -> Result<Self, RequestError> {
+        let info = validate::keyspace(around, operate.place.keyspace)?;
+        let observed = operate.context.as_ref().map(|context| validate::open(around, &operate.place, context));
+        let observed = observed.transpose()?;
+        Self::unbound(around, info, operate, observed)
+    }
+
+    /// Does the same for a client that keeps a copy of the object.
+    pub(crate) fn minted_for_copy(around: ClusterView<'_>, request: OperateOnCopy) -> Result<Self, RequestError> {
+        let OperateOnCopy { place, operation, seen, contexts } = request;
+        let info = validate::keyspace(around, place.keyspace)?;
+        check_contexts(&contexts)?;
+        let seen = seen.as_deref().map(decode_seen).transpose()?;
+        let proven = validate::open_all(around, &place, &contexts)?;
+        let observed = seen.map(|seen| proven.minus(&proven.minus(&seen)));
+
+        let operate = Operate { place, operation, context: None, w: None, quorum: None };
+        Ok(Self { returns_delta: true, ..Self::unbound(around, info, operate, observed)? })
+    }
+
+    /// Creates the write of an operation whose client has proven that it `observed` these events.
+    fn unbound(
+        around: ClusterView<'_>,
+        info: &KeyspaceInfo,
+        mut operate: Operate,
+        observed: Option<Context>,
+    ) -> Result<Self, RequestError> {
+        // In an expiring keyspace this turns a delete into a put, which depends on the time.
+        info.spec.prepare_at_node(&mut operate.operation, around.now.wall)?;
+        validate::time_known(around, info, || operate.operation.value().map(|value| value.expires_at.is_some()))?;
+        let expires_at = operate.operation.value().and_then(|value| value.expires_at);
+        let payload = Payload::Unbound {
+            operation: Box::new(operate.operation),
+            observed,
+            expires_at,
+            dated_after: Hlc::default(),
+        };
+        let wanted = validate::Wanted { w: operate.w, quorum: operate.quorum };
+        Self::new(around, info, operate.place, wanted, payload)
+    }
+
+    /// Returns the read that must come before this write, if there is one. The replica that binds the write may lack the
+    /// one before it. Only a read can tell what a removal without a context must remove and, while clocks differ, which date a put must exceed.
+    pub(crate) fn read_before(&self, around: ClusterView<'_>) -> Option<Get> {
+        let Payload::Unbound { operation, observed, .. } = &self.payload else { return None };
+        let is_blind_removal = !operation.brings_content() && observed.is_none();
+        let is_needed = is_blind_removal || around.clocks_differ && operation.is_blind_put();
+        is_needed.then(|| Get { place: self.place.clone(), r: None, min_ctx: None })
+    }
+
+    /// Starts the write after its `read_before`. If that read has failed, the binding replica goes by its own object and clock.
+    /// But a removal whose client has no room for the object has none for its context either.
+    pub(crate) fn start_after(&mut self, cx: &mut StepContext<'_>, read: Result<ClientResponse, RequestError>) -> Step {
+        let Payload::Unbound { operation, observed, dated_after, .. } = &mut self.payload else {
+            return self.start(cx);
+        };
+        match (read, operation.brings_content()) {
+            (Ok(ClientResponse::Got(got)), false) => *observed = Object::context_in(&got.object).ok(),
+            (Ok(ClientResponse::Got(got)), true) => {
+                *dated_after =
+                    Object::decode_shared(&got.object).map_or(*dated_after, |object| object.hlc_before(operation));
+            }
+            (Err(error @ RequestError::Overloaded { .. }), false) => {
+                self.stage = WriteStage::Settled;
+                return Step::Answer(Err(error));
+            }
+            (Ok(_) | Err(_), _) => {}
+        }
+        self.start(cx)
+    }
+
+    /// Returns the memory of the write's context and of its copy in a question. A short removal can have a very long context.
+    pub(crate) fn held_bytes(&self) -> usize {
+        let context = match &self.payload {
+            Payload::Unbound { observed, .. } => observed.as_ref(),
+            Payload::Bound { .. } | Payload::Sent => self.bound.as_ref().map(|(context, _)| context),
+        };
+        context.map_or(0, |context| 2 * context.weight())
+    }
+
+    pub(super) fn is_unbound(&self) -> bool {
+        matches!(self.payload, Payload::Unbound { .. })
+    }
+
+    /// Takes the delta that `node` has bound as the write, and sends it to all primaries.
+    pub(super) fn bound_by(&mut self, cx: &mut StepContext<'_>, node: NodeId, delta: Bytes) -> Step {
+        let Ok(object) = Object::decode(&delta) else { return self.gone(cx, node) };
+        self.bound = Some((object.context().clone(), object.hlc_max()));
+        self.payload = Payload::Bound { delta, visitor: None };
+        self.admitters.open(node);
+        self.spread(cx);
+        self.decide(cx)
+    }
+
+    /// Handles the late answer of a replica that was asked to bind the operation, after another one has bound
+    /// or refused it. The late delta is not used. But `node` binds nothing more for this key under the same
+    /// actor before it knows that (`PeerResponse::Bound`), so it is told. Then it gets the write, like all others.
+    pub(super) fn bound_late(&mut self, cx: &mut StepContext<'_>, node: NodeId, response: &PeerResponse) -> Step {
+        if let PeerResponse::Bound { delta, author } = response
+            && let Ok(unused) = Object::decode(delta)
+        {
+            let mut dots = Context::default();
+            let ranges = unused.context().ranges().filter(|(actor, _, _)| actor == author);
+            ranges.for_each(|(actor, lo, hi)| dots.insert_range(actor, lo, hi));
+            let place = self.place.clone();
+            let delta = Object::of_context(dots).encode();
+            cx.notify(node, ReplicaRequest::Apply { place, delta, cause: ApplyCause::Unused });
+        }
+        if !self.is_unbound() {
+            self.send(cx, node);
+        }
+        self.decide(cx)
+    }
+}

@@ -1,0 +1,75 @@
+//! The content of a write, and the request with which each replica gets it.
+
+use bytes::Bytes;
+use shoal_protocol::address::Place;
+use shoal_protocol::causality::Context;
+use shoal_protocol::id::{Actor, NodeId};
+use shoal_protocol::object::Operation;
+use shoal_protocol::peer::{ApplyCause, ReplicaRequest};
+use shoal_protocol::time::{Hlc, WallTime};
+
+/// The content of a write, as long as a replica may still need it.
+#[derive(Debug)]
+pub(crate) enum Payload {
+    /// Bound by the client's session or by a replica. Every replica gets these bytes. `visitor` is the session, if its
+    /// client can write without it.
+    Bound { delta: Bytes, visitor: Option<Actor> },
+    /// Not bound yet. A replica on another node only binds the operation; this node's own replica binds and
+    /// applies it in one step, which is called minting.
+    Unbound { operation: Box<Operation>, observed: Option<Context>, expires_at: Option<WallTime>, dated_after: Hlc },
+    /// Dropped to free memory, because every replica was sent the write.
+    Sent,
+}
+
+/// What a replica is to do with a write.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum WriteRole {
+    /// Bind the operation, and apply nothing yet.
+    Bind,
+    /// Check the delta against the stored object, then apply it.
+    Admit,
+    /// Apply the delta without a check.
+    Apply,
+    /// Keep the delta as a hint for a primary that cannot be reached.
+    Hold { target: NodeId },
+}
+
+impl Payload {
+    pub(crate) fn bytes_count(&self) -> usize {
+        match self {
+            Self::Bound { delta, .. } => delta.len(),
+            Self::Unbound { operation, observed, .. } => {
+                operation.bytes_count() + observed.as_ref().map_or(0, Context::weight)
+            }
+            Self::Sent => 0,
+        }
+    }
+
+    /// Returns the request for a replica; `None` if every replica was sent the write.
+    pub(crate) fn request(&self, place: &Place, role: WriteRole) -> Option<ReplicaRequest> {
+        let place = place.clone();
+        match self {
+            Self::Bound { delta, visitor } => {
+                let delta = delta.clone();
+                Some(match role {
+                    WriteRole::Bind | WriteRole::Admit => ReplicaRequest::Admit { place, delta, visitor: *visitor },
+                    WriteRole::Apply => ReplicaRequest::Apply { place, delta, cause: ApplyCause::Write },
+                    WriteRole::Hold { target } => ReplicaRequest::Hold { target, place, delta },
+                })
+            }
+            Self::Unbound { operation, observed, expires_at, dated_after } => {
+                let operation = operation.clone();
+                let expires_at = *expires_at;
+                let dated_after = *dated_after;
+                let observed = observed.clone();
+                Some(match role {
+                    WriteRole::Bind => ReplicaRequest::Bind { place, operation, expires_at, observed, dated_after },
+                    WriteRole::Admit | WriteRole::Apply | WriteRole::Hold { .. } => {
+                        ReplicaRequest::Mint { place, operation, expires_at, observed, dated_after }
+                    }
+                })
+            }
+            Self::Sent => None,
+        }
+    }
+}

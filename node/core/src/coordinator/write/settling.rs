@@ -1,0 +1,56 @@
+//! Settles a write after its answer: notes the replicas that may miss it, and the replica that can deliver it.
+
+use bytes::Bytes;
+use shoal_protocol::address::Place;
+use shoal_protocol::id::NodeId;
+
+use super::super::{MissedWrite, StepContext};
+use super::payload::Payload;
+use super::{Write, WriteStage};
+
+impl Write {
+    /// Notes the primaries that missed an answered write, once no more acks are expected. Until then, frees the delta
+    /// if possible. `is_over` says that the time to wait for acks has ended.
+    pub(super) fn settle(&mut self, cx: &mut StepContext<'_>, is_over: bool) {
+        if self.stage != WriteStage::Answered {
+            return;
+        }
+
+        if self.behind.is_empty() && self.binders.is_empty() && self.admitters.at().is_none() {
+            self.payload = Payload::Sent;
+            self.place = Place { collection: Bytes::new(), key: Bytes::new(), ..self.place };
+            self.bound = None;
+        }
+
+        if !is_over && cx.may_linger && (!self.waiting.is_empty() || !self.behind.is_empty()) {
+            return;
+        }
+        self.stage = WriteStage::Settled;
+
+        let has = |node: &NodeId| self.acks.counts(*node, cx.around.replaced);
+        // If coordinators chose different nodes, `target` would get each missed object several times.
+        let can_give = |node: &NodeId| has(node) && cx.around.alive.contains(node);
+        let by = self.primaries.iter().copied().find(can_give).or_else(|| self.primaries.iter().copied().find(has));
+        let Some((by, lsn)) = by.and_then(|by| Some((by, self.acks.lsn(by)?))) else {
+            return self.compare_replicas(cx);
+        };
+
+        let lsn = Some(lsn);
+        for target in self.primaries.iter().copied().filter(|node| !has(node) && !self.stand_ins.holds_for(*node)) {
+            cx.note_missed_write(MissedWrite { target, partition: self.partition, by, lsn });
+        }
+    }
+
+    /// Lets every pair of replicas compare the partition, if no replica has acknowledged the write and any of them may
+    /// have it. This happens to a coordinator that can send to the replicas and receives nothing from them.
+    fn compare_replicas(&self, cx: &mut StepContext<'_>) {
+        if !self.may_apply() {
+            return;
+        }
+        for (index, by) in self.primaries.iter().enumerate() {
+            for target in &self.primaries[index + 1..] {
+                cx.note_missed_write(MissedWrite { target: *target, partition: self.partition, by: *by, lsn: None });
+            }
+        }
+    }
+}

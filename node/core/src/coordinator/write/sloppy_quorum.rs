@@ -1,0 +1,126 @@
+//! Stand-ins: fallbacks that hold a sloppy write for primaries that cannot be reached.
+//!
+//! Shape: fallbacks are asked in the order of the preference list, each once, and one for each missing
+//! primary. The ack of a stand-in counts in the place of its primary's. A strict write has no stand-ins.
+//! Source: Dynamo §4.6; docs/design/requests.md#sloppy-writes.
+//! Invariant: no node stands in for two primaries of one write.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use shoal_protocol::client::QuorumMode;
+use shoal_protocol::id::{NodeId, Partition};
+
+use crate::coordinator::ClusterView;
+
+/// The stand-ins of one write.
+#[derive(Debug, Default)]
+pub(crate) struct StandIns {
+    /// Fallbacks that were not asked yet.
+    fallbacks: VecDeque<NodeId>,
+    /// The stand-ins that were asked, each with its primary.
+    asked: BTreeMap<NodeId, NodeId>,
+    /// The stand-ins that have stored the write.
+    holding: BTreeSet<NodeId>,
+    /// Whether a fallback refused because its hint store is full.
+    is_full: bool,
+}
+
+impl StandIns {
+    /// Creates the stand-ins of a sloppy write from the fallbacks that can be asked, in order.
+    pub(crate) fn new(fallbacks: impl IntoIterator<Item = NodeId>) -> Self {
+        Self { fallbacks: fallbacks.into_iter().collect(), ..Self::default() }
+    }
+
+    /// Creates the stand-ins of a write to `partition`: none if `mode` is strict.
+    pub(crate) fn of(around: ClusterView<'_>, mode: QuorumMode, partition: Partition, primaries: &[NodeId]) -> Self {
+        match mode {
+            QuorumMode::Strict => Self::default(),
+            QuorumMode::Sloppy => {
+                let can_be_asked = |node: &NodeId| around.alive.contains(node) && !primaries.contains(node);
+                let fallbacks = &around.rings.target().preference(partition).fallbacks;
+                Self::new(fallbacks.iter().copied().filter(can_be_asked))
+            }
+        }
+    }
+
+    /// Returns the number of fallbacks that were not asked yet.
+    pub(crate) fn left(&self) -> usize {
+        self.fallbacks.len()
+    }
+
+    /// Chooses a fallback to stand in for `primary`. Returns `None` if `primary` has a stand-in already, or
+    /// if no fallback is left.
+    pub(crate) fn ask(&mut self, primary: NodeId, can_be_asked: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+        if self.stands_in(primary) {
+            return None;
+        }
+        while let Some(fallback) = self.fallbacks.pop_front() {
+            if can_be_asked(fallback) {
+                self.asked.insert(fallback, primary);
+                return Some(fallback);
+            }
+        }
+        None
+    }
+
+    /// Returns the primary that `node` was asked to stand in for.
+    pub(crate) fn primary_of(&self, node: NodeId) -> Option<NodeId> {
+        self.asked.get(&node).copied()
+    }
+
+    /// Returns whether `primary` has a stand-in that has not refused.
+    pub(crate) fn stands_in(&self, primary: NodeId) -> bool {
+        self.asked.values().any(|of| *of == primary)
+    }
+
+    /// Returns the number of stand-ins that have not answered yet.
+    pub(crate) fn open_count(&self) -> usize {
+        self.asked.len() - self.holding.len()
+    }
+
+    /// Notes that `node` has stored the write; returns its primary.
+    pub(crate) fn hold(&mut self, node: NodeId) -> Option<NodeId> {
+        let primary = self.primary_of(node)?;
+        self.holding.insert(node);
+        Some(primary)
+    }
+
+    /// Removes the stand-in `node`, which has refused or is lost; returns its primary.
+    pub(crate) fn lose(&mut self, node: NodeId) -> Option<NodeId> {
+        self.holding.remove(&node);
+        self.asked.remove(&node)
+    }
+
+    /// Returns whether a stand-in has stored the write for `primary`.
+    pub(crate) fn holds_for(&self, primary: NodeId) -> bool {
+        self.holding.iter().any(|node| self.asked.get(node) == Some(&primary))
+    }
+
+    /// Notes that a fallback's hint store is full.
+    pub(crate) fn note_full(&mut self) {
+        self.is_full = true;
+    }
+
+    /// Returns whether the hint store of any fallback is full.
+    pub(crate) fn is_full(&self) -> bool {
+        self.is_full
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_primary_gets_one_stand_in_and_each_fallback_stands_in_once() {
+        let mut stand_ins = StandIns::new([7, 8, 9].map(NodeId));
+        let can = |node: NodeId| node != NodeId(7);
+        assert_eq!(stand_ins.ask(NodeId(1), can), Some(NodeId(8)));
+        assert_eq!(stand_ins.ask(NodeId(1), can), None, "node 8 stands in for it");
+        assert_eq!(stand_ins.ask(NodeId(2), can), Some(NodeId(9)));
+        assert_eq!((stand_ins.hold(NodeId(9)), stand_ins.hold(NodeId(7))), (Some(NodeId(2)), None));
+        assert!(stand_ins.holds_for(NodeId(2)) && !stand_ins.holds_for(NodeId(1)));
+        assert_eq!(stand_ins.lose(NodeId(8)), Some(NodeId(1)));
+        assert_eq!((stand_ins.ask(NodeId(1), can), stand_ins.open_count()), (None, 0), "no fallback is left");
+    }
+}

@@ -1,0 +1,63 @@
+//! The inputs of `Forgetting`, and the work that it requests.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::time::Day;
+use shoal_storage::CellId;
+
+use crate::cluster::metadata::Stability;
+use crate::repair::NoSource;
+
+#[derive(Debug)]
+pub(crate) enum Input {
+    /// The system state may have a new horizon. The rest of the view need not be up to date yet.
+    HorizonKnown,
+    /// The system state has changed, or time has passed.
+    Changed,
+    /// The answer to `List`.
+    Listed {
+        cell: CellId,
+        partitions: BTreeSet<Partition>,
+    },
+    /// A store works again after a failure. It has dropped its pending work.
+    StoreReopened {
+        cell: CellId,
+    },
+    /// A comparison has made a partition equal here and at a peer. `is_complete`: the peer had every write of the actors
+    /// that ended by the horizon.
+    Equal {
+        partition: Partition,
+        with: NodeId,
+        is_complete: bool,
+    },
+    NoSource(NoSource),
+    /// These partitions have lost rows, or are given away.
+    Lost(BTreeSet<Partition>),
+    /// The last `Persist` is durable.
+    Persisted,
+}
+
+#[derive(Debug)]
+pub(crate) enum Effect {
+    /// Join this into the system state.
+    Attest(Box<Stability>),
+    /// Store the record in the home store. Result: `Persisted`.
+    Persist(Bytes),
+    /// The horizon has moved: repair and handoff must drop all that they have read, and stores must flush. These
+    /// partitions are behind it.
+    Horizon(Day, BTreeSet<Partition>),
+    /// Tell repair the partitions that are behind.
+    Behind(BTreeSet<Partition>),
+    /// List the partitions that have rows in a store. Result: `Listed`.
+    List(CellId),
+    /// End the running comparisons, so that every later result is from one that begins now.
+    CompareAnew,
+    /// Compare these partitions with each peer soon. Results: `Equal`, `NoSource`.
+    Compare(BTreeMap<NodeId, BTreeSet<Partition>>),
+    /// Let the stores forget the actors that have ended by the horizon, in these partitions.
+    Forget(Day, BTreeSet<Partition>),
+    /// End the work of the last `Forget`.
+    StopForgetting,
+}

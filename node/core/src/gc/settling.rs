@@ -1,0 +1,117 @@
+//! Closes and settles days.
+//!
+//! Shape: replicas refuse the actors of a day as soon as the next day has begun. The store *closes* the day when it has also
+//! delivered the hints from before. When all stores of a round have closed a day, all writes of its actors are on holders.
+//! The store *settles* the day by comparing each of its partitions with each other holder in the round.
+//! Source: docs/design/tombstone-gc.md#rounds.
+//! Invariants: only comparisons count that began after all stores of the round had closed the day. A store settles each day
+//! at most once, so that two rounds cannot end with the same day.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::time::{Day, Instant};
+use shoal_storage::rules::Rule;
+
+use super::record::{Record, Settlement};
+use super::round::{Round, partitions_of};
+use super::{COMPARE_AGAIN_AFTER, Effect, ForgettingView};
+use crate::cluster::metadata::{RoundId, Stability};
+
+#[derive(Debug, Default)]
+pub(super) struct Settling {
+    /// The day that is being closed, and since when replicas refuse its actors.
+    closing: Option<(Day, Instant)>,
+    closed: Day,
+    running: Option<Comparisons>,
+}
+
+/// The comparisons of one round.
+#[derive(Debug)]
+struct Comparisons {
+    round: Round,
+    partitions: BTreeSet<Partition>,
+    /// The partitions that must still be compared with each peer.
+    left: BTreeMap<NodeId, BTreeSet<Partition>>,
+    request_at: Instant,
+}
+
+impl Settling {
+    /// Takes the next steps of this store in `round`.
+    pub(super) fn advance(
+        &mut self,
+        view: &ForgettingView<'_>,
+        round: Option<&Round>,
+        record: &mut Record,
+        out: &mut Vec<Effect>,
+    ) {
+        let done = record.settled_day().max(view.stability().horizon.day);
+        let round = round.filter(|round| round.day > done && round.stores.contains_key(&view.me));
+        if self.running.as_ref().map(|running| &running.round) != round {
+            self.running = round.map(|round| Comparisons::of(view, round));
+            out.extend(round.map(|_| Effect::CompareAnew));
+        }
+
+        // The round's day must stay the same until the slowest store has settled it.
+        let Some(running) = &mut self.running else { return self.close(view) };
+        if running.left.is_empty() {
+            let partitions = std::mem::take(&mut running.partitions);
+            record.settled = Some(Settlement { day: running.round.day, round: running.round.id, partitions });
+            self.running = None;
+        } else if running.request_at <= view.now {
+            running.request_at = view.now + COMPARE_AGAIN_AFTER;
+            out.push(Effect::Compare(running.left.clone()));
+        }
+    }
+
+    /// Notes in `news` the days that this store has closed and, durably, settled.
+    pub(super) fn attest(&self, view: &ForgettingView<'_>, settled: Option<(Day, RoundId)>, news: &mut Stability) {
+        let Some(own) = news.members.get_mut(&view.me) else { return };
+        own.closed = own.closed.max((!self.closed.is_none()).then_some((self.closed, view.own.incarnation)));
+        own.settled = own.settled.max(settled);
+    }
+
+    /// Notes that a comparison has made a partition equal to a peer's. Returns whether it was the last one.
+    pub(super) fn compared(&mut self, partition: Partition, with: NodeId) -> bool {
+        let Some(Comparisons { left, .. }) = &mut self.running else { return false };
+        if left.get_mut(&with).is_some_and(|partitions| partitions.remove(&partition) && partitions.is_empty()) {
+            left.remove(&with);
+        }
+        left.is_empty()
+    }
+
+    /// Drops all progress, because the store has lost something or cannot take part.
+    pub(super) fn give_up(&mut self) {
+        *self = Self::default();
+    }
+
+    fn close(&mut self, view: &ForgettingView<'_>) {
+        let over = view.system.calendar().closed();
+        if over <= self.closed {
+            return;
+        }
+        let (day, since) = *self.closing.get_or_insert((over, view.now));
+        if view.own.oldest_hint.is_none_or(|stored| stored > since) || Rule::HintsFirst.is_broken() {
+            (self.closed, self.closing) = (day, None);
+        }
+    }
+}
+
+impl Comparisons {
+    fn of(view: &ForgettingView<'_>, round: &Round) -> Self {
+        let mut comparisons =
+            Self { round: round.clone(), partitions: BTreeSet::new(), left: BTreeMap::new(), request_at: view.now };
+        let Some(rings) = view.rings else { return comparisons };
+        for partition in partitions_of(&round.classes).filter(|partition| rings.is_owner(view.me, *partition)) {
+            comparisons.partitions.insert(partition);
+            let is_peer = |node: &NodeId| *node != view.me && round.stores.contains_key(node);
+            for peer in rings.owners(partition).into_iter().filter(is_peer) {
+                comparisons.left.entry(peer).or_default().insert(partition);
+            }
+        }
+        if Rule::SettlesByComparing.is_broken() {
+            comparisons.left.clear();
+        }
+        comparisons
+    }
+}

@@ -1,0 +1,494 @@
+//! A node of a cluster: takes one input at a time, and returns the effects that follow from it.
+//!
+//! Shape: the host (or the simulated world) calls `handle` with each `Input` and the time, and performs the
+//! `Effect`s in order. Inside the node, a queue carries messages between the rooms (`work`). The
+//! coordinator asks this node's own replica with the same messages as replicas on other nodes. Requests for data are
+//! handled by *workers*, one for each event loop (`worker`).
+//! Invariants: the node uses no clock, sockets, files or ambient randomness, so one seed and one sequence of
+//! inputs give one sequence of effects. Until the cluster has a layout, every request for data is answered
+//! with `not_serving`.
+
+mod access;
+mod acks;
+mod admin;
+mod calls;
+mod cells;
+mod clients;
+mod clocks;
+mod cluster;
+mod cluster_work;
+mod config;
+mod decommission;
+mod effect;
+mod gc;
+mod hinted_handoff;
+mod input;
+mod leases;
+mod lookups;
+mod membership;
+mod metadata;
+mod old_clients;
+mod peers;
+mod rebalancing;
+mod refilling;
+mod repair;
+mod report;
+#[cfg(test)]
+mod rig;
+mod sweeping;
+mod traced;
+mod work;
+mod worker;
+mod workers;
+mod writers;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rand_chacha::ChaCha8Rng;
+use rand_core::{Rng, SeedableRng};
+use shoal_gossip::{Gossip, GossipConfig, Input as GossipInput};
+use shoal_protocol::id::{Actor, NodeId, PrincipalId, RequestId};
+use shoal_protocol::layout::NodeRole;
+use shoal_protocol::object::DigestKey;
+use shoal_protocol::peer::{PeerCall, PeerRequest, PeerResponse, ReplicaRequest};
+use shoal_protocol::time::{Instant, Now};
+
+pub use self::access::{Caller, Principal};
+use self::cells::Cells;
+use self::cluster::ClusterState;
+use self::cluster_work::ClusterWork;
+pub use self::config::{NodeConfig, NodeLimits};
+pub use self::effect::Effect;
+use self::gc::FORGETTING_BLOB;
+pub use self::input::{ConnectionId, Input, LinkId, Parcel};
+use self::leases::LEASES_BLOB;
+use self::lookups::Lookups;
+use self::repair::Repairs;
+pub use self::traced::Traced;
+use self::work::Routing;
+pub use self::worker::{WORKERS_COUNT_MAX, Worker, WorkerId, WorkerLoad};
+pub use self::workers::Addressed;
+use self::workers::Workers;
+use self::writers::Writers;
+use crate::admission::Budget;
+use crate::cluster::decommission::Departure;
+use crate::cluster::leases::Leases;
+pub use crate::cluster::leases::LeasesError;
+use crate::gc::{Forgetting, RecordError};
+use crate::report::Gatherings;
+pub use crate::report::Measures;
+use shoal_storage::{CellId, Recovered, Store};
+
+use crate::cluster::metadata::{FormationConfig, StateError, System, SystemConfig, SystemInput, SystemState};
+use crate::cluster::rebalancing::Transition;
+use crate::repair::{DeliveryId, RepairInput};
+use crate::replica::{REFILLS_BLOB, RefillsError};
+
+/// Identifies a client's request within this process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ClientTag {
+    connection: ConnectionId,
+    request: RequestId,
+}
+
+/// Identifies another node's request within this process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PeerTag {
+    link: LinkId,
+    from: NodeId,
+    request: RequestId,
+}
+
+impl PeerTag {
+    const fn answer(self, response: PeerResponse) -> Effect {
+        Effect::AnswerPeer { link: self.link, request: self.request, response }
+    }
+
+    /// Returns the origin of the request's questions to this node's replicas.
+    const fn asker(self, call: &PeerCall) -> Asker {
+        Asker::Peer {
+            link: self.link,
+            request: self.request,
+            principal: call.principal,
+            is_repair: call.view.is_none(),
+        }
+    }
+}
+
+/// The origin of a question to this node's replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Asker {
+    Coordinator {
+        ask: RequestId,
+        principal: Option<PrincipalId>,
+    },
+    Peer {
+        link: LinkId,
+        request: RequestId,
+        principal: Option<PrincipalId>,
+        is_repair: bool,
+    },
+    Proposer {
+        ask: RequestId,
+        principal: Option<PrincipalId>,
+    },
+    Handoff(DeliveryId),
+    Repair(RequestId),
+    /// A client's request to show the data of all nodes; see `crate::report`.
+    Gathering {
+        number: u64,
+        principal: Option<PrincipalId>,
+    },
+}
+
+impl Asker {
+    /// Returns whether the question names no view, and its answer counts towards no quorum.
+    const fn is_repair(self) -> bool {
+        match self {
+            Self::Coordinator { .. } | Self::Proposer { .. } => false,
+            Self::Peer { is_repair, .. } => is_repair,
+            Self::Handoff(_) | Self::Repair(_) | Self::Gathering { .. } => true,
+        }
+    }
+
+    /// Returns the client that the question is asked for.
+    const fn principal(self) -> Option<PrincipalId> {
+        match self {
+            Self::Coordinator { principal, .. }
+            | Self::Proposer { principal, .. }
+            | Self::Peer { principal, .. }
+            | Self::Gathering { principal, .. } => principal,
+            Self::Handoff(_) | Self::Repair(_) => None,
+        }
+    }
+}
+
+/// The home store has data of the node that cannot be read, because it is damaged or a newer version wrote
+/// it. Nothing was changed. Start the version that wrote it.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StoredError {
+    #[error(transparent)]
+    State(#[from] StateError),
+    /// The leases that this node has seen of other stores.
+    #[error(transparent)]
+    Leases(#[from] LeasesError),
+    /// The refill counts of partitions.
+    #[error(transparent)]
+    Refills(#[from] RefillsError),
+    #[error(transparent)]
+    Forgetting(#[from] RecordError),
+}
+
+/// One node: its rooms, and the messages between them.
+///
+/// # How to call it
+///
+/// 1. Create the node with [`Node::new`], and perform its first effects.
+/// 2. Pass each reading of the clocks through [`Node::on_time`].
+/// 3. Call [`Node::handle`] for each input, and perform the effects in order. Their outcomes are new inputs.
+/// 4. Send [`Input::Tick`] at [`Node::next_deadline`], or at once if [`Node::is_behind`]. Any input can change both.
+///
+/// A new connection is checked before its first input: a client's with [`Node::welcome`], another node's with
+/// [`Node::greet`]. Functions that take `&self`, such as [`Node::status`], can be called between any two inputs.
+///
+/// To stop the node, send [`Input::Drain`] and continue until [`Node::may_stop`]. Then send [`Input::Leave`] and
+/// continue until [`Node::has_left`].
+///
+/// With several workers, pass each effect through [`Node::address`]. To run them at the same time, see [`Node::lend_workers`].
+#[derive(Debug)]
+pub struct Node {
+    config: NodeConfig,
+    rng: ChaCha8Rng,
+    cluster: ClusterState,
+    cells: Cells,
+    workers: Workers,
+    /// The memory limit for clients.
+    budget: Budget,
+    writers: Writers,
+    cluster_work: ClusterWork,
+    lookups: Lookups,
+    repairs: Repairs,
+    leases: Leases<PeerTag>,
+    transition: Transition,
+    forgetting: Forgetting,
+    departure: Departure,
+    gatherings: Gatherings<ClientTag>,
+    routing: Routing,
+    /// Whether `Effect::Traced` reports the questions to other nodes.
+    is_traced: bool,
+}
+
+impl Node {
+    /// Returns how much the writers of a cell must be slowed down; 1 is fully. The higher it is, the shorter
+    /// are the pauses between flushes.
+    #[must_use]
+    pub fn storage_pressure(&self, cell: CellId) -> f32 {
+        self.cells.get(cell).store().pressure()
+    }
+
+    /// Creates a node over its opened stores, the home store first, and appends its first effects to `out`.
+    ///
+    /// # Errors
+    /// If the home store's data about the node is damaged, or was written by a newer version.
+    ///
+    /// # Panics
+    /// If there is no store.
+    pub fn new(
+        config: NodeConfig,
+        recovered: Vec<Recovered>,
+        seed: [u8; 32],
+        now: Now,
+        out: &mut Vec<Effect>,
+    ) -> Result<Self, StoredError> {
+        let mut rng = ChaCha8Rng::from_seed(seed);
+
+        // Read the node's own data from the home store.
+        let home = recovered.first().expect("a node has a home store");
+        let [state, spreading] = [SYSTEM_BLOB, SPREADING_BLOB].map(|name| home.blobs.get(name).map(AsRef::as_ref));
+        let system = System::open(system_config(&config, home.leases.incarnation, &mut rng), state, spreading)?;
+        let refills = home.blobs.get(REFILLS_BLOB).cloned();
+        let leases = Leases::open(home.blobs.get(LEASES_BLOB).map(AsRef::as_ref), config.boot_nonce)?;
+        let flushed: Vec<_> = recovered.iter().map(|recovered| recovered.rows.replay_from).collect();
+        let record = home.blobs.get(FORGETTING_BLOB).map(AsRef::as_ref);
+        let forgetting = Forgetting::open(config.limits.forgetting, record, &flushed)?;
+
+        // Open the stores.
+        let damaged: Vec<_> = recovered.iter().map(|recovered| recovered.damaged_records).collect();
+        let memory = config.limits.storage.shared_by(u8::try_from(recovered.len()).unwrap_or(u8::MAX));
+        let open = |(cell, recovered)| {
+            let mut effects = Vec::new();
+            let store = Store::new(memory, recovered, &mut effects);
+            out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
+            store
+        };
+        let stores = (0..).map(CellId).zip(recovered).map(open).collect();
+
+        // Create the rooms.
+        let mut gossip_seed = [0; 32];
+        rng.fill_bytes(&mut gossip_seed);
+        let mut repair_seed = [0; 32];
+        rng.fill_bytes(&mut repair_seed);
+        let own = config.member(Vec::new(), Vec::new());
+        let gossip = Gossip::new(GossipConfig::default(), own, gossip_seed, now.instant);
+        let budget = Budget::new(config.limits.client_bytes_max);
+        let mut node = Self {
+            cluster: ClusterState::new(config.node, system, gossip, now),
+            cells: Cells::new(
+                config.boot_nonce,
+                stores,
+                config.limits.objects,
+                config.workers_count,
+                refills.as_deref(),
+            )?,
+            workers: Workers::new(config.workers_count, rng.next_u64(), &budget, repair_seed),
+            budget,
+            writers: Writers::new(),
+            cluster_work: ClusterWork::new(),
+            lookups: Lookups::default(),
+            repairs: Repairs::new(&config, damaged.len(), repair_seed),
+            leases,
+            transition: Transition::default(),
+            forgetting,
+            departure: Departure::default(),
+            gatherings: Gatherings::new(),
+            routing: Routing::default(),
+            is_traced: false,
+            rng,
+            config,
+        };
+
+        // Begin the work that the stored state calls for.
+        for (cell, damaged_records) in (0..).map(CellId).zip(damaged).filter(|(_, records)| *records > 0) {
+            node.found_damaged(cell, damaged_records, out);
+        }
+        let cells: Vec<CellId> = node.cells.iter().map(|(cell, _)| cell).collect();
+        cells.into_iter().for_each(|cell| node.search_hints(cell, None, out));
+        node.notify_leases(now, crate::cluster::leases::Input::Started, out);
+        node.system_changed(now, out);
+        node.describe(now, out);
+        node.notify_system(now, SystemInput::Tick, out);
+        Ok(node)
+    }
+
+    /// Returns the time to use when this machine's clocks show `now` (docs/design/membership.md#clocks). The
+    /// host passes every reading through this function before it calls the node.
+    pub fn on_time(&mut self, now: Now) -> Now {
+        self.cluster.peers.clocks.read(now)
+    }
+
+    /// Does the same while the workers are lent. Returns `None` if the clock was set: then the node needs `on_time`.
+    #[must_use]
+    pub fn peek_time(&self, now: Now) -> Option<Now> {
+        self.cluster.peers.clocks.peek(now)
+    }
+
+    /// Handles one input, and appends the effects to `out` in the order in which they must be performed.
+    pub fn handle(&mut self, now: Now, input: Input, out: &mut Vec<Effect>) {
+        match input {
+            Input::Tick => self.tick(now, out),
+            Input::ClientCall { .. }
+            | Input::ClientsGone { .. }
+            | Input::PeerCall { .. }
+            | Input::PeerAnswer { .. }
+            | Input::Stored { .. } => {
+                self.handle_in_worker(self.worker_for(&input).unwrap_or(WorkerId::FIRST), now, input, out);
+            }
+            Input::PeerUp { hello } => self.peer_up(now, hello, out),
+            Input::PeerDown { node } => self.peer_down(now, node, out),
+            Input::Gossip { from, parcel: Parcel::Packet(bytes) } => {
+                self.gossip(now, GossipInput::Packet { from, bytes }, out);
+            }
+            Input::Gossip { from, parcel: Parcel::Message(bytes) } => {
+                self.gossip(now, GossipInput::Message { from, bytes }, out);
+            }
+            Input::PacketSize { to, bytes } => self.gossip(now, GossipInput::PacketSize { to, bytes }, out),
+            Input::Drain => self.run_departure(now, crate::cluster::decommission::Input::Drain, out),
+            Input::Leave => self.gossip(now, GossipInput::Leave, out),
+            Input::SeedFound { seed, node } => {
+                self.cluster.peers.failed_seeds.remove(&seed);
+                self.notify_system(now, SystemInput::SeedFound { seed, node }, out);
+            }
+            Input::Doubled => self.notify_leases(now, crate::cluster::leases::Input::RefusedAsDouble, out),
+            Input::SeedFailed { seed, reason } => {
+                self.cluster.peers.failed_seeds.insert(seed, reason);
+            }
+        }
+        self.conclude(now, out);
+    }
+
+    /// Does what must follow every change of the node.
+    fn conclude(&mut self, now: Now, out: &mut Vec<Effect>) {
+        if self.cluster.peers.clocks.take_jump() {
+            out.push(Effect::TimeJumped);
+        }
+
+        // One check of the transition covers everything that this input has changed.
+        if self.transition.next_deadline().is_some() {
+            self.run_transition(now, crate::cluster::rebalancing::Input::Tick, out);
+        }
+    }
+
+    /// Returns the memory limit for clients, also while the workers are lent.
+    #[must_use]
+    pub const fn budget(&self) -> &Budget {
+        &self.budget
+    }
+
+    /// Returns whether requests wait for the next turn of the event loop. Then the host must send a `Tick` at once.
+    #[must_use]
+    pub fn is_behind(&self) -> bool {
+        self.workers.iter().any(|(id, worker)| worker.is_behind(self.cells.of_worker(id)))
+    }
+
+    /// Returns when the host must send the next `Tick`.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let of_workers = self.workers.iter().filter_map(|(id, worker)| worker.next_deadline(self.cells.of_worker(id)));
+        of_workers.chain(self.rooms_deadline()).min()
+    }
+
+    /// Returns when the node needs a `Tick` for something else than its workers, also while they are lent.
+    #[must_use]
+    pub fn rooms_deadline(&self) -> Option<Instant> {
+        // The transition is missing here, because `handle` checks it after each input.
+        let deadlines = [
+            self.lookups.next_deadline(),
+            self.cluster.system.next_deadline(),
+            self.cluster.peers.gossip.next_deadline(),
+            self.repairs.next_deadline(),
+            self.handoff_deadline(),
+            self.leases.next_deadline(),
+            Some(self.forgetting.next_deadline()),
+            self.departure.next_deadline(),
+            self.gatherings.next_deadline(),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Returns the durable incarnation of the home store.
+    #[must_use]
+    pub const fn incarnation(&self) -> Actor {
+        self.cells.incarnation()
+    }
+
+    /// Returns whether the other nodes know that this node is leaving, after `Input::Leave`.
+    #[must_use]
+    pub const fn has_left(&self) -> bool {
+        self.cluster.peers.has_left
+    }
+
+    /// Lets each room do the work that is due.
+    fn tick(&mut self, now: Now, out: &mut Vec<Effect>) {
+        self.worker_ids().for_each(|id| self.handle_in_worker(id, now, Input::Tick, out));
+        // A tick makes the system state check everything, and other rooms cause many ticks. So it
+        // only gets those that it asked for.
+        if self.cluster.system.next_deadline().is_some_and(|at| at <= now.instant) {
+            self.notify_system(now, SystemInput::Tick, out);
+        }
+        if self.forgetting.next_deadline() <= now.instant {
+            self.run_forgetting(now, crate::gc::Input::Changed, out);
+        }
+        self.advance_lookups(now, out);
+        if self.gatherings.next_deadline().is_some_and(|at| at <= now.instant) {
+            self.run_operator(now, crate::report::Input::Tick, out);
+        }
+        self.notify_leases(now, crate::cluster::leases::Input::Tick, out);
+        self.advance_handoff(now, out);
+        self.repair(now, RepairInput::Tick, out);
+        self.gossip(now, GossipInput::Tick, out);
+    }
+
+    /// Creates a request to another node.
+    fn call(&self, to: NodeId, request: RequestId, left: Duration, ask: PeerRequest) -> Effect {
+        Effect::Call { to, request, call: self.with_view(left, ask) }
+    }
+
+    fn with_view(&self, left: Duration, ask: PeerRequest) -> PeerCall {
+        // A request to keep a hint names no view, because it is served whatever the view.
+        let is_hold = matches!(ask, PeerRequest::Replica(ReplicaRequest::Hold { .. }));
+        let view = if is_hold { None } else { Some(self.cluster.system.view()) };
+        PeerCall::new(left, view, ask)
+    }
+
+    /// Creates a request of repair, handoff or an operator. It names no view, so it is served under any.
+    fn without_view(&self, left: Duration, ask: PeerRequest) -> PeerCall {
+        PeerCall { horizon: self.cluster.system.calendar().horizon, ..PeerCall::new(left, None, ask) }
+    }
+}
+
+fn system_config(config: &NodeConfig, incarnation: Actor, rng: &mut ChaCha8Rng) -> SystemConfig {
+    let mut seed = [0; 32];
+    rng.fill_bytes(&mut seed);
+    SystemConfig {
+        node: config.node,
+        role: role(config.zone.clone(), config.weight),
+        incarnation,
+        formation: FormationConfig {
+            expect: config.expect,
+            seeds: config.seeds.clone(),
+            found_alone: config.found_alone,
+        },
+        join: config.join,
+        seed,
+    }
+}
+
+/// Returns the digest key of the cluster, if a store's blobs contain the system state.
+#[must_use]
+pub fn stored_digest_key(blobs: &BTreeMap<String, Bytes>) -> Option<DigestKey> {
+    let state = SystemState::decode(blobs.get(SYSTEM_BLOB)?).ok()?;
+    Some(state.keys()?.digest.clone())
+}
+
+/// Returns the role with which a node enters a layout.
+fn role(zone: String, weight: u32) -> NodeRole {
+    NodeRole { weight, ..NodeRole::active(zone) }
+}
+
+/// The name of the blob that holds the system state.
+pub(crate) const SYSTEM_BLOB: &str = "system";
+/// The name of the blob for `SystemEffect::NoteSpreading`.
+const SPREADING_BLOB: &str = "spreading";

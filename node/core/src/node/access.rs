@@ -1,0 +1,321 @@
+//! Checks whether a caller may make a request.
+//!
+//! Shape: the host identifies the caller (`Principal`) and passes it with every request. This file checks for
+//! each request that the caller's token is still valid, because tokens expire or are revoked while
+//! connections are open. Then it checks the rights for requests about keyspaces and the cluster. The
+//! coordinator checks those for data, each item of a batch separately.
+//! Source: docs/design/security.md#access. Invariant: a request has no effect before these checks.
+
+use core::net::IpAddr;
+use std::sync::Arc;
+
+use shoal_protocol::access::{Credential, Right, Rights};
+use shoal_protocol::client::{ClientRequest, ClientResponse, ClusterRequest, KeyspaceInfo, KeyspaceRequest};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::feature::Features;
+use shoal_protocol::id::{Actor, CredentialId, NodeId};
+use shoal_protocol::time::{Now, WallTime};
+
+use super::Node;
+
+/// An authenticated caller and its rights.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Principal {
+    /// The name for which its sessions are granted.
+    pub name: String,
+    pub rights: Rights,
+    /// The credential that grants the rights. `None` for operators, and for all callers while access control
+    /// is off.
+    pub credential: Option<CredentialId>,
+    /// When the caller's token expires.
+    pub expires_at: Option<WallTime>,
+    /// The caller's address, for the audit log. `None` if a proxy has not forwarded it.
+    pub address: Option<IpAddr>,
+}
+
+impl Principal {
+    /// Returns a principal that may do everything.
+    #[must_use]
+    pub const fn operator() -> Self {
+        Self { name: String::new(), rights: Rights::ALL, credential: None, expires_at: None, address: None }
+    }
+
+    /// Checks the rights for a request that is not about data.
+    pub fn check_rights(&self, request: &ClientRequest) -> Result<(), RequestError> {
+        let rights = &self.rights;
+        match request {
+            ClientRequest::Keyspace(request) => match request {
+                KeyspaceRequest::Create { name, .. }
+                | KeyspaceRequest::Set { name, .. }
+                | KeyspaceRequest::Drop { name } => rights.check(Right::Admin, name, None),
+                KeyspaceRequest::Show { name } if rights.reach(name) => Ok(()),
+                KeyspaceRequest::Show { name } => rights.check(Right::Read, name, None),
+                KeyspaceRequest::List => Ok(()),
+            },
+            ClientRequest::Cluster(request) => match request {
+                ClusterRequest::MemberViews
+                | ClusterRequest::Layouts
+                | ClusterRequest::WeighLayouts
+                | ClusterRequest::Repair => rights.check_everywhere(Right::Read),
+                ClusterRequest::ChangeLayout(_) | ClusterRequest::Drain { .. } => rights.check_everywhere(Right::Admin),
+                // Every client needs some of these to find its way. `Explain` is about data, and is checked later.
+                ClusterRequest::Routes { .. } | ClusterRequest::Status | ClusterRequest::Explain { .. } => Ok(()),
+            },
+            ClientRequest::Access(_) => rights.check_everywhere(Right::Admin),
+            // The coordinator checks requests for data.
+            ClientRequest::Data(_) | ClientRequest::Batch(_) => Ok(()),
+        }
+    }
+}
+
+/// The origin of a client's request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Caller {
+    pub session: Actor,
+    pub principal: Arc<Principal>,
+    /// What the client supports.
+    pub features: Features,
+}
+
+impl Caller {
+    /// Returns a caller that may do everything.
+    #[must_use]
+    pub fn operator(session: Actor) -> Self {
+        Self { session, principal: Arc::new(Principal::operator()), features: Features::OWN }
+    }
+}
+
+impl Node {
+    /// Returns the valid credentials, as far as this node knows them.
+    pub fn credentials(&self) -> impl Iterator<Item = &Credential> {
+        self.cluster.system.state().credentials().values()
+    }
+
+    #[must_use]
+    pub fn credential(&self, id: CredentialId) -> Option<&Credential> {
+        self.cluster.system.state().credentials().get(&id)
+    }
+
+    /// Checks that this node knows all credentials, so that it can refuse an unknown one. For this a majority
+    /// of the members must have told it their system state since the process started. Otherwise a node that
+    /// is new, was away or was wiped would refuse valid tokens, and clients would give up.
+    ///
+    /// # Errors
+    /// `not_serving`: the client can try again, here or at another node.
+    pub fn knows_credentials(&self) -> Result<(), RequestError> {
+        let Some(target) = self.cluster.system.target() else { return Err(self.not_serving()) };
+        let is_heard = |node: &&NodeId| **node == self.config.node || self.cluster.system.has_met(**node);
+        if target.members().iter().filter(is_heard).count() >= target.majority() {
+            return Ok(());
+        }
+        let reason = "this node has not learned the credentials from a majority of the members yet".into();
+        Err(RequestError::NotServing { reason })
+    }
+
+    /// Checks that a caller's credentials are still valid.
+    ///
+    /// # Errors
+    /// `unauthenticated`: the token has expired, or it or its signing key was revoked.
+    pub fn check_proof(&self, now: Now, principal: &Principal) -> Result<(), RequestError> {
+        let outdated = |reason: &str| Err(RequestError::Unauthenticated { reason: reason.into() });
+        if principal.expires_at.is_some_and(|end| end <= now.wall) {
+            return outdated("the token has expired");
+        }
+        if principal.credential.is_some_and(|id| self.credential(id).is_none()) {
+            return outdated("the token was revoked");
+        }
+        Ok(())
+    }
+
+    /// Checks a caller's token, and its rights for a request that is not about data.
+    pub(super) fn permit(&self, now: Now, principal: &Principal, request: &ClientRequest) -> Result<(), RequestError> {
+        self.check_proof(now, principal)?;
+        principal.check_rights(request)
+    }
+
+    pub(super) fn credentials_report(&self) -> ClientResponse {
+        ClientResponse::Credentials(self.credentials().cloned().collect())
+    }
+
+    /// Returns the keyspaces that a caller with these rights may see, sorted by name.
+    pub(super) fn keyspaces_for(&self, rights: &Rights) -> Vec<KeyspaceInfo> {
+        let all = self.cluster.system.keyspaces().values().filter(|info| !self.cluster.system.is_spreading(info.id));
+        let mut found: Vec<_> = all.filter(|info| rights.reach(&info.name)).cloned().collect();
+        found.sort_by(|one, other| one.name.cmp(&other.name));
+        found
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use shoal_protocol::access::{Grant, Proof};
+    use shoal_protocol::address::{KeyspaceName, Place};
+    use shoal_protocol::client::{
+        AccessRequest, BatchItem, DataRequest, Get, KeyspaceChange, Operate, OperateOnCopy, Scan, ScanScope, Write,
+    };
+    use shoal_protocol::cluster::LayoutChange;
+    use shoal_protocol::conditional::{Change, ConditionalWrite, Proposal, Stamp, Ticket, Version};
+    use shoal_protocol::id::{KeyspaceId, NodeId};
+    use shoal_protocol::object::Operation;
+    use shoal_protocol::watch::Watch;
+
+    use super::super::rig::{CLASS, Rig, spec};
+    use super::*;
+
+    /// Returns the request after `last` in a list of all kinds of requests, or `None` at its end. The `match`
+    /// makes sure that no kind is missing. All requests are about the keyspace `app`, and those for data
+    /// about `place`.
+    fn after(last: Option<&ClientRequest>, place: &Place) -> Option<ClientRequest> {
+        let get = Get { place: place.clone(), r: None, min_ctx: None };
+        Some(match last {
+            None => ClientRequest::Data(DataRequest::Get(get)),
+            Some(ClientRequest::Data(last)) => after_data(last, place.clone())
+                .map_or(ClientRequest::Batch(vec![BatchItem::Get(get)]), ClientRequest::Data),
+            Some(ClientRequest::Batch(_)) => {
+                ClientRequest::Keyspace(KeyspaceRequest::Show { name: KeyspaceName::new("app").unwrap() })
+            }
+            Some(ClientRequest::Keyspace(last)) => {
+                let explain = ClusterRequest::Explain { place: place.clone() };
+                after_keyspace(last).map_or(ClientRequest::Cluster(explain), ClientRequest::Keyspace)
+            }
+            Some(ClientRequest::Cluster(last)) => {
+                after_cluster(last).map_or(ClientRequest::Access(AccessRequest::List), ClientRequest::Cluster)
+            }
+            Some(ClientRequest::Access(last)) => return after_access(last).map(ClientRequest::Access),
+        })
+    }
+
+    fn after_data(last: &DataRequest, place: Place) -> Option<DataRequest> {
+        let context = None;
+        let w = None;
+        let quorum = None;
+        Some(match last {
+            DataRequest::Get(_) => {
+                let delta = Bytes::new();
+                let contexts = Vec::new();
+                DataRequest::Write(Write { place, delta, contexts, w, quorum, can_fall_back: false })
+            }
+            DataRequest::Write(_) => {
+                let operation = Operation::CounterAdd { by: 1 };
+                DataRequest::Operate(Operate { place, operation, context, w, quorum })
+            }
+            DataRequest::Operate(_) => DataRequest::Scan(scan(place.keyspace, ScanScope::Partition(1))),
+            DataRequest::Scan(Scan { scope: ScanScope::Partition(_), .. }) => {
+                DataRequest::Scan(scan(place.keyspace, ScanScope::Collection(place.collection)))
+            }
+            DataRequest::Scan(_) => DataRequest::Watch(Watch { place, cursor: None, partition: None }),
+            DataRequest::Watch(_) => {
+                let operation = Operation::CounterAdd { by: 1 };
+                DataRequest::OperateOnCopy(OperateOnCopy { place, operation, seen: None, contexts: Vec::new() })
+            }
+            DataRequest::OperateOnCopy(_) => DataRequest::Propose(Proposal { place, write: None, is_failover: false }),
+            DataRequest::Propose(Proposal { write: None, .. }) => {
+                let (change, ticket) = (Change::Release { fence: Version(1) }, Ticket { lane: 1, stamp: Stamp(1) });
+                let write = Some(Box::new(ConditionalWrite { change, fence: None, ticket }));
+                DataRequest::Propose(Proposal { place, write, is_failover: false })
+            }
+            DataRequest::Propose(_) => return None,
+        })
+    }
+
+    fn after_keyspace(last: &KeyspaceRequest) -> Option<KeyspaceRequest> {
+        let name = KeyspaceName::new("app").unwrap();
+        Some(match last {
+            KeyspaceRequest::Show { .. } => KeyspaceRequest::Set { name, change: KeyspaceChange::default() },
+            KeyspaceRequest::Set { .. } => KeyspaceRequest::Drop { name },
+            KeyspaceRequest::Drop { .. } => KeyspaceRequest::Create { name, spec: spec() },
+            KeyspaceRequest::Create { .. } => KeyspaceRequest::List,
+            KeyspaceRequest::List => return None,
+        })
+    }
+
+    fn after_cluster(last: &ClusterRequest) -> Option<ClusterRequest> {
+        Some(match last {
+            ClusterRequest::Explain { .. } => ClusterRequest::MemberViews,
+            ClusterRequest::MemberViews => ClusterRequest::ChangeLayout(LayoutChange::Commit),
+            ClusterRequest::ChangeLayout(_) => ClusterRequest::Layouts,
+            ClusterRequest::Layouts => ClusterRequest::WeighLayouts,
+            ClusterRequest::WeighLayouts => ClusterRequest::Repair,
+            ClusterRequest::Repair => ClusterRequest::Drain { node: NodeId(1) },
+            ClusterRequest::Drain { .. } => ClusterRequest::Routes { class: CLASS },
+            ClusterRequest::Routes { .. } => ClusterRequest::Status,
+            ClusterRequest::Status => return None,
+        })
+    }
+
+    fn after_access(last: &AccessRequest) -> Option<AccessRequest> {
+        Some(match last {
+            AccessRequest::List => AccessRequest::Revoke { id: CredentialId(1) },
+            AccessRequest::Revoke { .. } => {
+                let (proof, grants) = (Proof::Token([1; 32]), vec![Grant::everywhere(Right::Admin)]);
+                AccessRequest::Add(Credential { name: "x".into(), proof, grants, expires_at: None })
+            }
+            AccessRequest::Add(_) => return None,
+        })
+    }
+
+    fn scan(keyspace: KeyspaceId, scope: ScanScope) -> Scan {
+        Scan { keyspace, scope, prefix: Bytes::new(), cursor: None, reverse: false, limit: 1, values: true, r: None }
+    }
+
+    /// Sends every request with one grant, and returns the kinds of requests that were not refused as
+    /// `forbidden`.
+    fn allowed(rig: &mut Rig, grant: &str, place: &Place) -> Vec<String> {
+        let principal =
+            Principal { name: "x".into(), rights: Rights::of(&[grant.parse().unwrap()]), ..Principal::operator() };
+        let mut last = None;
+        let mut allowed = Vec::new();
+        while let Some(request) = after(last.as_ref(), place) {
+            let answer = rig.ask_as(principal.clone(), request.clone());
+            let refused = match &answer {
+                Ok(ClientResponse::Batch(items)) => items[0].as_ref().err(),
+                answer => answer.as_ref().err(),
+            };
+            if refused.map(RequestError::code) != Some("forbidden") {
+                assert!(refused.is_none(), "{request:?}: {refused:?}");
+                let name = format!("{request:?}");
+                allowed.push(name.split(['(', ')', ' ']).take(2).collect::<Vec<_>>().join(" "));
+            }
+            last = Some(request);
+        }
+        allowed
+    }
+
+    #[test]
+    fn an_admin_of_another_keyspace_is_refused_every_request_about_this_one() {
+        let mut rig = Rig::start(1);
+        let place = Place { keyspace: rig.keyspace(), collection: Bytes::new(), key: "k".into() };
+        // Every client needs these to find its way.
+        assert_eq!(allowed(&mut rig, "admin:other", &place), ["Keyspace List", "Cluster Routes", "Cluster Status"]);
+        let principal = Principal { rights: Rights::of(&["admin:other".parse().unwrap()]), ..Principal::operator() };
+        assert_eq!(
+            rig.ask_as(principal, ClientRequest::Keyspace(KeyspaceRequest::List)),
+            Ok(ClientResponse::Keyspaces(Vec::new()))
+        );
+    }
+
+    #[test]
+    fn an_admin_of_one_collection_is_refused_every_request_about_another() {
+        // Clients need the keyspace's id, which they find by its name.
+        let open = ["Keyspace Show", "Keyspace List", "Cluster Routes", "Cluster Status"];
+        for grant in ["admin:app/user:ada", "admin:app/user:bo", "admin:app/user:bob:lists", "admin:app/user:bobby"] {
+            let mut rig = Rig::start(1);
+            let place = Place { keyspace: rig.keyspace(), collection: "user:bob".into(), key: "k".into() };
+            assert_eq!(allowed(&mut rig, grant, &place), open, "{grant}");
+        }
+    }
+
+    #[test]
+    fn keyspaces_are_listed_by_name() {
+        let mut rig = Rig::start(1);
+        let names = ["e", "c", "a", "d", "b"];
+        for name in names {
+            rig.keyspace_named(KeyspaceName::new(name).unwrap());
+        }
+        let Ok(ClientResponse::Keyspaces(listed)) = rig.ask(ClientRequest::Keyspace(KeyspaceRequest::List)) else {
+            panic!()
+        };
+        assert_eq!(listed.iter().map(|info| info.name.as_str()).collect::<String>(), "abcde");
+    }
+}

@@ -1,0 +1,162 @@
+//! Requests to other nodes: which part of this node sent each one, and so receives its answer.
+//!
+//! Shape: the id of a request has its owner in the top four bits, and a number. Another node returns the id unchanged.
+//! Invariant: an owner ignores answers to requests that it has given up.
+
+use shoal_protocol::id::{NodeId, RequestId};
+use shoal_protocol::peer::PeerResponse;
+use shoal_protocol::time::Now;
+
+use super::{Effect, Node};
+use crate::cluster::leases::{self, LeaseAnswer, LeaseCheck};
+use crate::paxos::ProposerInput;
+use crate::repair::RepairInput;
+use crate::report;
+
+/// The part of this node that sent a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Owner {
+    /// The coordinator. It numbers its requests itself, and uses the numbers as ids: its owner bits are 0.
+    Coordinator = 0,
+    /// The room `repair`. It numbers its requests itself.
+    Repair,
+    System,
+    /// The room `leases` numbers the requests of this owner and of the next two.
+    Leases,
+    Rivals,
+    Doubles,
+    Lookups,
+    /// The room `operator`. It numbers its requests itself.
+    Gatherings,
+    Handoff,
+    /// An operator's command to drain, which is repeated until the status shows its effect. The answer is ignored.
+    Drain,
+    /// The room `proposer`. It numbers its requests itself.
+    Proposer,
+}
+
+/// The id of a request to another node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct CallId {
+    pub(super) owner: Owner,
+    pub(super) number: u64,
+}
+
+impl From<CallId> for RequestId {
+    fn from(CallId { owner, number }: CallId) -> Self {
+        Self((owner as u64) << NUMBER_BITS | number)
+    }
+}
+
+impl CallId {
+    /// Reads the id in an answer; `None` if no part of this node has sent the request.
+    pub(super) fn read(request: RequestId) -> Option<Self> {
+        let owner = OWNERS.into_iter().find(|owner| *owner as u64 == request.0 >> NUMBER_BITS)?;
+        Some(Self { owner, number: request.0 & (u64::MAX >> (u64::BITS - NUMBER_BITS)) })
+    }
+}
+
+/// Another node's answer to a request of this node.
+#[derive(Debug)]
+pub(super) struct PeerAnswer {
+    pub(super) from: NodeId,
+    pub(super) request: RequestId,
+    pub(super) response: PeerResponse,
+}
+
+/// The counter for the requests of owners that do not number their own.
+#[derive(Debug, Default)]
+pub(super) struct CallNumbers {
+    last: u64,
+}
+
+impl CallNumbers {
+    pub(super) fn fresh(&mut self, owner: Owner) -> RequestId {
+        self.last += 1;
+        CallId { owner, number: self.last }.into()
+    }
+}
+
+impl Node {
+    /// Passes a peer's answer to the room that sent the request.
+    pub(super) fn peer_answer(&mut self, now: Now, id: CallId, answer: PeerAnswer, out: &mut Vec<Effect>) {
+        let (CallId { owner, number }, from) = (id, answer.from);
+        let about_leases =
+            |check| leases::Input::Answered(check, LeaseAnswer { from, number, response: &answer.response });
+
+        match owner {
+            Owner::Repair => {
+                self.repair(now, RepairInput::Answered { ask: RequestId(number), response: answer.response }, out)
+            }
+            Owner::System => self.system_answered(now, answer, out),
+            Owner::Leases => self.notify_leases(now, about_leases(LeaseCheck::Confirmation), out),
+            Owner::Rivals => self.notify_leases(now, about_leases(LeaseCheck::Rival), out),
+            Owner::Doubles => self.notify_leases(now, about_leases(LeaseCheck::Double), out),
+            Owner::Lookups => self.look_up_answered(now, answer, out),
+            Owner::Gatherings => {
+                self.run_operator(now, report::Input::Answered { from, number, response: answer.response }, out)
+            }
+            Owner::Handoff => self.handoff_answered(now, answer, out),
+            // The workers take the answers for their coordinators and proposers.
+            Owner::Drain | Owner::Coordinator | Owner::Proposer => {}
+        }
+    }
+
+    /// Tells each part of this node that a peer will not answer.
+    pub(super) fn lose(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
+        for owner in OWNERS {
+            match owner {
+                Owner::Coordinator => {
+                    self.coordinate(now, out, |coordinator, view, effects| {
+                        coordinator.peer_down(view, node, effects);
+                    });
+                }
+                Owner::Repair => self.repair(now, RepairInput::PeerDown(node), out),
+                Owner::Proposer => {
+                    self.in_each_worker(now, out, |worker, turn| {
+                        worker.run_proposer(turn, ProposerInput::PeerDown(node))
+                    });
+                }
+                Owner::System => self.system_lost(now, node, out),
+                Owner::Leases => self.notify_leases(now, leases::Input::PeerDown(node), out),
+                Owner::Lookups => self.lookups_lost(now, node, out),
+                Owner::Gatherings => self.run_operator(now, report::Input::PeerDown(node), out),
+                Owner::Handoff => self.handoff_lost(now, node, out),
+                // The leases were told above, and the answer to a drain is ignored.
+                Owner::Rivals | Owner::Doubles | Owner::Drain => {}
+            }
+        }
+    }
+}
+
+/// All owners. Handoff comes last, because others note what it has to deliver when a node is lost.
+const OWNERS: [Owner; 11] = [
+    Owner::System,
+    Owner::Leases,
+    Owner::Rivals,
+    Owner::Doubles,
+    Owner::Lookups,
+    Owner::Gatherings,
+    Owner::Repair,
+    Owner::Coordinator,
+    Owner::Proposer,
+    Owner::Drain,
+    Owner::Handoff,
+];
+/// Bits of a request's number.
+pub(super) const NUMBER_BITS: u32 = 60;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_owner_finds_its_requests_again() {
+        for owner in OWNERS {
+            let call = CallId { owner, number: (1 << NUMBER_BITS) - 1 };
+            assert_eq!(CallId::read(call.into()), Some(call));
+        }
+        assert_eq!(CallId::read(RequestId(u64::MAX)), None);
+        assert_eq!(RequestId::from(CallId { owner: Owner::Coordinator, number: 7 }), RequestId(7));
+    }
+}

@@ -1,0 +1,254 @@
+//! Requests of clients: grants sessions, and passes each request to the part of the node that answers it.
+//!
+//! Requests for data go to the coordinator of the client's worker, which has admitted every request. Changes of keyspaces, layouts and credentials go to the system
+//! state. Other requests are answered by the node itself, some of them after asking all nodes.
+//! Source: docs/design/data-model.md#actors, docs/design/requests.md#overload.
+
+use std::time::Duration;
+
+use constant_time_eq::constant_time_eq_16;
+use rand_core::Rng;
+use shoal_protocol::access::Right;
+use shoal_protocol::address::Place;
+use shoal_protocol::client::{
+    AccessRequest, ClientHello, ClientRequest, ClientResponse, ClusterRequest, PROTOCOL_VERSIONS, SessionGrant, Welcome,
+};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::feature::Features;
+use shoal_protocol::id::Actor;
+use shoal_protocol::time::{Day, Instant, Now};
+
+use super::{ClientTag, Effect, Node, Principal};
+use crate::admission::Hold;
+use crate::cluster::metadata::{IntentCommand, SessionKey};
+use crate::coordinator::{Call, names, session_lives};
+use crate::report::{self, GatherRequest, Topic};
+
+/// A client that waits for an answer until a deadline.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct WaitingClient {
+    pub(super) tag: ClientTag,
+    pub(super) deadline: Instant,
+}
+
+impl Node {
+    /// Answers a client's hello: confirms the session that it names, or grants a new one.
+    ///
+    /// # Errors
+    /// If there is no common protocol version, and for the reasons given at `check_session`.
+    pub fn welcome(&mut self, now: Now, hello: &ClientHello, principal: &Principal) -> Result<Welcome, RequestError> {
+        let (low, high) = (hello.versions.0.max(PROTOCOL_VERSIONS.0), hello.versions.1.min(PROTOCOL_VERSIONS.1));
+        if low > high {
+            return Err(RequestError::Incompatible {
+                reason: format!(
+                    "this node speaks protocol versions {PROTOCOL_VERSIONS:?}, the client {:?}",
+                    hello.versions
+                ),
+            });
+        }
+
+        let session = match hello.session {
+            Some(brought) => self.check_session(now, brought, principal).map(|()| brought)?,
+            None => self.grant_session(now, principal)?,
+        };
+        Ok(Welcome {
+            version: high,
+            cluster: self.config.cluster,
+            node: self.config.node,
+            session,
+            wall: now.wall,
+            features: Features::OWN,
+        })
+    }
+
+    /// Checks the session that a caller has brought.
+    ///
+    /// # Errors
+    /// If the session belongs to another cluster or another principal, if its operations are no longer
+    /// accepted, or if this node does not serve yet.
+    pub fn check_session(&self, now: Now, grant: SessionGrant, principal: &Principal) -> Result<(), RequestError> {
+        let (key, today) = self.session_key(now)?;
+        if !constant_time_eq_16(&grant.mac, &mac(&key, grant.actor, principal)) {
+            return Err(RequestError::SessionExpired);
+        }
+        // After its last day of minting, a session can still repeat the operations that it bound before.
+        session_lives(grant.actor, today)
+    }
+
+    /// Grants a new session.
+    ///
+    /// # Errors
+    /// If this node does not serve yet.
+    pub fn grant_session(&mut self, now: Now, principal: &Principal) -> Result<SessionGrant, RequestError> {
+        let (key, today) = self.session_key(now)?;
+        let actor = Actor::session(today.plus(Actor::BIND_DAYS).0, self.rng.next_u64());
+        Ok(SessionGrant { actor, mac: mac(&key, actor, principal) })
+    }
+
+    /// Returns the key that proves sessions, and the present day.
+    fn session_key(&self, now: Now) -> Result<(SessionKey, Day), RequestError> {
+        let keys = self.cluster.system.keys().ok_or_else(|| self.not_serving())?;
+        Ok((keys.session, self.cluster.system.calendar().day_at(now.wall)))
+    }
+
+    /// Carries out an admitted request, or first looks up the keyspaces that it names.
+    pub(super) fn client_call(&mut self, now: Now, tag: ClientTag, call: Call<ClientRequest>, out: &mut Vec<Effect>) {
+        if self.names_unknown(&call.request) {
+            self.look_up(now, tag, call, out);
+        } else {
+            self.begin(now, tag, call, out);
+        }
+    }
+
+    /// Carries out a request after its keyspaces were looked up.
+    pub(super) fn begin(&mut self, now: Now, tag: ClientTag, call: Call<ClientRequest>, out: &mut Vec<Effect>) {
+        let (client, request) = call.split();
+        let waiting = WaitingClient { tag, deadline: client.deadline };
+        match request {
+            ClientRequest::Data(_) | ClientRequest::Batch(_) => {
+                let mut turn = self.begin_turn(now, out);
+                let id = self.worker_of_client(tag.connection);
+                self.in_worker(id, |worker| worker.begin(&mut turn, tag, client.with(request)));
+                self.route(turn);
+            }
+            ClientRequest::Keyspace(request) => self.manage_keyspaces(now, tag, client.with(request), out),
+            ClientRequest::Cluster(request) => self.manage_cluster(now, tag, client.with(request), out),
+            ClientRequest::Access(AccessRequest::List) => answer(tag, Ok(self.credentials_report()), out),
+            ClientRequest::Access(AccessRequest::Add(credential)) => {
+                self.intend(now, waiting, IntentCommand::Register(credential), out);
+            }
+            ClientRequest::Access(AccessRequest::Revoke { id }) => {
+                self.intend(now, waiting, IntentCommand::Revoke(id), out);
+            }
+        }
+    }
+
+    fn manage_cluster(&mut self, now: Now, tag: ClientTag, call: Call<ClusterRequest>, out: &mut Vec<Effect>) {
+        let (client, request) = call.split();
+        let waiting = WaitingClient { tag, deadline: client.deadline };
+        let about = |topic, held| GatherRequest { tag, deadline: client.deadline, topic, held };
+
+        match request {
+            // Only a client that may ask for the views of all members can make this node ask them. A status is
+            // never refused for load, so a busy node answers with its own view.
+            ClusterRequest::Status
+                if client.rights.check_everywhere(Right::Read).is_ok()
+                    && self.gatherings.len() < STATUS_GATHERINGS_MAX
+                    && self.gatherings.admit_status(now.instant, client.account.id()) =>
+            {
+                let topic = Topic::Status(Box::new(self.status(now.instant)));
+                let deadline = client.deadline.min(now.instant + STATUS_DEADLINE);
+                self.gather(now, GatherRequest { tag, deadline, topic, held: None }, out);
+            }
+            ClusterRequest::Status => answer(tag, Ok(ClientResponse::Status(Box::new(self.status(now.instant)))), out),
+            ClusterRequest::MemberViews => self.gather(now, about(Topic::Members, None), out),
+            ClusterRequest::Repair => self.gather(now, about(Topic::Repair, None), out),
+            ClusterRequest::WeighLayouts => self.gather(now, about(Topic::Sizes, None), out),
+            ClusterRequest::Explain { place } => match self.topic_of(now.instant, &client, place) {
+                Ok((topic, held)) => self.gather(now, about(topic, Some(held)), out),
+                Err(error) => answer(tag, Err(error), out),
+            },
+            ClusterRequest::Drain { node } => self.let_drain(now, tag, node, out),
+            ClusterRequest::Layouts => answer(tag, Ok(ClientResponse::Layouts(self.layouts_report())), out),
+            ClusterRequest::ChangeLayout(change) => self.change_layout(now, waiting, change, out),
+            ClusterRequest::Routes { class } => {
+                let routes = self.operator_view().routes(class).ok_or_else(|| self.not_serving());
+                answer(tag, routes.map(ClientResponse::Routes), out);
+            }
+        }
+    }
+
+    /// Checks that a client may read a key, and reserves memory for what its replicas show.
+    fn topic_of(&self, now: Instant, client: &Call<()>, place: Place) -> Result<(Topic, Hold), RequestError> {
+        let gone = RequestError::KeyspaceGone { id: place.keyspace };
+        let info = self.cluster.system.keyspace_by_id(place.keyspace).ok_or(gone)?;
+        names(&place.collection, &place.key)?;
+        client.rights.check(Right::Read, &info.name, Some(&place.collection))?;
+        let partition = place.partition(info.spec.class);
+        // The answer contains the object of each replica.
+        let held = client.account.reserve(self.budget.merged_answer_bytes());
+        let held = held.filter(|_| self.gatherings.admits_key(now, client.account.name()));
+        let held = held.ok_or(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS })?;
+        Ok((Topic::Key(place, partition), held))
+    }
+
+    pub(super) fn not_serving(&self) -> RequestError {
+        let reason = report::formation_progress(&self.cluster.system, &self.cluster.peers.failed_seeds);
+        RequestError::NotServing { reason }
+    }
+}
+
+pub(super) fn answer(tag: ClientTag, result: Result<ClientResponse, RequestError>, out: &mut Vec<Effect>) {
+    out.push(Effect::AnswerClient { connection: tag.connection, request: tag.request, result, held: None });
+}
+
+/// Returns the proof that this cluster granted a session to a principal of this name.
+fn mac(key: &SessionKey, actor: Actor, principal: &Principal) -> [u8; 16] {
+    let mut hasher = blake3::Hasher::new_keyed(&key.0);
+    let hash = hasher.update(&actor.0.to_be_bytes()).update(principal.name.as_bytes()).finalize();
+    *hash.as_bytes().first_chunk().expect("a hash has 32 bytes")
+}
+
+/// Members have half of this time to confirm a status. Guess: more than a round trip around the world.
+const STATUS_DEADLINE: Duration = Duration::from_secs(1);
+/// While this many requests wait for all members, no status is confirmed. Guess: more than operators and monitors send.
+const STATUS_GATHERINGS_MAX: usize = 128;
+/// Shortest pause suggested to an overloaded client. Guess: a few hundred round trips.
+pub(super) const RETRY_AFTER_MS: u32 = 50;
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::client::ClientCall;
+    use shoal_protocol::id::{NodeId, RequestId};
+
+    use super::super::rig::{Rig, now};
+    use super::super::{Caller, ConnectionId, Input};
+    use super::*;
+
+    #[test]
+    fn a_client_that_hangs_up_cannot_make_the_members_confirm_a_flood_of_statuses() {
+        let mut rig = Rig::start(1);
+        let mut hello = rig.node.hello();
+        hello.member.node = NodeId(2);
+        hello.member.name = "b".into();
+        rig.handle(Input::PeerUp { hello });
+
+        let mut is_confirmed = |connection| {
+            let caller = Caller::operator(Actor::session(30_000, 1));
+            let client = Call {
+                session: caller.session,
+                rights: caller.principal.rights.clone(),
+                account: rig.node.budget.account("reader"),
+                deadline: now().instant + STATUS_DEADLINE,
+                request: ClientRequest::Cluster(ClusterRequest::Status),
+            };
+            rig.node.begin(now(), ClientTag { connection, request: RequestId(1) }, client, &mut Vec::new());
+            let is_open = rig.node.gatherings.len() > 0;
+            rig.node.gatherings.forget(|_| true);
+            is_open
+        };
+        let confirmed_count = (0..1_000).filter(|number| is_confirmed(ConnectionId(*number))).count();
+        assert!((100..500).contains(&confirmed_count), "{confirmed_count}");
+    }
+
+    #[test]
+    fn a_status_does_not_call_a_silent_member_linked_though_its_connection_is_open() {
+        let mut rig = Rig::start(1);
+        let mut hello = rig.node.hello();
+        hello.member.node = NodeId(2);
+        hello.member.name = "b".into();
+        rig.handle(Input::PeerUp { hello });
+        assert!(rig.status().members[1].linked);
+
+        let call = ClientCall { deadline_ms: 60_000, request: ClientRequest::Cluster(ClusterRequest::Status) };
+        let caller = Caller::operator(Actor::session(30_000, 1));
+        rig.handle(Input::ClientCall { connection: ConnectionId(1), request: RequestId(1), caller, call });
+        let mut out = Vec::new();
+        let later = Now { instant: now().instant + STATUS_DEADLINE / 2, ..now() };
+        rig.node.run_operator(later, report::Input::Tick, &mut out);
+        let Some(Effect::AnswerClient { result: Ok(ClientResponse::Status(status)), .. }) = out.first() else {
+            panic!("{:?}", rig.answers)
+        };
+        assert!(status.members[0].linked && !status.members[1].linked);
+    }
+}

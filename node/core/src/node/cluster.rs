@@ -1,0 +1,87 @@
+//! This node's knowledge of the cluster: the system state, the rings that follow from it, and the other nodes.
+//!
+//! Shape: `system.rs` and `membership.rs` keep these values up to date. Rooms get read-only views of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_gossip::Gossip;
+use shoal_protocol::id::NodeId;
+use shoal_protocol::peer::StoreGeneration;
+use shoal_protocol::time::{Instant, Now, WallTime};
+
+use super::clocks::Clocks;
+use crate::cluster::metadata::System;
+use crate::cluster::ring::Rings;
+use crate::coordinator::ClusterView;
+
+#[derive(Debug)]
+pub(super) struct ClusterState {
+    pub(super) system: System,
+    /// The rings of the active layouts; `None` until there is a layout.
+    pub(super) rings: Option<Rings>,
+    /// The newest store generation of each holder that is catching up, from the durable system state.
+    pub(super) replaced: BTreeMap<NodeId, StoreGeneration>,
+    pub(super) peers: Membership,
+}
+
+/// The other nodes, as gossip and connections show them.
+#[derive(Debug)]
+pub(super) struct Membership {
+    pub(super) gossip: Gossip,
+    /// Nodes with an open connection to this one, each with the random number of its process.
+    pub(super) linked: BTreeMap<NodeId, u64>,
+    /// Nodes that can be reached. This node is among them while any of its cells serves.
+    pub(super) alive: BTreeSet<NodeId>,
+    /// Nodes that gossip suspects to be down.
+    pub(super) suspects: BTreeSet<NodeId>,
+    /// Nodes in another zone than this one.
+    pub(super) in_other_zones: BTreeSet<NodeId>,
+    pub(super) clocks: Clocks,
+    /// Configured seeds that could not be reached, each with the last error.
+    pub(super) failed_seeds: BTreeMap<String, String>,
+    /// Whether the other nodes know that this node is leaving.
+    pub(super) has_left: bool,
+}
+
+impl ClusterState {
+    pub(super) fn new(me: NodeId, system: System, gossip: Gossip, now: Now) -> Self {
+        let peers = Membership {
+            gossip,
+            linked: BTreeMap::new(),
+            alive: BTreeSet::from([me]),
+            suspects: BTreeSet::new(),
+            in_other_zones: BTreeSet::new(),
+            clocks: Clocks::started(now),
+            failed_seeds: BTreeMap::new(),
+            has_left: false,
+        };
+        Self { system, rings: None, replaced: BTreeMap::new(), peers }
+    }
+
+    /// Returns what coordinator and proposer know; `None` until there is a layout.
+    pub(super) fn view(&self, me: NodeId, now: Now) -> Option<ClusterView<'_>> {
+        let (rings, keys) = (self.rings.as_ref()?, self.system.keys()?);
+        Some(ClusterView {
+            now,
+            clocks_differ: self.peers.clocks.differed_lately(now.instant),
+            clock_dispute_ms: self.peers.clocks.dispute_ms(),
+            calendar: self.system.calendar(),
+            me,
+            rings,
+            view: self.system.view(),
+            alive: &self.peers.alive,
+            suspects: &self.peers.suspects,
+            far: self.peers.gossip.far(),
+            in_other_zones: &self.peers.in_other_zones,
+            replaced: &self.replaced,
+            keyspaces: self.system.keyspaces(),
+            context_keys: &keys.contexts,
+            digest_key: &keys.digest,
+        })
+    }
+
+    /// Returns a time that the clocks of a majority of the members have reached; see `Clocks::passed`.
+    pub(super) fn passed(&self, now: Instant) -> Option<WallTime> {
+        self.peers.clocks.passed(now, self.system.target()?.members().len())
+    }
+}

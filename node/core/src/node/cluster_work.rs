@@ -1,0 +1,126 @@
+//! Limits the rate of requests that make the whole cluster work: changes of keyspaces, and costly reports.
+//!
+//! Shape: one leaky bucket for each principal. All workers share it, because a client can choose its worker.
+//! Operators have no limit.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use shoal_protocol::access::{Right, Rights};
+use shoal_protocol::client::{ClientRequest, ClusterRequest, KeyspaceRequest};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::PrincipalId;
+use shoal_protocol::time::Instant;
+
+use crate::admission::LeakyBuckets;
+
+/// The costly requests that principals have made recently.
+#[derive(Debug)]
+pub(super) struct ClusterWork(Mutex<LeakyBuckets>);
+
+impl ClusterWork {
+    pub(super) const fn new() -> Self {
+        Self(Mutex::new(LeakyBuckets::new(BURST)))
+    }
+
+    /// Counts a request, if it is costly.
+    ///
+    /// # Errors
+    /// `Overloaded`: the principal has made too many such requests.
+    pub(super) fn admit(
+        &self,
+        now: Instant,
+        principal: PrincipalId,
+        rights: &Rights,
+        request: &ClientRequest,
+    ) -> Result<(), RequestError> {
+        match interval_of(request) {
+            Some(interval) if rights.check_everywhere(Right::Admin).is_err() => {
+                self.0.lock().unwrap_or_else(PoisonError::into_inner).add(now, Some(principal), interval)
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+}
+
+/// Returns the least time between two such requests of a client that is no operator, if the request is costly.
+const fn interval_of(request: &ClientRequest) -> Option<Duration> {
+    use ClusterRequest::{Layouts, MemberViews, Repair, WeighLayouts};
+    use KeyspaceRequest::{Create, Drop, Set};
+    if matches!(request, ClientRequest::Keyspace(Create { .. } | Set { .. } | Drop { .. })) {
+        Some(KEYSPACE_CHANGE_INTERVAL)
+    } else if matches!(request, ClientRequest::Cluster(WeighLayouts)) {
+        Some(WEIGHING_INTERVAL)
+    } else if matches!(request, ClientRequest::Cluster(Layouts | MemberViews | Repair)) {
+        Some(REPORT_INTERVAL)
+    } else {
+        None
+    }
+}
+
+/// Time between two changes of keyspaces by a client that is no operator. Each one makes all nodes store the system state.
+const KEYSPACE_CHANGE_INTERVAL: Duration = Duration::from_millis(500);
+/// Time between two of its questions for the sizes of partitions. Each one makes all nodes flush their memtables.
+const WEIGHING_INTERVAL: Duration = Duration::from_secs(5);
+/// Time between two of its questions for a report about all partitions or members. Guess: enough for ten consoles.
+const REPORT_INTERVAL: Duration = Duration::from_millis(50);
+/// Such a client can make the requests of this time at once.
+const BURST: Duration = Duration::from_secs(10);
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use shoal_protocol::address::KeyspaceName;
+    use shoal_protocol::client::ClientCall;
+    use shoal_protocol::id::{Actor, RequestId};
+    use shoal_protocol::time::Now;
+
+    use super::*;
+    use crate::node::rig::{Rig, config, now};
+    use crate::node::{Caller, ConnectionId, Effect, Input, NodeConfig, Principal};
+
+    #[test]
+    fn only_an_operator_can_change_keyspaces_without_a_pause() {
+        let mut rig = Rig::start(1);
+        let drop = ClientRequest::Keyspace(KeyspaceRequest::Drop { name: KeyspaceName::new("mine").unwrap() });
+        let mut is_slowed = |name: &str, grant: &str, count| {
+            let rights = Rights::of(&[grant.parse().unwrap()]);
+            let principal = Principal { name: name.into(), rights, ..Principal::operator() };
+            (0..count)
+                .any(|_| matches!(rig.ask_as(principal.clone(), drop.clone()), Err(RequestError::Overloaded { .. })))
+        };
+        assert!(is_slowed("hog", "admin:mine", 30));
+        assert!(!is_slowed("other", "admin:mine", 10) && !is_slowed("operator", "admin:*", 30));
+    }
+
+    #[test]
+    fn a_reader_can_ask_for_costly_reports_only_now_and_then() {
+        use ClusterRequest::{Layouts, MemberViews, Repair, WeighLayouts};
+        let rights = Rights::of(&["read:*".parse().unwrap()]);
+        let principal = Arc::new(Principal { name: "monitor".into(), rights, ..Principal::operator() });
+        for (question, admitted_count) in [(WeighLayouts, 3), (Repair, 201), (MemberViews, 201), (Layouts, 201)] {
+            let mut rig = Rig::with(NodeConfig { workers_count: 2, ..config() }, 2);
+            for number in 1..=300 {
+                let caller =
+                    Caller { principal: Arc::clone(&principal), ..Caller::operator(Actor::session(30_000, 1)) };
+                let call = ClientCall { deadline_ms: 100, request: ClientRequest::Cluster(question.clone()) };
+                // The connections alternate between the workers.
+                let input = Input::ClientCall {
+                    connection: ConnectionId(number % 2),
+                    request: RequestId(number),
+                    caller,
+                    call,
+                };
+                let mut out = Vec::new();
+                rig.node.handle(
+                    Now { instant: now().instant + Duration::from_micros(number), ..now() },
+                    input,
+                    &mut out,
+                );
+                let is_refused = matches!(out[..], [Effect::AnswerClient { result: Err(_), .. }]);
+                assert_eq!(is_refused, number > admitted_count, "{question:?} {number}");
+            }
+        }
+    }
+}

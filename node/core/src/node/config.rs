@@ -1,0 +1,99 @@
+//! Settings of a node, which are fixed when it starts.
+
+use shoal_protocol::feature::Features;
+use shoal_protocol::id::{ClusterId, LayoutId, NodeId};
+use shoal_protocol::member::{Member, Presence, StoreLease};
+use shoal_protocol::object::Limits;
+use shoal_storage::StoreBudget;
+
+use crate::cluster::metadata::JoinMode;
+use crate::gc::ForgettingConfig;
+use crate::repair::{HandoffLimits, RepairConfig};
+
+/// The identity of a node and its settings.
+#[derive(Clone, Debug)]
+pub struct NodeConfig {
+    pub cluster: ClusterId,
+    pub node: NodeId,
+    pub name: String,
+    pub zone: String,
+    /// The node's share of the data when it enters a layout, relative to other nodes.
+    pub weight: u32,
+    /// Addresses for other nodes, as `host:port`.
+    pub advertise_peer: Vec<String>,
+    /// Addresses for clients, as `host:port`.
+    pub advertise_client: Vec<String>,
+    pub version: String,
+    /// Nodes that must be reached, this one included, before it proposes a first layout.
+    pub expect: usize,
+    /// The configured seed addresses. All of them must have answered, without a layout, before this node
+    /// proposes one.
+    pub seeds: Vec<String>,
+    /// Whether the node may found a cluster alone. Only an operator can allow this.
+    pub found_alone: bool,
+    /// What the node does about nodes that no layout lists.
+    pub join: JoinMode,
+    /// A random number that identifies this process.
+    pub boot_nonce: u64,
+    /// The number of workers, from 1 to `WORKERS_COUNT_MAX`.
+    pub workers_count: u8,
+    /// Returns the number of allocations of this process, if the host counts them. The status shows it.
+    pub allocations: Option<fn() -> u64>,
+    pub limits: NodeLimits,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NodeLimits {
+    /// Limits of objects, checked when a write is admitted.
+    pub objects: Limits,
+    /// Most unanswered client requests, counting each item of a batch. Further requests get `overloaded`.
+    pub requests_max: usize,
+    /// Most bytes held for clients: requests, answers of replicas, and answers that clients have not read
+    /// yet.
+    pub client_bytes_max: usize,
+    /// Most unanswered requests of other nodes to this node's replica. Further ones are refused as
+    /// overloaded.
+    pub replica_requests_max: usize,
+    /// Memory of memtables and object cache.
+    pub storage: StoreBudget,
+    /// Limits of hints, and the rate at which missed writes are delivered.
+    pub handoff: HandoffLimits,
+    /// Intervals and rates of repair.
+    pub repair: RepairConfig,
+    pub forgetting: ForgettingConfig,
+}
+
+impl NodeConfig {
+    /// Returns the node's description for gossip, with these stores and layouts.
+    pub(super) fn member(&self, stores: Vec<StoreLease>, layouts: Vec<LayoutId>) -> Member {
+        Member {
+            node: self.node,
+            name: self.name.clone(),
+            zone: self.zone.clone(),
+            weight: self.weight,
+            advertise_peer: self.advertise_peer.clone(),
+            advertise_client: self.advertise_client.clone(),
+            version: self.version.clone(),
+            stores,
+            boot_nonce: self.boot_nonce,
+            layouts,
+            presence: Presence::Stays,
+            features: Features::OWN,
+        }
+    }
+}
+
+impl Default for NodeLimits {
+    fn default() -> Self {
+        Self {
+            objects: Limits::default(),
+            requests_max: 10_000,
+            client_bytes_max: 256 << 20,
+            replica_requests_max: 50_000,
+            storage: StoreBudget::default(),
+            handoff: HandoffLimits::default(),
+            repair: RepairConfig::default(),
+            forgetting: ForgettingConfig::default(),
+        }
+    }
+}

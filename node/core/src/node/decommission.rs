@@ -1,0 +1,161 @@
+//! Connects `crate::cluster::decommission` with handoff, repair and gossip, and forwards an operator's command to drain.
+
+use std::time::Duration;
+
+use shoal_protocol::client::ClientResponse;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::NodeId;
+use shoal_protocol::member::Presence;
+use shoal_protocol::peer::{NodeRequest, PeerRequest};
+use shoal_protocol::repair::RepairAsk;
+use shoal_protocol::time::Now;
+
+use super::calls::Owner;
+use super::cluster::ClusterState;
+use super::work::Turn;
+use super::{ClientTag, Effect, Node, clients};
+use crate::cluster::decommission::{self, DepartureView, OwnData};
+use crate::repair::{Handoff, RepairInput};
+
+impl Node {
+    /// Returns whether the node has passed on everything that it keeps for others, after `Input::Drain`.
+    #[must_use]
+    pub fn may_stop(&self) -> bool {
+        self.presence() == Presence::Parted
+    }
+
+    /// Handles an operator's command to drain a node. If the command is lost on its way to the node, that
+    /// does no harm: the client repeats it until the node is ready.
+    pub(super) fn let_drain(&mut self, now: Now, tag: ClientTag, node: NodeId, out: &mut Vec<Effect>) {
+        if node == self.config.node {
+            self.run_departure(now, decommission::Input::Drain, out);
+        } else if self.cluster.peers.alive.contains(&node) {
+            let id = self.routing.calls.fresh(Owner::Drain);
+            out.push(self.call(node, id, DRAIN_ANSWER_WITHIN, PeerRequest::Node(NodeRequest::Drain)));
+        } else {
+            let reason = format!("node {node} cannot be reached from here");
+            return clients::answer(tag, Err(RequestError::NotServing { reason }), out);
+        }
+        clients::answer(tag, Ok(ClientResponse::Status(Box::new(self.status(now.instant)))), out);
+    }
+
+    /// Passes an input to the departure, and delivers everything that follows from it.
+    pub(super) fn run_departure(&mut self, now: Now, input: decommission::Input, out: &mut Vec<Effect>) {
+        let mut turn = self.begin_turn(now, out);
+        self.notify_departure(&mut turn, input);
+        self.route(turn);
+    }
+
+    /// Passes an input to the departure, and performs the effects.
+    pub(super) fn notify_departure(&mut self, turn: &mut Turn<'_>, input: decommission::Input) {
+        let mut effects = Vec::new();
+        let view = view_of(self.config.node, &self.cluster, &self.repairs.handoff, self.own_data());
+        self.departure.handle(turn.now.instant, &view, input, &mut effects);
+
+        for effect in effects {
+            match effect {
+                decommission::Effect::PassHintsOn(passes_on) => {
+                    self.repairs.handoff.hand_on(turn.now.instant, passes_on)
+                }
+                decommission::Effect::Describe => self.describe(turn.now, turn.out),
+                decommission::Effect::PutOff(peers) => self.notify_repair(turn, RepairInput::GivenTo(peers)),
+            }
+        }
+    }
+
+    /// Returns whether a peer has to repeat this question later.
+    pub(super) fn is_put_off(&mut self, turn: &mut Turn<'_>, from: NodeId, request: &RepairAsk) -> bool {
+        if !matches!(request, RepairAsk::Roots { .. }) {
+            return false;
+        }
+        self.notify_departure(turn, decommission::Input::RootsAsked(from));
+        self.departure.is_put_off(turn.now.instant, &self.departure_view(), from)
+    }
+
+    pub(super) fn presence(&self) -> Presence {
+        self.departure.presence(&self.departure_view())
+    }
+
+    pub(super) fn departure_view(&self) -> DepartureView<'_> {
+        view_of(self.config.node, &self.cluster, &self.repairs.handoff, self.own_data())
+    }
+
+    fn own_data(&self) -> OwnData {
+        OwnData {
+            is_synced: self.is_synced(),
+            is_searching_hints: self.repairs.handoff_calls.is_searching(),
+            has_leftovers: self.has_leftovers(),
+        }
+    }
+}
+
+fn view_of<'a>(me: NodeId, cluster: &'a ClusterState, handoff: &'a Handoff, data: OwnData) -> DepartureView<'a> {
+    DepartureView {
+        me,
+        rings: cluster.rings.as_ref(),
+        replaced: &cluster.replaced,
+        gossip: &cluster.peers.gossip,
+        alive: &cluster.peers.alive,
+        handoff,
+        data,
+    }
+}
+
+/// The answer is ignored, so this only ends the request.
+const DRAIN_ANSWER_WITHIN: Duration = Duration::from_secs(2);
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::client::{ClientRequest, ClusterRequest, DataRequest, Get};
+    use shoal_protocol::object::Object;
+    use shoal_protocol::peer::{Refusal, ReplicaRequest};
+
+    use shoal_protocol::causality::Dot;
+    use shoal_protocol::id::Actor;
+    use shoal_protocol::object::{Mint, Operation, Value, bind};
+    use shoal_protocol::time::Hlc;
+
+    use super::*;
+    use crate::node::rig::{Rig, place_in};
+
+    #[test]
+    fn an_object_kept_for_another_node_grows_no_further_than_its_primaries_would_let_it() {
+        let mut rig = Rig::start(1);
+        let place = place_in(rig.keyspace(), 0, 1);
+        let value = Value::json("x".repeat(1 << 20));
+        for n in 1..=10 {
+            let mint = Mint { dot: Dot { actor: Actor(7), n }, prev: n - 1, hlc: Hlc(n), total: None };
+            let sibling = Operation::AddSibling { value: value.clone() };
+            let delta = bind(&sibling, &mint, &Object::default()).unwrap().encode();
+            rig.asked(PeerRequest::Replica(ReplicaRequest::Hold { target: NodeId(9), place: place.clone(), delta }));
+        }
+        assert_eq!(rig.refusals, [const { Refusal::Full }; 6]);
+    }
+
+    #[test]
+    fn a_node_that_drains_takes_neither_requests_nor_hints_and_stays_until_it_keeps_none() {
+        for holds in [false, true] {
+            let mut rig = Rig::start(1);
+            let place = place_in(rig.keyspace(), 0, 1);
+            let target = NodeId(9);
+            let delta = Object::default().encode();
+            let hold = ReplicaRequest::Hold { target, place: place.clone(), delta };
+            if holds {
+                rig.asked(PeerRequest::Replica(hold.clone()));
+            }
+            assert_eq!((rig.refusals.as_slice(), rig.node.presence()), (&[][..], Presence::Stays));
+            let Ok(ClientResponse::Status(status)) =
+                rig.ask(ClientRequest::Cluster(ClusterRequest::Drain { node: NodeId(1) }))
+            else {
+                panic!("it drains");
+            };
+            // There is no other node to take the hint.
+            let presence = if holds { Presence::Parting } else { Presence::Parted };
+            assert_eq!((status.members[0].presence, status.serving.is_err()), (presence, true));
+            rig.asked(PeerRequest::Replica(hold));
+            assert_eq!(rig.refusals, [Refusal::NotReplica]);
+            let refused = rig.ask(ClientRequest::Data(DataRequest::Get(Get { place, r: None, min_ctx: None })));
+            assert!(matches!(refused, Err(RequestError::NotServing { .. })), "{refused:?}");
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Effects of a node, which the host performs.
+
+use shoal_protocol::client::ClientResponse;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::{NodeId, RequestId};
+use shoal_protocol::member::Member;
+use shoal_protocol::peer::{PeerCall, PeerResponse};
+use shoal_storage::{CellId, StoreEffect};
+
+use super::{ConnectionId, LinkId, Parcel, Traced};
+use crate::admission::Hold;
+
+/// Work for the host.
+#[derive(Debug)]
+pub enum Effect {
+    /// Answer a client.
+    AnswerClient {
+        /// The client's connection.
+        connection: ConnectionId,
+        /// The client's id for the request.
+        request: RequestId,
+        result: Result<ClientResponse, RequestError>,
+        /// The memory that the answer takes of the client's share until the client has read it.
+        held: Option<Hold>,
+    },
+    /// Ask another node. The answer comes back as `Input::PeerAnswer`.
+    Call {
+        to: NodeId,
+        /// This node's id for the request.
+        request: RequestId,
+        call: PeerCall,
+    },
+    /// Answer another node.
+    AnswerPeer {
+        /// The connection on which the request came.
+        link: LinkId,
+        /// The other node's id for the request.
+        request: RequestId,
+        response: PeerResponse,
+    },
+    /// Forget another node's request, because it will get no answer.
+    DropPeerCall { link: LinkId, request: RequestId },
+    /// Send gossip to a node, if it can be reached.
+    Gossip {
+        to: NodeId,
+        /// A datagram, or a longer message.
+        parcel: Parcel,
+    },
+    /// A node is new, or has described itself anew: keep a connection to it, at its present address.
+    Learn {
+        /// The node's description of itself.
+        member: Member,
+    },
+    /// End the connections of all clients. They date their writes by the time of their welcome, and this node's time
+    /// has jumped since.
+    TimeJumped,
+    /// News of a question to a replica. Only nodes that are traced report it.
+    Traced(Traced),
+    /// Work for a storage engine.
+    Store {
+        /// The cell that the store belongs to.
+        cell: CellId,
+        effect: StoreEffect,
+    },
+}

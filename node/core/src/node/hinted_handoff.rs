@@ -1,0 +1,471 @@
+//! Connects handoff (`repair::Handoff`) with this node's stores and with other nodes.
+//!
+//! Shape: this file performs the effects of `Handoff` and returns their results to it. It adds what only the
+//! node knows: which nodes can be reached, which hold a partition now, and which keyspaces were dropped. It
+//! also serves other nodes that ask this one to keep a hint or to note missed writes.
+//! Invariants: a hint can be refused before it is stored, but is never dropped afterwards; a node can keep
+//! hints for partitions that it does not hold.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::{Lsn, NodeId, Partition, PrincipalId, RequestId};
+use shoal_protocol::member::Presence;
+use shoal_protocol::object::{Digest, Object};
+use shoal_protocol::peer::{ApplyCause, NodeRequest, PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
+use shoal_protocol::time::{Day, Instant, Now};
+use shoal_storage::rules::Rule;
+use shoal_storage::{
+    CellId, CellPlace, DiskSpace, DropId, FeedId, FeedRequest, HintGroup, HintKey, RepairEvent, RowKey, ScanId,
+    ScanPage, data_partition, hint_partition,
+};
+
+use super::calls::{Owner, PeerAnswer};
+use super::work::Turn;
+use super::{Asker, Effect, Node};
+use crate::cluster::decommission::{self, Receivers};
+use crate::coordinator::MissedWrite;
+use crate::repair::{
+    DeliveryId, DeliveryOutcome, HandoffEffect, HandoffRow, HintsPage, JobId, MissedWritesNotice, Notices, RepairInput,
+};
+
+/// The requests of handoff that wait for an answer.
+#[derive(Debug, Default)]
+pub(super) struct HandoffCalls {
+    feeds: BTreeMap<(CellId, FeedId), JobId>,
+    /// Each with the last lsn of its store when the scan began.
+    scans: BTreeMap<(CellId, ScanId), (JobId, Lsn)>,
+    drops: BTreeMap<(CellId, DropId), JobId>,
+    deliveries: BTreeMap<RequestId, (DeliveryId, NodeId)>,
+    /// Searches for stored hints, which each store needs after it was opened.
+    searches: BTreeMap<CellId, ScanId>,
+    notices: Notices,
+}
+
+impl HandoffCalls {
+    /// Returns whether the search for stored hints is still running.
+    pub(super) fn is_searching(&self) -> bool {
+        !self.searches.is_empty()
+    }
+}
+
+impl Node {
+    /// Notes a write that a primary did not acknowledge. If another node has to deliver it, that node is
+    /// notified later.
+    pub(super) fn write_missed(&mut self, turn: &mut Turn<'_>, missed: MissedWrite) {
+        let MissedWrite { target, partition, by, lsn } = missed;
+        if !self.cluster.rings.as_ref().is_some_and(|rings| rings.is_owner(target, partition)) {
+            return;
+        }
+        let after = lsn.map(|lsn| Lsn(lsn.0.saturating_sub(1)));
+        if by == self.config.node {
+            self.note_missed_writes(turn, target, partition, after);
+        } else {
+            let notice = MissedWritesNotice { by, target, partition };
+            self.repairs.handoff_calls.notices.add(turn.now.instant, notice, after);
+        }
+    }
+
+    /// Notes that `target` may lack this node's writes to a partition after an lsn. Without an lsn the writes cannot
+    /// be listed, so repair compares the partition.
+    fn note_missed_writes(&mut self, turn: &mut Turn<'_>, target: NodeId, partition: Partition, after: Option<Lsn>) {
+        if let Some(after) = after {
+            self.repairs.handoff.note_missed_write(turn.now.instant, target, partition, after);
+        } else {
+            let partitions = BTreeSet::from([partition]);
+            self.notify_repair(turn, RepairInput::Lost { peer: target, partitions });
+        }
+    }
+
+    /// Returns the number of notices of missed writes that other nodes have not confirmed.
+    pub(super) fn unconfirmed_notices_count(&self) -> usize {
+        self.repairs.handoff_calls.notices.count()
+    }
+
+    /// Forgets the missed writes of nodes that no longer hold the partition.
+    pub(super) fn forget_missed_writes(&mut self) {
+        let Some(rings) = &self.cluster.rings else { return };
+        // They stay noted if this node no longer holds the partition itself: it may be the only one that has them.
+        self.repairs.handoff.retain_missed_writes(|target, partition| rings.is_owner(target, partition));
+        self.repairs.handoff_calls.notices.retain(|node, partition| rings.is_owner(node, partition));
+    }
+
+    /// Handles another node's notice that this node has writes which `target` missed.
+    pub(super) fn missed_writes_reported(
+        &mut self,
+        turn: &mut Turn<'_>,
+        target: NodeId,
+        partition: Partition,
+        after: Option<Lsn>,
+    ) -> PeerResponse {
+        let holds = |node| self.cluster.rings.as_ref().is_some_and(|rings| rings.is_owner(node, partition));
+        if !holds(self.config.node) || !holds(target) {
+            return PeerResponse::Refused(Refusal::NotReplica);
+        }
+        self.note_missed_writes(turn, target, partition, after);
+        PeerResponse::Owed
+    }
+
+    /// Returns the partition in which to store a hint, if it may be stored.
+    pub(super) fn check_hold(
+        &mut self,
+        turn: &mut Turn<'_>,
+        key: HintKey<'_>,
+        delta: &Bytes,
+        of: Option<PrincipalId>,
+    ) -> Result<Partition, Refusal> {
+        let HintKey { target, place } = key;
+        let class = self.class_of(place.keyspace)?;
+        if !self.leases.is_proven() {
+            return Err(Refusal::NotSynced);
+        }
+        if self.presence() != Presence::Stays {
+            return Err(Refusal::NotReplica);
+        }
+
+        let partition = hint_partition(place.partition(class));
+        let (cell, replica) = self.cells.of(partition);
+        if !replica.store().is_serving() {
+            return Err(Refusal::Storage);
+        }
+        if replica.store().room() >= DiskSpace::Low {
+            return Err(Refusal::Full);
+        }
+
+        // Primaries refuse writes to objects above the limit, but none has checked this write. Without a
+        // limit here, a hint could become too large for a message, and could never be delivered.
+        let (key, mut stored_bytes) = (key.row_key(partition), None);
+        self.run_cell(turn, cell, |replica, _| stored_bytes = replica.object_weight(&key));
+        let keys = self.cluster.system.keys().ok_or(Refusal::NotSynced)?;
+        let digest = Digest::of_encoded(&keys.digest, place, &[]);
+        let stored_bytes = stored_bytes.unwrap_or_else(|| self.repairs.handoff.hint_bytes_at_most(digest));
+        // A hint without a principal was accepted earlier, and is handed on by a node that departs.
+        let bytes_max = self.config.limits.objects.object_bytes_max;
+        if stored_bytes >= bytes_max || of.is_some() && delta.len() > bytes_max {
+            return Err(Refusal::Full);
+        }
+
+        let bytes = hint_bytes(&key, delta);
+        if self.repairs.handoff.admit(turn.now.instant, (target, partition), of, bytes) {
+            self.repairs.handoff.note_hint_bytes(digest, delta.len());
+            Ok(partition)
+        } else {
+            Err(Refusal::Full)
+        }
+    }
+
+    /// Searches a store for the hints that it contains, page by page.
+    pub(super) fn search_hints(&mut self, cell: CellId, after: Option<&RowKey>, out: &mut Vec<Effect>) {
+        let mut effects = Vec::new();
+        let id = self.cells.get_mut(cell).store_mut().scan_hints(after, &mut effects);
+        self.repairs.handoff_calls.searches.insert(cell, id);
+        out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
+    }
+
+    /// Ends the jobs of a store and searches it for hints again, because it was reopened or has lost hints.
+    pub(super) fn restart_handoff(&mut self, now: Now, cell: CellId, out: &mut Vec<Effect>) {
+        let calls = &mut self.repairs.handoff_calls;
+        calls.feeds.retain(|(of, _), _| *of != cell);
+        calls.scans.retain(|(of, _), _| *of != cell);
+        calls.drops.retain(|(of, _), _| *of != cell);
+        let count = self.cells.count();
+        self.repairs.handoff.reopened(now.instant, |partition| CellPlace::of(partition, count) == cell);
+        self.search_hints(cell, None, out);
+    }
+
+    /// Handles the result of a store's work.
+    pub(super) fn handoff_stored(&mut self, turn: &mut Turn<'_>, cell: CellId, event: RepairEvent) {
+        let mut effects = Vec::new();
+        match event {
+            RepairEvent::Feed { id, page } => {
+                if let Some(job) = self.repairs.handoff_calls.feeds.remove(&(cell, id)) {
+                    self.repairs.handoff.feed_read(turn.now.instant, job, page, &mut effects);
+                }
+            }
+            RepairEvent::Scanned { id, page } if self.repairs.handoff_calls.searches.get(&cell) == Some(&id) => {
+                self.found_hints(turn.now, cell, &page, turn.out);
+            }
+            RepairEvent::Scanned { id, page } => {
+                if let Some((job, at)) = self.repairs.handoff_calls.scans.remove(&(cell, id)) {
+                    let page = self.hints_page(page, at);
+                    self.repairs.handoff.hints_read(turn.now.instant, job, page, &mut effects);
+                }
+            }
+            RepairEvent::Dropped { id, partition } => {
+                if let Some(job) = self.repairs.handoff_calls.drops.remove(&(cell, id)) {
+                    self.repairs.handoff.dropped(turn.now.instant, job);
+                    self.notify_departure(turn, decommission::Input::Changed);
+                }
+                self.repair_stored(turn, cell, RepairEvent::Dropped { id, partition });
+            }
+            RepairEvent::Digests { .. }
+            | RepairEvent::Partitions { .. }
+            | RepairEvent::Keys { .. }
+            | RepairEvent::Flushed
+            | RepairEvent::Ingested { .. }
+            | RepairEvent::Purged { .. }
+            | RepairEvent::Verified { .. } => {}
+        }
+        self.perform_handoff(turn, effects);
+    }
+
+    /// Handles the answer to a question of handoff.
+    pub(super) fn handoff_answered(&mut self, now: Now, answer: PeerAnswer, out: &mut Vec<Effect>) {
+        let PeerAnswer { from, request, response } = answer;
+        let is_confirmed = matches!(response, PeerResponse::Owed | PeerResponse::Refused(Refusal::NotReplica));
+        self.repairs.handoff_calls.notices.answered(now.instant, from, request, is_confirmed);
+
+        let Some((id, _)) = self.repairs.handoff_calls.deliveries.get(&request).filter(|(_, to)| *to == from).copied()
+        else {
+            return;
+        };
+        self.repairs.handoff_calls.deliveries.remove(&request);
+        let mut turn = self.begin_turn(now, out);
+        self.handoff_delivered(&mut turn, id, &response);
+        self.route(turn);
+    }
+
+    /// Handles the answer to a delivered object. It can come from this node's own replica.
+    pub(super) fn handoff_delivered(&mut self, turn: &mut Turn<'_>, id: DeliveryId, response: &PeerResponse) {
+        let gone = |why: &Refusal| matches!(why, Refusal::Request(RequestError::KeyspaceGone { .. }));
+        let outcome = if matches!(response, PeerResponse::Applied(_)) {
+            DeliveryOutcome::Taken
+        } else if matches!(response, PeerResponse::Refused(why) if gone(why)) {
+            DeliveryOutcome::Void
+        } else {
+            DeliveryOutcome::Failed
+        };
+        let mut effects = Vec::new();
+        self.repairs.handoff.given(turn.now.instant, id, outcome, &mut effects);
+        self.perform_handoff(turn, effects);
+    }
+
+    /// Gives up the questions to a node that cannot be reached any more.
+    pub(super) fn handoff_lost(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
+        let calls = &mut self.repairs.handoff_calls;
+        calls.deliveries.retain(|_, (_, to)| *to != node);
+        calls.notices.peer_lost(now.instant, node);
+        self.advance_handoff(now, out);
+    }
+
+    /// Updates which nodes can be reached, and starts the work that is due.
+    pub(super) fn advance_handoff(&mut self, now: Now, out: &mut Vec<Effect>) {
+        let mut reachable = self.cluster.peers.alive.clone();
+        if let Some(rings) = &self.cluster.rings {
+            // A node that is in no layout, or away for days, may not return for its hints. Counting it as reachable
+            // starts their delivery, and they go to the present holders.
+            let is_gone = |node: &NodeId| !rings.lists(*node) || self.is_away(*node);
+            reachable.extend(self.repairs.handoff.hint_targets().into_iter().filter(is_gone));
+        }
+        self.repairs.handoff.reach(now.instant, reachable);
+        let mut effects = Vec::new();
+        self.repairs.handoff.tick(now.instant, &mut effects);
+        self.send_notices(now.instant, out);
+        let mut turn = self.begin_turn(now, out);
+        self.perform_handoff(&mut turn, effects);
+        self.route(turn);
+    }
+
+    pub(super) fn handoff_deadline(&self) -> Option<Instant> {
+        self.repairs.handoff.next_deadline().into_iter().chain(self.repairs.handoff_calls.notices.next_deadline()).min()
+    }
+
+    /// Sends the notices of missed writes that are due.
+    fn send_notices(&mut self, now: Instant, out: &mut Vec<Effect>) {
+        self.repairs.handoff_calls.notices.send_due(now, &self.cluster.peers.alive, |notice, after| {
+            let MissedWritesNotice { by, target, partition } = notice;
+            let id = self.routing.calls.fresh(Owner::Handoff);
+            let ask = PeerRequest::Node(NodeRequest::Owe { target, partition, after });
+            out.push(Effect::Call { to: by, request: id, call: PeerCall::new(DELIVERY_DEADLINE, None, ask) });
+            id
+        });
+    }
+
+    /// Performs the effects of `Handoff`.
+    fn perform_handoff(&mut self, turn: &mut Turn<'_>, effects: Vec<HandoffEffect>) {
+        for effect in effects {
+            match effect {
+                HandoffEffect::ReadFeed { job, partition, after } => self.read_feed(turn, job, partition, after),
+                HandoffEffect::ReadHints { job, target, partition, after } => {
+                    self.read_hints(job, HintGroup { target, partition }, after, turn.out);
+                }
+                HandoffEffect::DropHints { job, target, partition, through } => {
+                    let (cell, replica) = self.cells.of(partition);
+                    let mut effects = Vec::new();
+                    let extent = HintGroup { target, partition }.extent();
+                    // If the store has failed, the job ends when the store is reopened.
+                    if let Some(id) = replica.store_mut().drop_rows(extent, through, &mut effects) {
+                        self.repairs.handoff_calls.drops.insert((cell, id), job);
+                    }
+                    turn.store(cell, effects);
+                }
+                HandoffEffect::Give { id, to, hold_for, row } => {
+                    self.deliver(turn, id, to, delivery_request(row, hold_for))
+                }
+                HandoffEffect::Lost { peer, partition } => {
+                    tracing::warn!(node = %peer, ?partition, "cannot list its missed writes: comparing the partition");
+                    let partitions = BTreeSet::from([partition]);
+                    self.notify_repair(turn, RepairInput::Lost { peer, partitions });
+                }
+            }
+        }
+        self.notify_departure(turn, decommission::Input::HandoffAdvanced);
+    }
+
+    fn read_feed(&mut self, turn: &mut Turn<'_>, job: JobId, partition: Partition, after: Lsn) {
+        let (cell, replica) = self.cells.of(partition);
+        // A feed shows rows and memtables apart. Either one can have a value whose removal the target has forgotten.
+        if !self.forgetting.is_in_step() || !replica.store().is_past_barrier() {
+            return self.repairs.handoff.failed(turn.now.instant, job);
+        }
+        let mut effects = Vec::new();
+        let request = FeedRequest { id: FeedId(0), partition, after, rows_max: PAGE_ROWS, bytes_max: PAGE_BYTES };
+        let id = replica.store_mut().feed(request, &mut effects);
+        self.repairs.handoff_calls.feeds.insert((cell, id), job);
+        turn.store(cell, effects);
+    }
+
+    fn read_hints(&mut self, job: JobId, hints: HintGroup, after: Option<(Bytes, Bytes)>, out: &mut Vec<Effect>) {
+        let scan = hints.scan(after, PAGE_ROWS, PAGE_BYTES);
+        let (cell, replica) = self.cells.of(hints.partition);
+        let mut effects = Vec::new();
+        let at = replica.store().last();
+        let id = replica.store_mut().scan(&scan, &mut effects);
+        self.repairs.handoff_calls.scans.insert((cell, id), (job, at));
+        out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
+    }
+
+    /// Decodes a page of hints, and adds the nodes that are to get them.
+    fn hints_page(&self, page: ScanPage, at: Lsn) -> HintsPage {
+        let last = page.rows.last().map(|row| row.key.place());
+        let next = last.filter(|_| !page.finished).map(|place| (place.collection, place.key));
+        let rows = page.rows.iter().filter_map(|row| {
+            let place = HintKey::place_of(&row.key)?;
+            Some(HandoffRow { place, delta: sifted(&row.object, self.cluster.system.calendar().horizon) })
+        });
+        let rows = rows.filter(|row| !self.cluster.system.state().is_dropped(row.place.keyspace));
+        let is_damaged = !page.damaged.is_empty() || page.nameless_count > 0;
+
+        let receivers = page.rows.first().map(|row| {
+            let HintGroup { target, partition } = HintGroup::of(&row.key);
+            self.departure.receivers(&self.departure_view(), target, data_partition(partition), self.is_away(target))
+        });
+        let Receivers { nodes: receivers, hold_for } = receivers.unwrap_or_default();
+        HintsPage { rows: rows.collect(), receivers, hold_for, next, is_damaged, at }
+    }
+
+    fn found_hints(&mut self, now: Now, cell: CellId, page: &ScanPage, out: &mut Vec<Effect>) {
+        self.repairs.handoff_calls.searches.remove(&cell);
+        for row in &page.rows {
+            let HintGroup { target, partition } = HintGroup::of(&row.key);
+            self.repairs.handoff.found(now.instant, target, partition, hint_bytes(&row.key, &row.object));
+        }
+        if let Some(last) = page.rows.last().filter(|_| !page.finished) {
+            self.search_hints(cell, Some(&last.key), out);
+        }
+        self.run_departure(now, decommission::Input::Changed, out);
+    }
+
+    fn deliver(&mut self, turn: &mut Turn<'_>, id: DeliveryId, to: NodeId, request: ReplicaRequest) {
+        if to == self.config.node {
+            let deadline = turn.now.instant + DELIVERY_DEADLINE;
+            self.serve(turn, Asker::Handoff(id), deadline, request);
+            return;
+        }
+        if !self.cluster.peers.alive.contains(&to) {
+            // The node counts as reachable only so that its hints go to others.
+            return self.handoff_delivered(turn, id, &PeerResponse::Refused(Refusal::NotReplica));
+        }
+        let request_id = self.routing.calls.fresh(Owner::Handoff);
+        self.repairs.handoff_calls.deliveries.insert(request_id, (id, to));
+        let call = self.without_view(DELIVERY_DEADLINE, PeerRequest::Replica(request));
+        turn.out.push(Effect::Call { to, request: request_id, call });
+    }
+}
+
+/// Returns the size with which a hint counts against the limit, when it is admitted and when it is found after a restart.
+fn hint_bytes(key: &RowKey, delta: &[u8]) -> usize {
+    HINT_BYTES + key.as_bytes().len() + delta.len()
+}
+
+/// Returns the request to apply a row, or to keep it as a hint for `hold_for`.
+fn delivery_request(row: HandoffRow, hold_for: Option<NodeId>) -> ReplicaRequest {
+    let HandoffRow { place, delta } = row;
+    match hold_for {
+        Some(target) => ReplicaRequest::Hold { target, place, delta },
+        None => ReplicaRequest::Apply { place, delta, cause: ApplyCause::Handoff },
+    }
+}
+
+/// Returns a hint without the content of the actors that have ended by the horizon. The holders have all of it that counts,
+/// and may have forgotten its removal.
+fn sifted(hint: &Bytes, horizon: Day) -> Bytes {
+    if horizon.is_none() || Rule::HintsAreSifted.is_broken() {
+        return hint.clone();
+    }
+    let late = Object::decode_shared(hint).ok().filter(|delta| delta.has_ended_content(horizon));
+    late.map_or_else(|| hint.clone(), |delta| delta.sifted(horizon).encode())
+}
+
+/// Rows of one page to deliver: as many as the receiver can easily write to its log at once.
+const PAGE_ROWS: usize = 256;
+/// Bytes after which a page ends.
+const PAGE_BYTES: usize = 1 << 20;
+/// Bytes that a hint takes in addition to its names and its delta, for its row, digest and feed entry.
+const HINT_BYTES: usize = 128;
+/// How long a node may take to store a delivered object. Shorter than the time after which a job is given up.
+const DELIVERY_DEADLINE: Duration = Duration::from_secs(10);
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::address::Place;
+    use shoal_protocol::causality::Dot;
+    use shoal_protocol::id::Actor;
+    use shoal_protocol::object::{Mint, Object, Operation, Value, bind};
+    use shoal_protocol::time::Hlc;
+
+    use super::super::rig::{Rig, place_in};
+    use super::*;
+
+    /// Returns whether the node takes the `n`th sibling of a key as a hint. The effects are not performed, so the row is never read.
+    fn holds(rig: &mut Rig, place: &Place, n: u64, bytes: usize) -> bool {
+        let mint = Mint { dot: Dot { actor: Actor(1), n }, prev: n - 1, hlc: Hlc(1), total: None };
+        let add = Operation::AddSibling { value: Value::json("1".repeat(bytes)) };
+        let delta = bind(&add, &mint, &Object::default()).unwrap().encode();
+        let mut effects = Vec::new();
+        let mut turn = rig.node.begin_turn(super::super::rig::now(), &mut effects);
+        let key = HintKey { target: NodeId(2), place };
+        rig.node.check_hold(&mut turn, key, &delta, Some(PrincipalId(1))).is_ok()
+    }
+
+    #[test]
+    fn a_hint_stops_growing_also_while_its_row_is_not_in_memory() {
+        let mut rig = Rig::start(1);
+        let place = place_in(rig.keyspace(), 0, 1);
+        assert!(!holds(&mut rig, &place, 1, 5 << 20), "no primary would take it");
+        assert_eq!([2, 3, 4].map(|n| holds(&mut rig, &place, n, 3 << 20)), [true, true, false]);
+    }
+
+    #[test]
+    fn a_hint_counts_with_its_name_as_it_is_stored() {
+        let counted = |byte: u8| {
+            let mut rig = Rig::start(1);
+            let place = Place { keyspace: rig.keyspace(), collection: vec![byte; 100].into(), key: "key".into() };
+            assert!(holds(&mut rig, &place, 1, 1));
+            rig.node.repairs.handoff.figures(super::super::rig::now().instant).hints_bytes
+        };
+        assert_eq!(counted(0), counted(1) + 100, "a zero is stored as two bytes");
+    }
+
+    #[test]
+    fn full_hints_of_a_key_with_a_similar_hash_keep_out_no_other_key() {
+        let mut rig = Rig::start(1);
+        let victim = place_in(rig.keyspace(), 0, 1);
+        let mut places = (0..).map(|number: u32| Place { key: format!("k{number}").into(), ..victim.clone() });
+        let aimed = places.find(|place| (place.row_hash() ^ victim.row_hash()).trailing_zeros() >= 16).unwrap();
+        assert_eq!([1, 2, 3].map(|n| holds(&mut rig, &aimed, n, 3 << 20)), [true, true, false]);
+        assert!(holds(&mut rig, &victim, 1, 1));
+    }
+}

@@ -1,0 +1,112 @@
+//! Inputs of a node, which the host passes to `Node::handle`.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use shoal_protocol::client::ClientCall;
+use shoal_protocol::id::{NodeId, RequestId};
+use shoal_protocol::peer::{PeerCall, PeerHello, PeerResponse};
+use shoal_storage::{CellId, StoreDone};
+
+use super::Caller;
+
+/// Identifies a client's connection within this process. `WorkerId::connection_id` makes the ids of each worker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ConnectionId(pub u64);
+
+/// Identifies a connection on which another node sends requests, within this process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct LinkId(pub u64);
+
+/// A piece of gossip between two nodes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Parcel {
+    /// A datagram. It can get lost.
+    Packet(Bytes),
+    /// A longer message, sent on a stream. It can get lost, too.
+    Message(Bytes),
+}
+
+/// An event that the node must handle.
+#[derive(Debug)]
+pub enum Input {
+    /// The time of `Node::next_deadline` has come.
+    Tick,
+    /// A client has sent a request.
+    ClientCall {
+        connection: ConnectionId,
+        /// The client's id for the request.
+        request: RequestId,
+        caller: Caller,
+        call: ClientCall,
+    },
+    /// Clients have gone, so their requests need no answers. The node looks at all open requests once.
+    ClientsGone {
+        /// The connections that have ended. They belong to one worker.
+        connections: BTreeSet<ConnectionId>,
+    },
+    /// A connection to another node was opened. Requests can be sent to it from now on.
+    PeerUp {
+        /// The node's description of itself.
+        hello: PeerHello,
+    },
+    /// The connection to another node has ended. Questions that it has not answered will get no answer.
+    PeerDown {
+        /// The node at the other end.
+        node: NodeId,
+    },
+    /// Gossip has arrived.
+    Gossip {
+        /// The sender, as its certificate says.
+        from: NodeId,
+        parcel: Parcel,
+    },
+    /// The longest datagram that can be sent to a node has changed.
+    PacketSize {
+        to: NodeId,
+        /// The new limit.
+        bytes: usize,
+    },
+    /// The node will be stopped, and must first pass on its hints. `Node::may_stop` tells when that is done.
+    Drain,
+    /// The process is about to end, and the other nodes must know at once. `Node::has_left` tells when they
+    /// do.
+    Leave,
+    /// A node has answered at a configured seed address. It can be this node itself.
+    SeedFound {
+        /// The seed address, as configured.
+        seed: String,
+        /// The node that answered.
+        node: NodeId,
+    },
+    /// No node of this cluster could be reached at a configured seed address.
+    SeedFailed {
+        /// The seed address, as configured.
+        seed: String,
+        reason: String,
+    },
+    /// Another node refuses this process, because another process runs under the same node id.
+    Doubled,
+    /// Another node has sent a request.
+    PeerCall {
+        link: LinkId,
+        /// The sender, as its certificate says.
+        from: NodeId,
+        /// The sender's id for the request.
+        request: RequestId,
+        call: PeerCall,
+    },
+    /// Another node has answered a request.
+    PeerAnswer {
+        from: NodeId,
+        /// This node's id for the request.
+        request: RequestId,
+        response: PeerResponse,
+    },
+    /// A storage effect is completed, or storage has failed.
+    Stored {
+        /// The cell that the store belongs to.
+        cell: CellId,
+        done: StoreDone,
+    },
+}

@@ -1,0 +1,154 @@
+//! Connects `crate::cluster::leases` with this node's stores and with other nodes, and gives stores new incarnations.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rand_core::Rng;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::Actor;
+use shoal_protocol::peer::{PeerHello, PeerRequest};
+use shoal_protocol::time::Now;
+use shoal_storage::{CellId, CellPlace, PersistTicket, Store};
+
+use super::calls::{CallId, Owner};
+use super::cells::Cells;
+use super::cluster::ClusterState;
+use super::{Effect, Node, NodeConfig, PeerTag};
+use crate::cluster::leases::{self, LeaseCheck, LeasesView, OwnStores};
+use crate::cluster::metadata::SystemInput;
+use crate::cluster::rebalancing;
+
+impl Node {
+    /// Checks whether a process may connect to this node. If it may, the caller must close all links with other
+    /// processes of the same node.
+    ///
+    /// # Errors
+    /// Those of `check_peer`. `Doubled`: another process of its node is connected and stays. `NotServing`:
+    /// this is not known yet, and the process can try again.
+    pub fn greet(&mut self, now: Now, hello: &PeerHello, out: &mut Vec<Effect>) -> Result<(), RequestError> {
+        self.check_peer(hello)?;
+        let mut effects = Vec::new();
+        let view = leases_view(&self.config, &self.cluster, &self.cells);
+        let admitted = self.leases.admit_process(now.instant, &view, &hello.member, &mut effects);
+        self.perform_leases(now, effects, out);
+        admitted
+    }
+
+    /// Passes an input to the leases, and performs the effects.
+    pub(super) fn notify_leases(&mut self, now: Now, input: leases::Input<'_, PeerTag>, out: &mut Vec<Effect>) {
+        self.worker_ids().for_each(|id| self.leases.take_acks(&mut self.workers.get_mut(id).acked));
+        let mut effects = Vec::new();
+        let view = leases_view(&self.config, &self.cluster, &self.cells);
+        self.leases.handle(now.instant, &view, input, &mut effects);
+        self.perform_leases(now, effects, out);
+    }
+
+    fn perform_leases(&mut self, now: Now, effects: Vec<leases::Effect<PeerTag>>, out: &mut Vec<Effect>) {
+        for effect in effects {
+            match effect {
+                leases::Effect::Ask { to, check, number, within, request } => {
+                    let owner = match check {
+                        LeaseCheck::Confirmation => Owner::Leases,
+                        LeaseCheck::Rival => Owner::Rivals,
+                        LeaseCheck::Double => Owner::Doubles,
+                    };
+                    out.push(self.call(to, CallId { owner, number }.into(), within, PeerRequest::Node(request)));
+                }
+                leases::Effect::Answer { to, response } => out.push(to.answer(response)),
+                leases::Effect::Persist(bytes) => {
+                    self.routing.leases_write = Some(self.cells.persist(LEASES_BLOB, bytes, out))
+                }
+                leases::Effect::Confirmed { cell, lease } => {
+                    let mut turn = self.begin_turn(now, out);
+                    self.run_cell(&mut turn, cell, |replica, effects| replica.lease_confirmed(now, lease, effects));
+                    self.route(turn);
+                }
+                leases::Effect::Proven => self.notify_system(now, SystemInput::Proven, out),
+                leases::Effect::Renew(cells) => self.begin_incarnations(cells, out),
+            }
+        }
+    }
+
+    /// Handles a blob that has become durable, if it is the one with the leases.
+    pub(super) fn leases_persisted(&mut self, now: Now, ticket: PersistTicket, out: &mut Vec<Effect>) {
+        if self.routing.leases_write.take_if(|open| *open == ticket).is_some() {
+            self.notify_leases(now, leases::Input::Persisted, out);
+        }
+    }
+
+    /// Handles a lease that has become durable. If it belongs to a new incarnation of the home store, all
+    /// nodes are told.
+    pub(super) fn leased(&mut self, now: Now, cell: CellId, out: &mut Vec<Effect>) {
+        let durable = self.cells.get(cell).store().leases().incarnation;
+        if self.cells.renewing.get(&cell) == Some(&durable) {
+            self.cells.renewing.remove(&cell);
+            if cell.is_home() {
+                self.notify_leases(now, leases::Input::HomeRenewed, out);
+                self.notify_system(now, SystemInput::Replaced { incarnation: durable }, out);
+            }
+        }
+        self.describe(now, out);
+        self.notify_leases(now, leases::Input::Changed, out);
+        self.run_transition(now, rebalancing::Input::Leased, out);
+    }
+
+    /// Gives these cells new incarnations, because they have lost acknowledged writes and must not continue
+    /// their old dots (docs/design/data-model.md#actors).
+    ///
+    /// The home store always gets one, too, because acks and views name only its incarnation. So a loss in
+    /// any cell makes the whole node catch up. That is more than necessary, but the protocol needs only one
+    /// incarnation per node.
+    fn begin_incarnations(&mut self, cells: impl IntoIterator<Item = CellId>, out: &mut Vec<Effect>) {
+        let cells: BTreeSet<CellId> = cells.into_iter().chain([CellId::HOME]).collect();
+        for cell in cells {
+            let incarnation = Actor::incarnation(self.rng.next_u64());
+            self.cells.renewing.insert(cell, incarnation);
+            self.renew_again(cell, out);
+        }
+    }
+
+    /// Handles the loss of acknowledged writes in a cell's log.
+    pub(super) fn found_damaged(&mut self, cell: CellId, damaged_records: usize, out: &mut Vec<Effect>) {
+        let store = self.place(cell);
+        tracing::error!(
+            %store, damaged_records,
+            "a log is damaged: this node lost acknowledged writes and is catching up"
+        );
+        self.begin_incarnations([cell], out);
+    }
+
+    /// Tells a store to begin its new incarnation, if one is pending. The call is repeated when the store is
+    /// reopened, because the failure may have lost the write.
+    pub(super) fn renew_again(&mut self, cell: CellId, out: &mut Vec<Effect>) {
+        let Some(&incarnation) = self.cells.renewing.get(&cell) else { return };
+        let mut effects = Vec::new();
+        self.cells.get_mut(cell).store_mut().begin_incarnation(incarnation, &mut effects);
+        out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
+    }
+
+    /// Returns the number of a cell together with the number of cells, for log messages.
+    pub(super) fn place(&self, cell: CellId) -> CellPlace {
+        CellPlace { cell, count: self.cells.count() }
+    }
+}
+
+fn leases_view<'a>(config: &'a NodeConfig, cluster: &'a ClusterState, cells: &'a Cells) -> LeasesView<'a> {
+    LeasesView {
+        me: config.node,
+        name: &config.name,
+        system: &cluster.system,
+        layout: cluster.rings.as_ref().map(|rings| rings.target().layout()),
+        linked: &cluster.peers.linked,
+        alive: &cluster.peers.alive,
+        stores: cells,
+        is_renewing: cells.is_renewing(),
+    }
+}
+
+impl OwnStores for Cells {
+    fn all(&self) -> BTreeMap<CellId, &Store> {
+        self.iter().map(|(cell, replica)| (cell, replica.store())).collect()
+    }
+}
+
+/// The name of the blob that holds the noted leases.
+pub(super) const LEASES_BLOB: &str = "leases";

@@ -1,0 +1,258 @@
+//! Looks up keyspaces that this node does not know, before it reports that they do not exist.
+//!
+//! Shape: a request that names such a keyspace waits, while all reachable nodes are asked to compare their
+//! system state with this node's. A node that has another state sends it. The request continues once the
+//! keyspace is known, or once enough members of the layout have answered and their news is durable here.
+//! One *round* of questions serves all requests that came before it. Later requests wait for the next round, because
+//! an answer may be older than the keyspace that they name. So the cost does not depend on the number of requests.
+//!
+//! For a name, a majority is enough, because a majority stores every acknowledged keyspace. For an id, all
+//! members must answer: some node has shown the keyspace to the client, and may be the only one that knows it
+//! yet. Members that are catching up do not count, because they may have lost it. If too few members can be
+//! asked, the answer is `unavailable`.
+//! Bound: these requests count as requests in flight. Invariant: each is answered once, at its deadline at
+//! the latest.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use shoal_protocol::client::{ClientRequest, ClusterRequest, KeyspaceRequest};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::{KeyspaceId, NodeId, RequestId};
+use shoal_protocol::peer::PeerResponse;
+use shoal_protocol::time::{Instant, Now};
+
+use super::calls::{Owner, PeerAnswer};
+use super::{ClientTag, Effect, Node, clients};
+use crate::admission::CountedRequest;
+use crate::cluster::metadata::SystemInput;
+use crate::cluster::ring::Ring;
+use crate::coordinator::Call;
+
+/// A client's request that waits.
+#[derive(Debug)]
+struct Lookup {
+    tag: ClientTag,
+    call: Call<ClientRequest>,
+    _counted: CountedRequest,
+}
+
+impl Lookup {
+    /// Returns whether the request has a keyspace's name, not its id.
+    fn is_for_name(&self) -> bool {
+        matches!(self.call.request, ClientRequest::Keyspace(_))
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Lookups {
+    /// Requests that the current round serves.
+    open: Vec<Lookup>,
+    /// Requests that came after the current round had begun.
+    next: Vec<Lookup>,
+    /// The current round, as long as requests wait for it.
+    round: Option<LookupRound>,
+}
+
+/// The questions that were sent to all nodes at one time.
+#[derive(Debug)]
+struct LookupRound {
+    /// Questions that are not answered yet.
+    waiting: BTreeMap<RequestId, NodeId>,
+    /// Nodes that had the same system state as this node, or have sent theirs.
+    heard: BTreeSet<NodeId>,
+    /// The end of the round. No request waits for a node's answer beyond it.
+    until: Instant,
+    /// When the requests of the round must be looked at again, even if nothing happens.
+    look_at: Instant,
+}
+
+/// The answers of a round, compared with those that are needed.
+#[derive(Clone, Copy, Debug)]
+struct AnswerCount {
+    replied: u8,
+    needed: u8,
+}
+
+impl Lookups {
+    pub(super) fn len(&self) -> usize {
+        self.open.len() + self.next.len()
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.round.as_ref().map(|round| round.look_at)
+    }
+
+    /// Drops the requests of clients that have gone.
+    pub(super) fn forget(&mut self, gone: impl Fn(ClientTag) -> bool) {
+        self.open.retain(|asked| !gone(asked.tag));
+        self.next.retain(|asked| !gone(asked.tag));
+    }
+
+    /// Gives up the questions to a node that cannot be reached any more.
+    pub(super) fn lose(&mut self, node: NodeId) {
+        if let Some(round) = &mut self.round {
+            round.waiting.retain(|_, asked| *asked != node);
+        }
+    }
+
+    /// Notes an answer. Returns whether it belongs to one of these questions. `heard` tells whether the state
+    /// of `from` is known now.
+    fn answered(&mut self, from: NodeId, question: RequestId, heard: bool) -> bool {
+        let Some(round) = self.round.as_mut().filter(|round| round.waiting.get(&question) == Some(&from)) else {
+            return false;
+        };
+        round.waiting.remove(&question);
+        if heard {
+            round.heard.insert(from);
+        }
+        true
+    }
+}
+
+impl Node {
+    /// Returns whether a request names a keyspace that this node does not know.
+    pub(super) fn names_unknown(&self, request: &ClientRequest) -> bool {
+        match request {
+            ClientRequest::Data(request) => !self.knows(request.subject().keyspace),
+            ClientRequest::Batch(items) => items.iter().any(|item| !self.knows(item.place().keyspace)),
+            ClientRequest::Cluster(ClusterRequest::Explain { place }) => !self.knows(place.keyspace),
+            ClientRequest::Keyspace(
+                KeyspaceRequest::Show { name } | KeyspaceRequest::Set { name, .. } | KeyspaceRequest::Drop { name },
+            ) => self.cluster.system.keyspace_by_name(name).is_none(),
+            ClientRequest::Keyspace(KeyspaceRequest::Create { .. } | KeyspaceRequest::List)
+            | ClientRequest::Cluster(_)
+            | ClientRequest::Access(_) => false,
+        }
+    }
+
+    /// Returns whether this node knows the keyspace, or knows that it was dropped.
+    fn knows(&self, id: KeyspaceId) -> bool {
+        self.cluster.system.keyspace_by_id(id).is_some() || self.cluster.system.state().is_dropped(id)
+    }
+
+    /// Lets a request wait until other nodes were asked about the keyspaces that it names.
+    pub(super) fn look_up(&mut self, now: Now, tag: ClientTag, call: Call<ClientRequest>, out: &mut Vec<Effect>) {
+        let deadline = call.deadline;
+        self.lookups.next.push(Lookup { tag, _counted: CountedRequest::new(&call.account), call });
+        match &mut self.lookups.round {
+            Some(round) => round.look_at = round.look_at.min(deadline),
+            None => self.advance_lookups(now, out),
+        }
+    }
+
+    /// Begins a round for the requests in `next`: asks all reachable nodes to compare their system state.
+    fn begin_round(&mut self, now: Now, out: &mut Vec<Effect>) {
+        self.lookups.open = std::mem::take(&mut self.lookups.next);
+        let fingerprint = self.cluster.system.state().fingerprint();
+        let peers: Vec<NodeId> =
+            self.cluster.peers.alive.iter().copied().filter(|node| *node != self.config.node).collect();
+        let mut waiting = BTreeMap::new();
+        for to in peers {
+            let id = self.routing.calls.fresh(Owner::Lookups);
+            waiting.insert(id, to);
+            out.push(self.call(to, id, ROUND_MAX, self.comparison(fingerprint)));
+        }
+        let heard = BTreeSet::from([self.config.node]);
+        let until = now.instant + ROUND_MAX;
+        self.lookups.round = Some(LookupRound { waiting, heard, until, look_at: until });
+    }
+
+    /// Continues without a node that cannot be reached any more.
+    pub(super) fn lookups_lost(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
+        self.lookups.lose(node);
+        self.advance_lookups(now, out);
+    }
+
+    /// Handles the answer to a question of a lookup.
+    pub(super) fn look_up_answered(&mut self, now: Now, answer: PeerAnswer, out: &mut Vec<Effect>) {
+        let PeerAnswer { from, request, response } = answer;
+        let is_heard = matches!(response, PeerResponse::System { .. } | PeerResponse::Same);
+        if !self.lookups.answered(from, request, is_heard) {
+            return;
+        }
+        if let PeerResponse::System { state } = response {
+            self.notify_system(now, SystemInput::Heard { from, state }, out);
+        }
+        self.advance_lookups(now, out);
+    }
+
+    /// Continues the requests that have found their keyspace or asked enough nodes, and refuses those that
+    /// cannot. Begins the next round if the current one is over, or serves no more requests.
+    pub(super) fn advance_lookups(&mut self, now: Now, out: &mut Vec<Effect>) {
+        loop {
+            self.resolve_lookups(now, out);
+            let is_over = |round: &LookupRound| round.waiting.is_empty() || round.until <= now.instant;
+            if !self.lookups.open.is_empty() && !self.lookups.round.as_ref().is_none_or(is_over) {
+                return;
+            }
+            // The last answers of a round may still have to become durable.
+            if !self.lookups.open.is_empty() && !self.cluster.system.is_settled() {
+                return;
+            }
+            self.lookups.round = None;
+            if self.lookups.next.is_empty() {
+                return;
+            }
+            self.begin_round(now, out);
+        }
+    }
+
+    fn resolve_lookups(&mut self, now: Now, out: &mut Vec<Effect>) {
+        let Some(round) = &self.lookups.round else { return };
+        let is_over = round.waiting.is_empty() || round.until <= now.instant;
+        let until = round.until;
+        let for_name = self.heard(round, |ring| ring.layout().majority());
+        let for_id = self.heard(round, |ring| ring.layout().members().len());
+        let is_settled = self.cluster.system.is_settled();
+
+        // After the end of the round, its requests wait for the system state to become durable, which needs no timer.
+        let mut look_at = if now.instant < until { until } else { now.instant + ROUND_MAX };
+        for asked in std::mem::take(&mut self.lookups.open) {
+            let AnswerCount { replied, needed } = if asked.is_for_name() { for_name } else { for_id };
+            if !self.names_unknown(&asked.call.request) || (is_settled && replied >= needed) {
+                // A batch has counted as one request so far, and now becomes one for each of its items.
+                let id = self.worker_of_client(asked.tag.connection);
+                match self.in_worker(id, |worker| worker.check_requests_count(&asked.call.account)) {
+                    Ok(()) => self.begin(now, asked.tag, asked.call, out),
+                    Err(error) => clients::answer(asked.tag, Err(error), out),
+                }
+            } else if (is_settled && is_over) || asked.call.deadline <= now.instant {
+                clients::answer(asked.tag, Err(RequestError::Unavailable { replied, needed }), out);
+            } else {
+                look_at = look_at.min(asked.call.deadline);
+                self.lookups.open.push(asked);
+            }
+        }
+
+        // Requests can also expire while they wait for the next round.
+        for asked in self.lookups.next.extract_if(.., |asked| asked.call.deadline <= now.instant) {
+            let AnswerCount { needed, .. } = if asked.is_for_name() { for_name } else { for_id };
+            clients::answer(asked.tag, Err(RequestError::Unavailable { replied: 0, needed }), out);
+        }
+
+        if let Some(round) = &mut self.lookups.round {
+            round.look_at = self.lookups.next.iter().map(|asked| asked.call.deadline).fold(look_at, Instant::min);
+        }
+    }
+
+    /// Returns how many members have answered and how many must, in the active layout that lacks most answers.
+    /// Members that are catching up do not count, because they may have lost the keyspace.
+    fn heard(&self, round: &LookupRound, needed: impl Fn(&Ring) -> usize) -> AnswerCount {
+        let saturating_u8 = |count: usize| u8::try_from(count).unwrap_or(u8::MAX);
+        let count = |ring: &Ring| {
+            let counts = |node: &&NodeId| ring.layout().lists(**node) && !self.cluster.replaced.contains_key(*node);
+            (round.heard.iter().filter(counts).count(), needed(ring))
+        };
+        let missing = |(heard, needed): &(usize, usize)| needed.saturating_sub(*heard);
+        let furthest = self.cluster.rings.iter().flat_map(|rings| rings.iter()).map(count).max_by_key(missing);
+        furthest.map_or(AnswerCount { replied: 0, needed: u8::MAX }, |(heard, needed)| AnswerCount {
+            replied: saturating_u8(heard),
+            needed: saturating_u8(needed),
+        })
+    }
+}
+
+/// How long a round waits for a node that does not answer. Guess: much longer than an answer takes, and
+/// shorter than usual deadlines, so that a request can wait for a second round.
+const ROUND_MAX: Duration = Duration::from_secs(1);

@@ -1,0 +1,132 @@
+//! Decides which other nodes can be reached, from gossip and from the state of connections.
+//!
+//! A node can be reached while a connection to it is open and gossip does not report it as down or left. A
+//! suspected node can be reached, but is asked last.
+//! Source: docs/design/membership.md#reachable-nodes.
+//! Invariant: neither a lost connection nor gossip ever changes which nodes hold a partition.
+
+use shoal_gossip::{Input as GossipInput, Output};
+use shoal_protocol::id::NodeId;
+use shoal_protocol::member::{Liveness, Member};
+use shoal_protocol::peer::PeerHello;
+use shoal_protocol::time::Now;
+
+use super::clocks::ClockReport;
+use super::{Effect, Node, Parcel, role};
+use crate::cluster::metadata::SystemInput;
+use crate::cluster::{decommission, leases, rebalancing};
+use crate::repair::RepairInput;
+
+impl Node {
+    /// Handles a new connection to another node.
+    pub(super) fn peer_up(&mut self, now: Now, hello: PeerHello, out: &mut Vec<Effect>) {
+        let node = hello.member.node;
+        self.cluster.peers.linked.insert(node, hello.member.boot_nonce);
+        self.cluster.peers.clocks.heard(node, ClockReport { wall: hello.wall, agreed: hello.agreed_wall }, now.instant);
+        self.gossip(now, GossipInput::Met(hello.member), out);
+        self.update_reachability(now, node, out);
+    }
+
+    /// Handles the end of the connection to another node.
+    pub(super) fn peer_down(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
+        self.cluster.peers.linked.remove(&node);
+        self.cluster.peers.clocks.forget(node);
+        self.update_reachability(now, node, out);
+        self.gossip(now, GossipInput::Lost(node), out);
+    }
+
+    /// Passes an input to gossip, and handles the outputs.
+    pub(super) fn gossip(&mut self, now: Now, input: GossipInput, out: &mut Vec<Effect>) {
+        let mut outputs = Vec::new();
+        self.cluster.peers.gossip.handle(now.instant, input, &mut outputs);
+
+        for output in outputs {
+            match output {
+                Output::Packet { to, bytes } => out.push(Effect::Gossip { to, parcel: Parcel::Packet(bytes) }),
+                Output::Message { to, bytes } => out.push(Effect::Gossip { to, parcel: Parcel::Message(bytes) }),
+                Output::Changed(node) => self.member_changed(now, node, out),
+                Output::Up(node) | Output::Suspect(node) | Output::Down(node) | Output::Left(node) => {
+                    let liveness = self.cluster.peers.gossip.liveness(node);
+                    tracing::info!(%node, ?liveness, "gossip");
+                    self.update_reachability(now, node, out);
+                }
+                Output::Forgotten(node) => {
+                    self.cluster.peers.in_other_zones.remove(&node);
+                    self.update_reachability(now, node, out);
+                }
+                Output::Cloned { boot_nonce } => {
+                    tracing::error!(
+                        boot_nonce,
+                        "another process runs under this node's id: is its data directory a copy?"
+                    );
+                    self.notify_leases(now, leases::Input::DoubleSeen, out);
+                }
+                Output::LeaveSpread => self.cluster.peers.has_left = true,
+            }
+        }
+    }
+
+    /// Spreads this node's own description, if it has changed.
+    pub(super) fn describe(&mut self, now: Now, out: &mut Vec<Effect>) {
+        let own = self.own_member();
+        if *self.cluster.peers.gossip.own() != own {
+            self.gossip(now, GossipInput::Describe(own), out);
+        }
+    }
+
+    /// Returns this node's own description.
+    pub(super) fn own_member(&self) -> Member {
+        let layouts = self.cluster.system.layouts().iter().map(|layout| layout.id());
+        Member { presence: self.presence(), ..self.config.member(self.cells.leases(), layouts.collect()) }
+    }
+
+    pub(super) fn is_suspect(&self, node: NodeId) -> bool {
+        self.cluster.peers.gossip.liveness(node) == Liveness::Suspect
+    }
+
+    fn member_changed(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
+        let Some(member) = self.cluster.peers.gossip.member(node) else { return };
+        out.push(Effect::Learn { member: member.clone() });
+        if member.zone == self.config.zone {
+            self.cluster.peers.in_other_zones.remove(&node);
+        } else {
+            self.cluster.peers.in_other_zones.insert(node);
+        }
+        if self.cluster.peers.alive.contains(&node) {
+            self.notify_system_of(now, node, out);
+        }
+    }
+
+    /// Updates whether a node can be reached, and tells the rooms if that has changed.
+    fn update_reachability(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
+        let is_alive = match self.cluster.peers.gossip.liveness(node) {
+            Liveness::Alive | Liveness::Suspect => self.cluster.peers.linked.contains_key(&node),
+            Liveness::Down | Liveness::Left => false,
+        };
+        if self.is_suspect(node) {
+            self.cluster.peers.suspects.insert(node);
+        } else {
+            self.cluster.peers.suspects.remove(&node);
+        }
+
+        if is_alive && self.cluster.peers.alive.insert(node) {
+            self.notify_system_of(now, node, out);
+            self.notify_leases(now, leases::Input::Changed, out);
+            self.run_departure(now, decommission::Input::PeerReachable(node), out);
+            self.advance_handoff(now, out);
+            self.repair(now, RepairInput::PeerUp(node), out);
+            self.run_transition(now, rebalancing::Input::Changed, out);
+        } else if !is_alive && self.cluster.peers.alive.remove(&node) {
+            self.run_departure(now, decommission::Input::PeerUnreachable(node), out);
+            self.lose(now, node, out);
+            self.run_transition(now, rebalancing::Input::Changed, out);
+        }
+    }
+
+    fn notify_system_of(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
+        let Some(member) = self.cluster.peers.gossip.member(node) else { return };
+        let Some(incarnation) = member.incarnation() else { return };
+        let role = role(member.zone.clone(), member.weight);
+        self.notify_system(now, SystemInput::PeerUp { node, role, incarnation }, out);
+    }
+}

@@ -1,0 +1,316 @@
+//! Other nodes: checks whether they may connect, and passes their requests to the part of this node that
+//! answers them.
+//!
+//! Invariant: a request for data is served only if this node and the sender have the same view. Otherwise it
+//! is refused with `UnknownView`, and both nodes exchange their system state (docs/design/layouts.md#views).
+//! Requests of repair, handoff and operators, and requests to keep a hint, name no view and are served under any.
+
+use shoal_protocol::client::PROTOCOL_VERSIONS;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::{Class, KeyspaceId, Partition, SystemId};
+use shoal_protocol::layout::Layout;
+use shoal_protocol::peer::{
+    NodeRequest, PeerCall, PeerHello, PeerRequest, PeerResponse, Refusal, ReplicaRequest, SyncedStores,
+};
+use shoal_protocol::time::Instant;
+use shoal_storage::HintKey;
+
+use super::clocks::ClockReport;
+use super::work::{PassedWork, Turn, refused};
+use super::{Asker, Node, PeerTag};
+use crate::cluster::decommission;
+use crate::cluster::leases::{self, Claim};
+use crate::cluster::metadata::SystemAsk;
+use crate::replica::Question;
+
+impl Node {
+    /// Returns this node's description of itself, which it sends when it connects to another node.
+    #[must_use]
+    pub fn hello(&self) -> PeerHello {
+        let ClockReport { wall, agreed } = self.cluster.peers.clocks.report();
+        PeerHello {
+            versions: PROTOCOL_VERSIONS,
+            cluster: self.config.cluster,
+            member: self.own_member(),
+            view: self.cluster.system.view(),
+            founded: self.cluster.system.state().formed().map(Layout::id),
+            wall,
+            agreed_wall: agreed,
+        }
+    }
+
+    /// Returns the request that compares the system state, and tells the other node the time and how far the stores are synced.
+    pub(super) fn comparison(&self, fingerprint: SystemId) -> PeerRequest {
+        let ClockReport { wall, agreed } = self.cluster.peers.clocks.report();
+        let held = self.cells.iter().map(|(_, replica)| replica.store().synced()).collect();
+        let synced = SyncedStores { boot_nonce: self.config.boot_nonce, incarnation: self.cells.incarnation(), held };
+        PeerRequest::Node(NodeRequest::CompareSystem { fingerprint, wall, agreed_wall: agreed, synced: Some(synced) })
+    }
+
+    /// Checks whether this node may work with the sender of a hello.
+    ///
+    /// # Errors
+    /// `Incompatible`: the sender belongs to another cluster, or there is no common protocol version.
+    /// `Doubled`: it is another process of this node, and this process stays. `NotServing`: it is another
+    /// process of this node, and the data of this process was not confirmed yet.
+    pub fn check_peer(&self, hello: &PeerHello) -> Result<(), RequestError> {
+        let incompatible = |reason: String| Err(RequestError::Incompatible { reason });
+        if hello.cluster != self.config.cluster {
+            return incompatible(format!("this is cluster {}, not {}", self.config.cluster, hello.cluster));
+        }
+        if hello.versions.0 > PROTOCOL_VERSIONS.1 || hello.versions.1 < PROTOCOL_VERSIONS.0 {
+            return incompatible(format!("protocol versions {PROTOCOL_VERSIONS:?} against {:?}", hello.versions));
+        }
+
+        if hello.member.node == self.config.node && hello.member.boot_nonce != self.config.boot_nonce {
+            return Err(if self.leases.is_proven() {
+                RequestError::Doubled { name: hello.member.name.clone() }
+            } else {
+                RequestError::NotServing { reason: "another process of this node is starting, too".into() }
+            });
+        }
+
+        let founded = self.cluster.system.state().formed().map(Layout::id);
+        if founded.is_some() && hello.founded.is_some() && founded != hello.founded {
+            return incompatible("this is another cluster, which was formed with the same name and secret".into());
+        }
+        Ok(())
+    }
+
+    /// Handles a request of another node that is not for a replica.
+    pub(super) fn peer_call(&mut self, turn: &mut Turn<'_>, peer: PeerTag, call: PeerCall) {
+        // The worker has checked it, but the work that other workers have passed may have changed the horizon since.
+        let is_full = self.cells.waiting_count() >= self.config.limits.replica_requests_max;
+        if !self.admits_call(turn, peer, &call, is_full) {
+            return;
+        }
+        let asker = peer.asker(&call);
+        match call.request {
+            PeerRequest::Node(ask) => self.node_asked(turn, peer, ask),
+            PeerRequest::Repair(ask) if self.is_put_off(turn, peer.from, &ask) => {
+                turn.work.push_back(refused(asker, Refusal::Overloaded));
+            }
+            PeerRequest::Repair(ask) => self.compare_asked(turn, asker, ask),
+            PeerRequest::Replica(_) => unreachable!("the worker serves requests for replicas"),
+        }
+    }
+
+    /// Checks whether another node's request may be served. If not, refuses it. `is_full`: too many requests wait in the cells.
+    pub(super) fn admits_call(&self, turn: &mut Turn<'_>, peer: PeerTag, call: &PeerCall, is_full: bool) -> bool {
+        let is_for_node = matches!(call.request, PeerRequest::Node(_));
+        let needs_cell = !is_for_node || matches!(call.request, PeerRequest::Node(NodeRequest::Refill { .. }));
+        let why = if !self.shares_horizon(call) {
+            Refusal::OtherEpoch
+        } else if !is_for_node && call.view.is_some_and(|view| view != self.cluster.system.view()) {
+            Refusal::UnknownView
+        } else if needs_cell && is_full {
+            Refusal::Overloaded
+        } else {
+            return true;
+        };
+        if why != Refusal::Overloaded {
+            turn.pass(PassedWork::Differs(peer.from));
+        }
+        turn.out.push(peer.answer(PeerResponse::Refused(why)));
+        false
+    }
+
+    /// Returns whether a request is served at this node's horizon. A view includes the horizon, and hints are sifted when they
+    /// are delivered.
+    fn shares_horizon(&self, call: &PeerCall) -> bool {
+        let is_free = matches!(call.request, PeerRequest::Node(_) | PeerRequest::Replica(ReplicaRequest::Hold { .. }));
+        is_free || call.view.is_some() || call.horizon == self.cluster.system.calendar().horizon
+    }
+
+    /// Answers a peer without asking a replica.
+    fn node_asked(&mut self, turn: &mut Turn<'_>, peer: PeerTag, ask: NodeRequest) {
+        let (now, out) = (turn.now, &mut *turn.out);
+        let response = match ask {
+            NodeRequest::CompareSystem { fingerprint, wall, agreed_wall, synced } => {
+                synced.iter().for_each(|synced| self.leases.note_synced(synced));
+                self.cluster.peers.clocks.heard(peer.from, ClockReport { wall, agreed: agreed_wall }, now.instant);
+                return self.system_asked(now, peer, SystemAsk::Compare(fingerprint), out);
+            }
+            NodeRequest::JoinSystem { state } => {
+                return self.system_asked(now, peer, SystemAsk::Join(state), out);
+            }
+            NodeRequest::ConfirmLeases { stores, boot_nonce, earlier, held } => {
+                let claim = Claim { tag: peer, from: peer.from, stores, boot_nonce, earlier, held };
+                return self.notify_leases(now, leases::Input::Claimed(claim), out);
+            }
+            NodeRequest::Owe { target, partition, after } => {
+                self.missed_writes_reported(turn, target, partition, after)
+            }
+            NodeRequest::Refill { place, store } => return self.refill_asked(turn, peer, place, store),
+            NodeRequest::Members => self.members_report(),
+            NodeRequest::Report => self.repair_report(now.instant),
+            NodeRequest::Drain => {
+                self.run_departure(now, decommission::Input::Drain, out);
+                self.members_report()
+            }
+        };
+        turn.out.push(peer.answer(response));
+    }
+
+    /// Passes a request to the worker with the cell of its partition. A hint is first checked against the limits of handoff.
+    pub(super) fn serve(&mut self, turn: &mut Turn<'_>, from: Asker, deadline: Instant, request: ReplicaRequest) {
+        let partition = if let ReplicaRequest::Hold { target, place, delta } = &request {
+            self.check_hold(turn, HintKey { target: *target, place }, delta, from.principal())
+        } else {
+            self.partition_of(&request)
+        };
+        match partition {
+            Ok(partition) => {
+                let question = Question { from, deadline, partition, principal: from.principal(), request };
+                self.in_worker(self.worker_of(partition), |worker| worker.serve_question(turn, question));
+            }
+            Err(why) => turn.work.push_back(refused(from, why)),
+        }
+    }
+
+    /// Returns the partition of the data that a request names.
+    pub(super) fn partition_of(&self, request: &ReplicaRequest) -> Result<Partition, Refusal> {
+        self.class_of(request.keyspace()).map(|class| request.partition(class))
+    }
+
+    /// Checks that the keyspace of a question exists, and that this node may serve its partition.
+    pub(super) fn check_holder(
+        &self,
+        Question { from, partition, request, .. }: &Question<Asker>,
+    ) -> Result<(), Refusal> {
+        // Hints are stored in partitions of other classes. So this also keeps them from being scanned.
+        if partition.class != self.class_of(request.keyspace())? {
+            return Err(Refusal::Malformed);
+        }
+        let rings = self.cluster.rings.as_ref().ok_or(Refusal::UnknownView)?;
+        if !rings.is_owner(self.config.node, *partition) {
+            return Err(Refusal::NotReplica);
+        }
+        if self.forgetting.is_behind(*partition) && !matches!(request, ReplicaRequest::Apply { .. }) {
+            return Err(Refusal::NotSynced);
+        }
+        self.transition.check_may_serve(&self.transition_view(), *partition, request, from.is_repair())
+    }
+
+    /// Returns the class of a keyspace.
+    pub(super) fn class_of(&self, keyspace: KeyspaceId) -> Result<Class, Refusal> {
+        match self.cluster.system.keyspace_by_id(keyspace) {
+            Some(info) => Ok(info.spec.class),
+            None if self.cluster.system.state().is_dropped(keyspace) => {
+                Err(Refusal::Request(RequestError::KeyspaceGone { id: keyspace }))
+            }
+            // The keyspace may have been created a moment ago, and this node has not heard of it yet.
+            None => Err(Refusal::UnknownView),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use shoal_protocol::causality::Context;
+    use shoal_protocol::client::{ClientRequest, DataRequest, Operate};
+    use shoal_protocol::id::Actor;
+    use shoal_protocol::member::StoreLease;
+    use shoal_protocol::object::{Object, Operation};
+    use shoal_protocol::peer::ApplyCause;
+
+    use super::super::rig::{CLASS, Rig, place_in};
+    use shoal_protocol::time::Day;
+    use shoal_storage::{CellId, LoadedRow, RowKey, RowRead, RowsAt, StoreDone};
+
+    use super::*;
+
+    #[test]
+    fn the_dots_of_an_unused_delta_are_not_stored() {
+        let mut rig = Rig::start(1);
+        let place = place_in(rig.keyspace(), 0, 1);
+        let mut dots = Context::default();
+        dots.insert_range(Actor::incarnation(5), 0, 7);
+        let delta = Object::of_context(dots).encode();
+        // The rig never syncs its log, so the ack of a stored delta keeps waiting.
+        for (cause, waiting_count) in [(ApplyCause::Unused, 0), (ApplyCause::Write, 1)] {
+            rig.asked(PeerRequest::Replica(ReplicaRequest::Apply {
+                place: place.clone(),
+                delta: delta.clone(),
+                cause,
+            }));
+            assert_eq!(rig.node.cells.waiting_count(), waiting_count, "{cause:?}");
+        }
+        assert_eq!(rig.refusals, []);
+    }
+
+    /// No other node has an ack of the writes that a node has coordinated itself.
+    #[test]
+    fn a_copy_that_lacks_writes_which_its_original_has_coordinated_is_recognized() {
+        let mut original = Rig::start(1);
+        original.is_storing = true;
+        let place = place_in(original.keyspace(), 0, 1);
+        let position = |rig: &Rig| rig.node.cells.get(CellId::HOME).store().synced();
+        let copied = position(&original);
+        let operate = Operate { place, operation: Operation::Enable, context: None, w: None, quorum: None };
+        original.ask(ClientRequest::Data(DataRequest::Operate(operate))).unwrap();
+
+        let is_confirmed = |held| {
+            let mut witness = Rig::start(1);
+            let incarnation = Actor::incarnation(77);
+            let mut comparison = original.node.comparison(SystemId(0));
+            if let PeerRequest::Node(NodeRequest::CompareSystem { synced: Some(synced), .. }) = &mut comparison {
+                // All rigs have the same store.
+                synced.incarnation = incarnation;
+            }
+            witness.asked(comparison);
+            let (stores, earlier) =
+                (vec![StoreLease { incarnation, lease_end: 9 }], vec![original.node.config.boot_nonce]);
+            witness.asked(PeerRequest::Node(NodeRequest::ConfirmLeases {
+                stores,
+                boot_nonce: 2,
+                earlier,
+                held: vec![held],
+            }));
+            matches!(witness.responses.last(), Some(PeerResponse::Leases { seen }) if seen[0].boot_nonce == 2)
+        };
+        assert_eq!([copied, position(&original)].map(is_confirmed), [false, true]);
+    }
+
+    /// Content from another horizon could bring back a value whose tombstone is forgotten.
+    #[test]
+    fn repair_of_another_horizon_is_refused() {
+        let mut rig = Rig::start(1);
+        let (place, delta) = (place_in(rig.keyspace(), 0, 1), Object::default().encode());
+        let request = PeerRequest::Replica(ReplicaRequest::Apply { place, delta, cause: ApplyCause::Exchange });
+        let call = |horizon| PeerCall { horizon, ..PeerCall::new(Duration::from_secs(1), None, request.clone()) };
+        rig.called(call(Day::NONE));
+        assert_eq!(rig.refusals, []);
+        rig.called(call(Day(1)));
+        assert_eq!(rig.refusals, [Refusal::OtherEpoch]);
+    }
+
+    #[test]
+    fn only_a_limited_number_of_requests_waits_for_an_author() {
+        let mut rig = Rig::start(1);
+        let place = place_in(rig.keyspace(), 0, 1);
+        let operation = Box::new(Operation::CounterAdd { by: 1 });
+        let key = RowKey::new(place.partition(CLASS), &place);
+        let bind = PeerRequest::Replica(ReplicaRequest::Bind {
+            place,
+            operation,
+            expires_at: None,
+            observed: None,
+            dated_after: Default::default(),
+        });
+        rig.asked(bind.clone());
+        rig.stored(
+            0,
+            StoreDone::Loaded {
+                rows: vec![LoadedRow { key, row: Some(RowRead::Absent), wasted_bytes: 0 }],
+                at: RowsAt::default(),
+            },
+        );
+
+        (0..4_096).for_each(|_| rig.asked(bind.clone()));
+        assert!((1..2_048).contains(&rig.node.cells.waiting_count()));
+        assert_eq!(rig.refusals.last(), Some(&Refusal::Overloaded));
+    }
+}

@@ -1,0 +1,134 @@
+//! Connects `crate::cluster::rebalancing` with repair, the system state and this node's stores.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use shoal_gossip::Input as GossipInput;
+use shoal_protocol::id::{Lsn, NodeId, Partition};
+use shoal_protocol::time::Now;
+use shoal_storage::{CellId, Extent};
+
+use super::cells::Cells;
+use super::cluster::ClusterState;
+use super::work::Turn;
+use super::{Effect, Node, PeerTag};
+use crate::cluster::decommission;
+use crate::cluster::leases::Leases;
+use crate::cluster::rebalancing::{self, TransitionView};
+use crate::repair::RepairInput;
+
+/// The part of the node that asked a store to list its partitions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ListedFor {
+    Repair,
+    Transition,
+    Forgetting,
+}
+
+/// The lists of partitions that each store was asked for. A store answers in order.
+#[derive(Debug, Default)]
+pub(super) struct PendingLists(BTreeMap<CellId, VecDeque<ListedFor>>);
+
+impl PendingLists {
+    pub(super) fn push(&mut self, cell: CellId, asker: ListedFor) {
+        self.0.entry(cell).or_default().push_back(asker);
+    }
+
+    pub(super) fn pop(&mut self, cell: CellId) -> Option<ListedFor> {
+        self.0.get_mut(&cell)?.pop_front()
+    }
+
+    pub(super) fn clear(&mut self, cell: CellId) {
+        self.0.remove(&cell);
+    }
+}
+
+impl Node {
+    /// Passes an input to the transition, and delivers everything that follows from it.
+    pub(super) fn run_transition(&mut self, now: Now, input: rebalancing::Input, out: &mut Vec<Effect>) {
+        let mut turn = self.begin_turn(now, out);
+        self.notify_transition(&mut turn, input);
+        self.route(turn);
+    }
+
+    /// Passes an input to the transition, and performs the effects.
+    pub(super) fn notify_transition(&mut self, turn: &mut Turn<'_>, input: rebalancing::Input) {
+        let mut effects = Vec::new();
+        let view = view_of(self.config.node, &self.cluster, &self.cells, &self.leases);
+        self.transition.handle(turn.now.instant, &view, input, &mut effects);
+
+        for effect in effects {
+            match effect {
+                rebalancing::Effect::Attest(step) => self.notify_system(turn.now, step, turn.out),
+                rebalancing::Effect::Pull(pulls) => self.repair(turn.now, RepairInput::Wanted { pulls }, turn.out),
+                rebalancing::Effect::WithdrawPulls => {
+                    self.repair(turn.now, RepairInput::Wanted { pulls: BTreeSet::new() }, turn.out);
+                    self.notify_transition(turn, rebalancing::Input::PullsWithdrawn);
+                }
+                rebalancing::Effect::Forget(node) => self.gossip(turn.now, GossipInput::Forget(node), turn.out),
+                rebalancing::Effect::ListPartitions => self.list_partitions(turn.out),
+                rebalancing::Effect::CompareLeftovers => {
+                    if let Some(held) = self.newly_held() {
+                        self.notify_repair(turn, RepairInput::Held(held));
+                    }
+                }
+                rebalancing::Effect::LeftoverCompared => self.notify_departure(turn, decommission::Input::Changed),
+                rebalancing::Effect::NoteLoss(partitions) => self.refill(turn, &partitions),
+                rebalancing::Effect::Drop(partition) => self.drop_partition(turn, partition),
+            }
+        }
+    }
+
+    pub(super) fn transition_view(&self) -> TransitionView<'_> {
+        view_of(self.config.node, &self.cluster, &self.cells, &self.leases)
+    }
+
+    /// Returns whether this node has all its data.
+    pub(super) fn is_synced(&self) -> bool {
+        self.transition.is_synced(&self.transition_view())
+    }
+
+    /// Returns whether this node has, or may have, data of partitions that it gave away and that the owners lack.
+    pub(super) fn has_leftovers(&self) -> bool {
+        let is_searching = self.routing.lists.0.values().any(|askers| askers.contains(&ListedFor::Transition));
+        is_searching || !self.transition.unsynced_leftovers().is_empty()
+    }
+
+    fn list_partitions(&mut self, out: &mut Vec<Effect>) {
+        (0..self.cells.count()).for_each(|cell| self.list_partitions_of(CellId(cell), ListedFor::Transition, out));
+    }
+
+    /// Asks a store for the partitions that have rows. A store that has failed does not answer.
+    pub(super) fn list_partitions_of(&mut self, cell: CellId, asker: ListedFor, out: &mut Vec<Effect>) {
+        let mut effects = Vec::new();
+        self.cells.get(cell).store().list_partitions(&mut effects);
+        if !effects.is_empty() {
+            self.routing.lists.push(cell, asker);
+        }
+        out.extend(effects.into_iter().map(|effect| Effect::Store { cell, effect }));
+    }
+
+    fn drop_partition(&mut self, turn: &mut Turn<'_>, partition: Partition) {
+        let mut effects = Vec::new();
+        let (cell, replica) = self.cells.of(partition);
+        let extent = Extent { partition, keyspace: None };
+        if let Some(id) = replica.store_mut().drop_rows(extent, Lsn(u64::MAX), &mut effects) {
+            self.notify_transition(turn, rebalancing::Input::Dropping { cell, id, partition });
+        }
+        turn.store(cell, effects);
+    }
+}
+
+fn view_of<'a>(me: NodeId, cluster: &'a ClusterState, cells: &Cells, leases: &Leases<PeerTag>) -> TransitionView<'a> {
+    TransitionView {
+        me,
+        incarnation: cells.incarnation(),
+        system: &cluster.system,
+        rings: cluster.rings.as_ref(),
+        replaced: &cluster.replaced,
+        gossip: &cluster.peers.gossip,
+        alive: &cluster.peers.alive,
+        suspects: &cluster.peers.suspects,
+        is_renewing: cells.is_renewing(),
+        is_proven: leases.is_proven(),
+    }
+}

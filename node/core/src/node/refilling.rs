@@ -1,0 +1,98 @@
+//! Tells the other replicas of a consistent key that this store has lost rows, before it gets a row back from them.
+//!
+//! A lost row can contain a vote that a proposer has yet to count. Each other replica of that majority either votes before it is
+//! asked for the row, and so gives the vote back, or afterwards, and then names the loss, which makes the lost vote void.
+//! Source: docs/design/repair.md#damaged-rows.
+//! Invariant: a replica shows the row only when the loss is durable in its refill counts.
+
+use std::time::Duration;
+
+use shoal_protocol::address::Place;
+use shoal_protocol::peer::{NodeRequest, PeerRequest, Refusal, ReplicaRequest, StoreGeneration};
+use shoal_storage::CellId;
+
+use super::work::{Turn, refused};
+use super::{Asker, Node, PeerTag};
+
+impl Node {
+    /// Adds this store's refill count to a request of repair, if it fetches a whole row of a consistent keyspace.
+    pub(super) fn naming_loss(&self, request: PeerRequest) -> PeerRequest {
+        if let PeerRequest::Replica(ReplicaRequest::Get { place, have: None, bytes_max: None }) = &request
+            && let Some(info) = self.cluster.system.keyspace_by_id(place.keyspace)
+            && info.spec.is_consistent()
+        {
+            let store = self.own_store_generation(place.partition(info.spec.class));
+            if store.refill.0 > 0 {
+                return PeerRequest::Node(NodeRequest::Refill { place: place.clone(), store });
+            }
+        }
+        request
+    }
+
+    /// Answers `NodeRequest::Refill`.
+    pub(super) fn refill_asked(&mut self, turn: &mut Turn<'_>, peer: PeerTag, place: Place, store: StoreGeneration) {
+        let asker = Asker::Peer { link: peer.link, request: peer.request, principal: None, is_repair: true };
+        match self.note_loss(turn, peer, &place, store) {
+            Ok(()) => {
+                let deadline = turn.now.instant + ANSWER_WITHIN;
+                self.serve(turn, asker, deadline, ReplicaRequest::Get { place, have: None, bytes_max: None });
+            }
+            Err(why) => turn.work.push_back(refused(asker, why)),
+        }
+    }
+
+    /// Notes the loss of another store. Fails until that is durable; repair asks again after a pause.
+    fn note_loss(
+        &mut self,
+        turn: &mut Turn<'_>,
+        peer: PeerTag,
+        place: &Place,
+        store: StoreGeneration,
+    ) -> Result<(), Refusal> {
+        let partition = place.partition(self.class_of(place.keyspace)?);
+        // Votes name only the losses of the newest store that this node knows.
+        let newest = self.cluster.system.store_generation_of(peer.from).ok_or(Refusal::UnknownView)?;
+        if (StoreGeneration { refill: store.refill, ..newest }) != store {
+            return Err(Refusal::UnknownView);
+        }
+
+        let home = self.cells.get_mut(CellId::HOME);
+        if home.refills().latest(peer.from, partition) >= Some(store) {
+            return Ok(());
+        }
+        home.note_store_generation(peer.from, partition, store);
+        turn.store(CellId::HOME, home.store_effects());
+        Err(Refusal::NotSynced)
+    }
+}
+
+/// Time in which the row must be read. Guess: longer than the slowest disk that is still useful takes.
+const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::id::RefillCount;
+
+    use super::super::rig::{CLASS, Rig, now, place_in};
+    use super::*;
+
+    #[test]
+    fn a_store_that_has_lost_rows_says_so_when_it_fetches_a_consistent_one() {
+        let mut rig = Rig::start(1);
+        let [usual, consistent] = [rig.keyspace(), rig.consistent_keyspace()].map(|keyspace| place_in(keyspace, 0, 1));
+        let get = |place: &Place| {
+            PeerRequest::Replica(ReplicaRequest::Get { place: place.clone(), have: None, bytes_max: None })
+        };
+        assert_eq!(rig.node.naming_loss(get(&consistent)), get(&consistent));
+
+        let mut effects = Vec::new();
+        let mut turn = rig.node.begin_turn(now(), &mut effects);
+        rig.node.refill(&mut turn, &[usual.partition(CLASS), consistent.partition(CLASS)].into());
+        rig.node.route(turn);
+        rig.perform(effects);
+
+        let told = rig.node.naming_loss(get(&consistent));
+        assert!(matches!(told, PeerRequest::Node(NodeRequest::Refill { store, .. }) if store.refill == RefillCount(1)));
+        assert_eq!(rig.node.naming_loss(get(&usual)), get(&usual));
+    }
+}

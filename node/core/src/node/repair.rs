@@ -1,0 +1,388 @@
+//! Connects repair (`crate::repair`) with this node's stores and with other nodes.
+//!
+//! Shape: questions from this node's own repair are answered with what its stores contain, complete or not,
+//! because repair looks for what is missing. Questions from other nodes are answered only for the partitions
+//! that `Transition::may_compare` allows. Some answers need a flush first; this file notes which questions wait for
+//! which cells.
+//! Invariants: a request of repair names no view. A loss of rows is noted durably, with the dot floor, before
+//! the rows are healed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use shoal_protocol::id::{
+    Class, KeyspaceId, LayoutId, Lsn, NodeId, PARTITIONS_COUNT, Partition, RefillCount, RequestId,
+};
+use shoal_protocol::peer::{PeerRequest, PeerResponse, StoreGeneration};
+use shoal_protocol::repair::RepairAsk;
+use shoal_protocol::time::{Instant, Now};
+use shoal_storage::{CellId, IngestId, KeysId, KeysRequest, RepairEvent, RowKey, StoreEffect};
+
+use super::calls::{CallId, Owner};
+use super::hinted_handoff::HandoffCalls;
+use super::rebalancing::ListedFor;
+use super::work::{Turn, Work};
+use super::{Asker, Effect, Node, NodeConfig};
+use crate::cluster::rebalancing;
+use crate::gc;
+use crate::repair::{
+    Handoff, HeldData, Holding, KEYS_BYTES_MAX, QuestionId, Repair, RepairEffect, RepairInput, RowServer, ServeEffect,
+    Shown,
+};
+use crate::replica::{DotFloor, Question};
+
+/// The parts of the repair room, and their pending work in the cells.
+#[derive(Debug)]
+pub(super) struct Repairs {
+    pub(super) room: Repair,
+    pub(super) handoff: Handoff,
+    pub(super) handoff_calls: HandoffCalls,
+    server: RowServer<Asker>,
+    /// Questions that wait for flushes, each with the lsn up to which the cells must flush.
+    flushes: BTreeMap<QuestionId, BTreeMap<CellId, Lsn>>,
+    ingests: BTreeMap<(CellId, IngestId), RequestId>,
+    /// The inputs from which the partitions of this node were last computed.
+    held_by: Option<HeldBy>,
+}
+
+/// Everything that determines which partitions and keyspaces this node holds.
+#[derive(Debug, PartialEq, Eq)]
+struct HeldBy {
+    layouts: Vec<LayoutId>,
+    keyspaces: KeyspacesByClass,
+    /// Partitions that were given away and still have rows here.
+    leftovers: BTreeSet<Partition>,
+}
+
+type KeyspacesByClass = BTreeMap<Class, BTreeSet<KeyspaceId>>;
+
+impl Repairs {
+    pub(super) fn new(config: &NodeConfig, cells_count: usize, seed: [u8; 32]) -> Self {
+        Self {
+            room: Repair::new(config.node, config.limits.repair, seed),
+            handoff: Handoff::new(config.limits.handoff),
+            handoff_calls: HandoffCalls::default(),
+            server: RowServer::new(u8::try_from(cells_count).unwrap_or(u8::MAX)),
+            flushes: BTreeMap::new(),
+            ingests: BTreeMap::new(),
+            held_by: None,
+        }
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.room.next_deadline()
+    }
+}
+
+impl Node {
+    /// Passes an input to repair, and carries out the effects.
+    pub(super) fn repair(&mut self, now: Now, input: RepairInput, out: &mut Vec<Effect>) {
+        let mut turn = self.begin_turn(now, out);
+        self.notify_repair(&mut turn, input);
+        self.route(turn);
+    }
+
+    /// Passes an input to repair, and adds the effects to the turn's queue.
+    pub(super) fn notify_repair(&mut self, turn: &mut Turn<'_>, input: RepairInput) {
+        let mut effects = Vec::new();
+        let requests_count = self.workers.iter().map(|(_, worker)| worker.requests_count).sum();
+        self.repairs.room.count_requests(turn.now.instant, requests_count);
+        self.repairs.room.handle(turn.now.instant, input, &mut effects);
+        turn.work.extend(effects.into_iter().map(Work::Repair));
+    }
+
+    /// Tells repair what this node holds, if that has changed.
+    pub(super) fn hold(&mut self, now: Now, out: &mut Vec<Effect>) {
+        if let Some(held) = self.newly_held() {
+            self.repair(now, RepairInput::Held(held), out);
+        }
+    }
+
+    /// Returns what this node holds, if that has changed since the last call.
+    pub(super) fn newly_held(&mut self) -> Option<HeldData> {
+        let rings = self.cluster.rings.as_ref()?;
+        let mut keyspaces = KeyspacesByClass::new();
+        for info in self.cluster.system.keyspaces().values() {
+            keyspaces.entry(info.spec.class).or_default().insert(info.id);
+        }
+        let held_by = HeldBy {
+            layouts: rings.ids().collect(),
+            keyspaces,
+            leftovers: self.transition.unsynced_leftovers().clone(),
+        };
+        if self.repairs.held_by.as_ref() == Some(&held_by) {
+            return None;
+        }
+
+        let me = self.config.node;
+        let mut held = HeldData::default();
+        for partition in &held_by.leftovers {
+            let others: BTreeSet<NodeId> = rings.owners(*partition).into_iter().collect();
+            held.partitions.insert(*partition, Holding { heal_count: others.len(), others, is_leftover: true });
+        }
+        for class in held_by.keyspaces.keys() {
+            for index in 0..PARTITIONS_COUNT {
+                let partition = Partition { class: *class, index };
+                let owners = rings.owners(partition);
+                if !owners.contains(&me) {
+                    continue;
+                }
+                let others: BTreeSet<NodeId> = owners.into_iter().filter(|node| *node != me).collect();
+                // During a transition it is not certain which holders are complete, so all of them are asked.
+                let few = rings.target().numbers(*class).pulls_of_others();
+                let heal_count = if rings.older().is_empty() { few } else { others.len() };
+                held.partitions.insert(partition, Holding { others, heal_count, is_leftover: false });
+            }
+        }
+
+        held.keyspaces = held_by.keyspaces.clone();
+        self.repairs.held_by = Some(held_by);
+        Some(held)
+    }
+
+    /// Answers a question of a comparison, from another node or from this node's own repair.
+    pub(super) fn compare_asked(&mut self, turn: &mut Turn<'_>, from: Asker, ask: RepairAsk) {
+        let is_own = matches!(from, Asker::Repair(_));
+        let view = self.transition_view();
+        let is_shown = |partition: &Partition| {
+            is_own || self.transition.may_compare(&view, *partition) && !self.forgetting.is_behind(*partition)
+        };
+        let shown: BTreeSet<Partition> = if ask == RepairAsk::Sizes {
+            self.repairs.room.partitions().collect()
+        } else {
+            ask.partitions().iter().copied().filter(is_shown).collect()
+        };
+        let complete = shown.intersection(self.forgetting.complete()).copied().collect();
+        let mut effects = Vec::new();
+        self.repairs.server.ask(from, ask, Shown { shown, complete }, &mut effects);
+        turn.work.extend(effects.into_iter().map(Work::Serve));
+    }
+
+    pub(super) fn route_serve(&mut self, turn: &mut Turn<'_>, effect: ServeEffect<Asker>) {
+        let mut effects = Vec::new();
+        let cell = match effect {
+            ServeEffect::Answer { to, response } => return self.answer_asker(turn, to, response),
+            ServeEffect::Flush { question, partitions } => return self.flush_for(turn, question, &partitions),
+            ServeEffect::List(cell) => {
+                self.cells.get(cell).store().list_partitions(&mut effects);
+                if !effects.is_empty() {
+                    self.routing.lists.push(cell, ListedFor::Repair);
+                }
+                cell
+            }
+            ServeEffect::Digests(partition) => {
+                let (cell, replica) = self.cells.of(partition);
+                replica.store().read_digests(partition, &mut effects);
+                cell
+            }
+            ServeEffect::LostRows(partition) => {
+                // The loss counts before the digests are rebuilt, because nothing shows it afterwards.
+                self.refill(turn, &[partition].into());
+                return self.route_repair(turn, RepairEffect::Verify(partition));
+            }
+            ServeEffect::Keys { question, partition, buckets, after, paging } => {
+                let (cell, replica) = self.cells.of(partition);
+                let id = KeysId(question);
+                let request = KeysRequest { id, partition, buckets, after, paging, bytes_max: KEYS_BYTES_MAX };
+                replica.store().list_keys(request, &mut effects);
+                cell
+            }
+        };
+        self.perform_stores(turn, cell, effects);
+    }
+
+    /// Passes effects to the store of a cell. If the store has failed, refuses the questions that wait for
+    /// it.
+    fn perform_stores(&mut self, turn: &mut Turn<'_>, cell: CellId, effects: Vec<StoreEffect>) {
+        if self.cells.get(cell).store().is_serving() {
+            turn.store(cell, effects);
+        } else {
+            let mut refusals = Vec::new();
+            self.repairs.server.failed(cell, &mut refusals);
+            turn.work.extend(refusals.into_iter().map(Work::Serve));
+        }
+    }
+
+    /// Flushes these partitions, because the answer to a question is read from the rows.
+    fn flush_for(&mut self, turn: &mut Turn<'_>, question: QuestionId, partitions: &[Partition]) {
+        let mut waits = BTreeMap::new();
+        for partition in partitions {
+            let (cell, replica) = self.cells.of(*partition);
+            if waits.contains_key(&cell) || !replica.store().holds_unflushed(*partition) {
+                continue;
+            }
+            let mut effects = Vec::new();
+            waits.insert(cell, replica.store_mut().flush_all(&mut effects));
+            self.perform_stores(turn, cell, effects);
+        }
+        self.repairs.flushes.insert(question, waits);
+        self.finish_flushes(turn);
+    }
+
+    /// Continues the questions that have got all their flushes.
+    fn finish_flushes(&mut self, turn: &mut Turn<'_>) {
+        let cells = &self.cells;
+        let is_done = |waits: &BTreeMap<CellId, Lsn>| {
+            waits.iter().all(|(cell, lsn)| *lsn <= cells.get(*cell).store().flushed_through())
+        };
+        let done = self.repairs.flushes.extract_if(.., |_, waits| is_done(waits));
+        let done: Vec<QuestionId> = done.map(|(question, _)| question).collect();
+        let mut effects = Vec::new();
+        for question in done {
+            self.repairs.server.flushed(question, &mut effects);
+        }
+        turn.work.extend(effects.into_iter().map(Work::Serve));
+    }
+
+    /// Handles the result of a store's work.
+    pub(super) fn repair_stored(&mut self, turn: &mut Turn<'_>, cell: CellId, event: RepairEvent) {
+        let server = &mut self.repairs.server;
+        let mut effects = Vec::new();
+        match event {
+            RepairEvent::Digests { partition, digests } => server.digests_read(partition, &digests, &mut effects),
+            RepairEvent::Partitions { partitions } => match self.routing.lists.pop(cell) {
+                Some(ListedFor::Transition) => {
+                    self.notify_transition(turn, rebalancing::Input::Listed(partitions.into_keys().collect()));
+                }
+                Some(ListedFor::Forgetting) => self.listed_at_horizon(turn, cell, &partitions),
+                Some(ListedFor::Repair) | None => server.listed(cell, partitions, &mut effects),
+            },
+            RepairEvent::Keys { id, keys } => server.keys_read(id.0, keys, &mut effects),
+            RepairEvent::Dropped { id, partition } => {
+                server.changed(cell, Some(partition));
+                self.notify_transition(turn, rebalancing::Input::Dropped { cell, id });
+            }
+            RepairEvent::Flushed => {
+                server.changed(cell, None);
+                self.finish_flushes(turn);
+            }
+            RepairEvent::Ingested { id, partitions } => {
+                partitions.into_iter().for_each(|partition| server.changed(cell, Some(partition)));
+                if let Some(ask) = self.repairs.ingests.remove(&(cell, id)) {
+                    self.notify_repair(turn, RepairInput::Ingested { ask });
+                }
+            }
+            RepairEvent::Purged { partitions } => {
+                partitions.iter().for_each(|partition| server.changed(cell, Some(*partition)));
+                self.purged(turn, cell, &partitions);
+            }
+            RepairEvent::Verified { partition, report } => {
+                if !report.digests_wrong.is_empty() || !report.counts_wrong.is_empty() {
+                    server.changed(cell, Some(partition));
+                }
+                if let Some(damage) = &report.first_damage {
+                    tracing::error!(?partition, damage, "the scrub found damage");
+                }
+                self.notify_repair(turn, RepairInput::Verified { partition, report });
+            }
+            RepairEvent::Scanned { .. } | RepairEvent::Feed { .. } => {}
+        }
+        turn.work.extend(effects.into_iter().map(Work::Serve));
+    }
+
+    /// Ends the pending work in a cell after its storage has failed.
+    pub(super) fn repair_failed(&mut self, turn: &mut Turn<'_>, cell: CellId) {
+        let mut effects = Vec::new();
+        self.repairs.server.failed(cell, &mut effects);
+        self.routing.lists.clear(cell);
+        self.notify_transition(turn, rebalancing::Input::StoreFailed(cell));
+        turn.work.extend(effects.into_iter().map(Work::Serve));
+        self.repairs.flushes.retain(|_, waits| !waits.contains_key(&cell));
+        self.repairs.ingests.retain(|(of, _), _| *of != cell);
+        self.notify_repair(turn, RepairInput::Failed);
+    }
+
+    pub(super) fn route_repair(&mut self, turn: &mut Turn<'_>, effect: RepairEffect) {
+        match effect {
+            RepairEffect::Ask { to, ask, deadline, request } if to == self.config.node => {
+                self.ask_own(turn, ask, deadline, request);
+            }
+            RepairEffect::Ask { to, ask, deadline, request } => {
+                let call = self.without_view(deadline.since(turn.now.instant), self.naming_loss(request));
+                let request = CallId { owner: Owner::Repair, number: ask.0 }.into();
+                turn.out.push(Effect::Call { to, request, call });
+            }
+            RepairEffect::Ingest { ask, partition, rows } => self.ingest(turn, ask, partition, rows),
+            RepairEffect::Heal { ask, key, object } => {
+                let (cell, _) = self.cells.of(key.partition());
+                self.run_cell(turn, cell, |replica, effects| {
+                    replica.heal(Asker::Repair(ask), &key, &object, effects);
+                });
+            }
+            RepairEffect::Verify(partition) => {
+                let mut effects = Vec::new();
+                let (cell, replica) = self.cells.of(partition);
+                replica.store().verify(partition, &mut effects);
+                turn.store(cell, effects);
+            }
+            RepairEffect::Refill(partitions) => self.refill(turn, &partitions),
+            RepairEffect::Pulled { partition, from } => {
+                tracing::debug!(?partition, %from, "a partition was pulled");
+                self.notify_transition(turn, rebalancing::Input::Pulled { partition, from });
+            }
+            RepairEffect::Equal { partition, with, is_complete } => {
+                self.notify_forgetting(turn, gc::Input::Equal { partition, with, is_complete });
+                self.notify_transition(turn, rebalancing::Input::Equal { partition, with });
+            }
+            RepairEffect::NoSource(refusal) => self.notify_forgetting(turn, gc::Input::NoSource(refusal)),
+            RepairEffect::NotPulled { partition, from } => {
+                self.notify_transition(turn, rebalancing::Input::NotPulled { partition, from })
+            }
+        }
+    }
+
+    /// Passes a question of repair to this node's own replica. It is answered even if the replica is
+    /// incomplete, because repair looks for what is missing.
+    fn ask_own(&mut self, turn: &mut Turn<'_>, ask: RequestId, deadline: Instant, request: PeerRequest) {
+        let from = Asker::Repair(ask);
+        let request = match request {
+            PeerRequest::Replica(request) => request,
+            PeerRequest::Repair(request) => return self.compare_asked(turn, from, request),
+            // Repair asks about data only.
+            PeerRequest::Node(_) => return,
+        };
+        match self.partition_of(&request) {
+            Ok(partition) => {
+                self.ask_cell(turn, Question { from, deadline, partition, principal: None, request });
+            }
+            Err(why) => {
+                let response = PeerResponse::Refused(why);
+                self.notify_repair(turn, RepairInput::Answered { ask, response });
+            }
+        }
+    }
+
+    fn ingest(&mut self, turn: &mut Turn<'_>, ask: RequestId, partition: Partition, rows: Vec<(RowKey, Bytes)>) {
+        let mut effects = Vec::new();
+        let (cell, replica) = self.cells.of(partition);
+        let Some(id) = replica.store_mut().ingest(rows, &mut effects) else {
+            return self.notify_repair(turn, RepairInput::Failed);
+        };
+        self.repairs.ingests.insert((cell, id), ask);
+        turn.store(cell, effects);
+    }
+
+    /// Notes that rows of these partitions are lost. A higher refill count makes earlier acks void, and a dot
+    /// floor keeps the store from continuing dots from before the loss.
+    pub(super) fn refill(&mut self, turn: &mut Turn<'_>, partitions: &BTreeSet<Partition>) {
+        self.notify_forgetting(turn, gc::Input::Lost(partitions.clone()));
+        let me = self.config.node;
+        let incarnation = self.cells.incarnation();
+        let generation = self.cluster.system.store_generation().map_or(0, |store| store.generation);
+
+        for partition in partitions {
+            let (cell, replica) = self.cells.of(*partition);
+            let next = replica.store().next_dot();
+            let floor = DotFloor { incarnation: next.actor, n: next.n };
+            replica.note_floor(*partition, floor);
+            let home = self.cells.get_mut(CellId::HOME);
+            if !cell.is_home() {
+                home.note_floor(*partition, floor);
+            }
+            let RefillCount(count) = home.refills().count(me, *partition, incarnation);
+            let store = StoreGeneration { generation, incarnation, refill: RefillCount(count + 1) };
+            home.note_store_generation(me, *partition, store);
+        }
+        turn.store(CellId::HOME, self.cells.get_mut(CellId::HOME).store_effects());
+    }
+}

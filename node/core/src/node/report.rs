@@ -1,0 +1,157 @@
+//! Connects `crate::report` with clients and with other nodes, and shows it the other rooms.
+
+use shoal_protocol::client::Status;
+use shoal_protocol::cluster::Layouts;
+use shoal_protocol::id::LayoutId;
+use shoal_protocol::peer::{PeerCall, PeerResponse};
+use shoal_protocol::repair::RepairAsk;
+use shoal_protocol::time::{Instant, Now};
+
+use super::calls::{CallId, Owner};
+use super::cluster::ClusterState;
+use super::work::{Turn, answered};
+use super::{Asker, ClientTag, Effect, Node, NodeConfig};
+use crate::cluster::rebalancing::Transition;
+use crate::report::{
+    self, GatherRequest, Measures, NodeHealth, NodeQuery, OperatorView, OwnSettings, OwnState, ReportView,
+};
+
+impl Node {
+    /// Returns this node's state, and what it knows of the other nodes.
+    #[must_use]
+    pub fn status(&self, now: Instant) -> Status {
+        self.report_view(now).status(now)
+    }
+
+    /// Returns this node's figures.
+    #[must_use]
+    pub fn measures(&self, now: Instant) -> Measures {
+        self.report_view(now).measures(now)
+    }
+
+    /// Returns this node's report on the layouts, without sizes.
+    #[must_use]
+    pub fn layouts_report(&self) -> Layouts {
+        self.operator_view().layouts(None)
+    }
+
+    /// Returns the id of the layout that founded the cluster.
+    #[must_use]
+    pub fn founding(&self) -> Option<LayoutId> {
+        self.cluster.system.state().formed().map(|layout| layout.id())
+    }
+
+    pub(super) fn members_report(&self) -> PeerResponse {
+        PeerResponse::Members(self.operator_view().members_status())
+    }
+
+    pub(super) fn repair_report(&self, now: Instant) -> PeerResponse {
+        PeerResponse::Report(Box::new(self.report_view(now).repair_report(now)))
+    }
+
+    /// Asks all nodes about a topic, on behalf of a client.
+    pub(super) fn gather(&mut self, now: Now, request: GatherRequest<ClientTag>, out: &mut Vec<Effect>) {
+        self.run_operator(now, report::Input::Gather(request), out);
+        self.run_operator(now, report::Input::Tick, out);
+    }
+
+    /// Passes an input to the gatherings, and delivers everything that follows from it.
+    pub(super) fn run_operator(&mut self, now: Now, input: report::Input<ClientTag>, out: &mut Vec<Effect>) {
+        let mut effects = Vec::new();
+        let view = view_of(&self.config, &self.cluster, &self.transition, self.own_state());
+        self.gatherings.handle(now.instant, &view, input, &mut effects);
+
+        let mut turn = self.begin_turn(now, out);
+        for effect in effects {
+            match effect {
+                report::Effect::Ask { to, number, deadline, principal, query } if to == self.config.node => {
+                    self.answer_locally(&mut turn, Asker::Gathering { number, principal }, deadline, query)
+                }
+                report::Effect::Ask { to, number, deadline, principal, query } => {
+                    let request = CallId { owner: Owner::Gatherings, number }.into();
+                    let call = self.without_view(deadline.since(now.instant), query.into());
+                    turn.out.push(Effect::Call { to, request, call: PeerCall { principal, ..call } });
+                }
+                report::Effect::Answer { to: ClientTag { connection, request }, response, held } => {
+                    turn.out.push(Effect::AnswerClient { connection, request, result: Ok(response), held });
+                }
+            }
+        }
+        self.route(turn);
+    }
+
+    /// Answers the question that the other nodes are asked, too.
+    fn answer_locally(&mut self, turn: &mut Turn<'_>, asker: Asker, deadline: Instant, query: NodeQuery) {
+        match query {
+            NodeQuery::Members => turn.work.push_back(answered(asker, self.members_report())),
+            NodeQuery::Repair => turn.work.push_back(answered(asker, self.repair_report(turn.now.instant))),
+            NodeQuery::Sizes => self.compare_asked(turn, asker, RepairAsk::Sizes),
+            NodeQuery::Object(request) => self.serve(turn, asker, deadline, request),
+        }
+    }
+
+    pub(super) fn operator_view(&self) -> OperatorView<'_> {
+        view_of(&self.config, &self.cluster, &self.transition, self.own_state())
+    }
+
+    fn own_state(&self) -> OwnState {
+        OwnState {
+            incarnation: self.cells.incarnation(),
+            stores: self.cells.leases(),
+            any_serves: self.cells.any_serves(),
+            is_synced: self.is_synced(),
+            presence: self.presence(),
+        }
+    }
+
+    fn report_view(&self, now: Instant) -> ReportView<'_, ClientTag> {
+        ReportView {
+            view: self.operator_view(),
+            health: NodeHealth {
+                is_proven: self.leases.is_proven(),
+                has_double: self.leases.has_double(),
+                waits_for_double: self.leases.waits_for_double(now),
+                is_draining: self.departure.is_draining(),
+                clock_ahead_ms: self.cluster.peers.clocks.is_off_by_ms(),
+                clock_dispute_ms: self.cluster.peers.clocks.dispute_ms(),
+                failed_seeds: &self.cluster.peers.failed_seeds,
+            },
+            stores: self.cells.figures(now),
+            coordinators: self.workers.iter().map(|(_, worker)| &worker.coordinator).collect(),
+            proposer: self.workers.iter().map(|(_, worker)| worker.proposer.figures()).sum(),
+            budget: &self.budget,
+            repair: &self.repairs.room,
+            handoff: &self.repairs.handoff,
+            unconfirmed_notices_count: self.unconfirmed_notices_count(),
+            forgetting: self.forgetting_report(now),
+            allocations: self.config.allocations,
+        }
+    }
+}
+
+fn view_of<'a>(
+    config: &'a NodeConfig,
+    cluster: &'a ClusterState,
+    transition: &'a Transition,
+    state: OwnState,
+) -> OperatorView<'a> {
+    OperatorView {
+        own: OwnSettings {
+            cluster: config.cluster,
+            node: config.node,
+            name: &config.name,
+            zone: &config.zone,
+            weight: config.weight,
+            advertise_client: &config.advertise_client,
+            version: &config.version,
+        },
+        state,
+        system: &cluster.system,
+        rings: cluster.rings.as_ref(),
+        replaced: &cluster.replaced,
+        gossip: &cluster.peers.gossip,
+        linked: &cluster.peers.linked,
+        alive: &cluster.peers.alive,
+        transition,
+    }
+}

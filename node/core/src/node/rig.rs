@@ -1,0 +1,243 @@
+//! A node without a host, for tests of this room.
+//!
+//! Leases and blobs are durable at once, and the stores are empty. Only reads of hints are completed; the
+//! test sees which cells were asked for other objects.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use shoal_protocol::address::{KeyspaceName, Place};
+use shoal_protocol::client::{
+    ClientCall, ClientRequest, ClientResponse, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec, QuorumMode, Status,
+};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::{Actor, Class, ClusterId, KeyspaceId, NodeId, RequestId};
+use shoal_protocol::object::Conflict;
+use shoal_protocol::peer::{PeerCall, PeerRequest, PeerResponse, Refusal};
+use shoal_protocol::time::{Instant, Now, WallTime};
+use shoal_storage::{
+    CellId, DiskSpace, LoadedRow, LogEffect, Memtable, ReadEffect, Recovered, RepairEvent, RowRead, RowsAt,
+    ScannedRows, StoreDone, StoreEffect, StoreLeases, is_hint_partition,
+};
+
+use super::{Caller, ConnectionId, Effect, Input, LinkId, Node, NodeConfig, NodeLimits, Principal};
+
+/// Node 1, the only node of its cluster.
+pub(super) struct Rig {
+    pub(super) node: Node,
+    /// Cells that were asked to read objects.
+    pub(super) reads: BTreeSet<CellId>,
+    pub(super) answers: Vec<Result<ClientResponse, RequestError>>,
+    /// Refusals that were sent to other nodes.
+    pub(super) refusals: Vec<Refusal>,
+    /// The other answers to other nodes.
+    pub(super) responses: Vec<PeerResponse>,
+    /// Whether all reads of rows are completed, and log records are synced at once.
+    pub(super) is_storing: bool,
+    /// The connection of the next request, which chooses its worker.
+    pub(super) connection: ConnectionId,
+    /// The time of the next input. It passes only while a client waits for its answer.
+    now: Now,
+    /// Log records that were synced.
+    pub(super) appended_count: u64,
+}
+
+impl Rig {
+    pub(super) fn start(cells: u8) -> Self {
+        Self::with(config(), cells)
+    }
+
+    pub(super) fn with(config: NodeConfig, cells: u8) -> Self {
+        let stores = (0..cells).map(|cell| recovered(cell, 0)).collect();
+        let mut effects = Vec::new();
+        let node = Node::new(config, stores, [1; 32], now(), &mut effects).unwrap();
+        let mut rig = Self {
+            node,
+            reads: BTreeSet::new(),
+            answers: Vec::new(),
+            refusals: Vec::new(),
+            responses: Vec::new(),
+            is_storing: false,
+            connection: ConnectionId(1),
+            now: now(),
+            appended_count: 0,
+        };
+        rig.perform(effects);
+        rig
+    }
+
+    pub(super) fn handle(&mut self, input: Input) {
+        let mut effects = Vec::new();
+        self.node.handle(self.now, input, &mut effects);
+        self.perform(effects);
+    }
+
+    pub(super) fn stored(&mut self, cell: u8, done: StoreDone) {
+        self.handle(Input::Stored { cell: CellId(cell), done });
+    }
+
+    pub(super) fn perform(&mut self, effects: Vec<Effect>) {
+        for effect in effects {
+            match effect {
+                Effect::Store { cell, effect: StoreEffect::Log(LogEffect::Lease(leases)) } => {
+                    self.stored(cell.0, StoreDone::Leased(leases));
+                }
+                Effect::Store { cell, effect: StoreEffect::Log(LogEffect::Persist { ticket, .. }) } => {
+                    assert!(cell.is_home(), "only the home store keeps blobs");
+                    self.stored(cell.0, StoreDone::Persisted { ticket });
+                }
+                Effect::Store { cell, effect: StoreEffect::Log(LogEffect::Append(record)) } if self.is_storing => {
+                    self.appended_count += 1;
+                    self.stored(cell.0, StoreDone::Synced { through: record.lsn, log_end: 0 });
+                }
+                Effect::Store { cell, effect: StoreEffect::Reads(ReadEffect::Load { keys }) }
+                    if self.is_storing || keys.iter().all(|key| is_hint_partition(key.partition())) =>
+                {
+                    let rows = keys
+                        .into_iter()
+                        .map(|key| LoadedRow { key, row: Some(RowRead::Absent), wasted_bytes: 0 })
+                        .collect();
+                    self.stored(cell.0, StoreDone::Loaded { rows, at: RowsAt::default() });
+                }
+                Effect::Store { cell, effect: StoreEffect::Reads(ReadEffect::Load { .. }) } => {
+                    self.reads.insert(cell);
+                }
+                Effect::Store { cell, effect: StoreEffect::Reads(ReadEffect::Scan(request)) } => {
+                    let id = request.id;
+                    let at = RowsAt::default();
+                    let rows = Vec::new();
+                    let nothing = ScannedRows { id, rows, nameless_count: 0, wasted_bytes: 0, finished: true, at };
+                    self.stored(cell.0, StoreDone::Scanned(nothing));
+                }
+                Effect::Store { cell, effect: StoreEffect::Reads(ReadEffect::Partitions) } => {
+                    self.stored(cell.0, StoreDone::Repair(RepairEvent::Partitions { partitions: BTreeMap::new() }));
+                }
+                Effect::AnswerClient { result, .. } => self.answers.push(result),
+                Effect::AnswerPeer { response: PeerResponse::Refused(why), .. } => self.refusals.push(why),
+                Effect::AnswerPeer { response, .. } => self.responses.push(response),
+                Effect::DropPeerCall { .. }
+                | Effect::Call { .. }
+                | Effect::Gossip { .. }
+                | Effect::Learn { .. }
+                | Effect::TimeJumped
+                | Effect::Traced(_)
+                | Effect::Store { .. } => {}
+            }
+        }
+    }
+
+    /// Sends a client's request, and returns the answer.
+    pub(super) fn ask(&mut self, request: ClientRequest) -> Result<ClientResponse, RequestError> {
+        self.ask_as(Principal::operator(), request)
+    }
+
+    /// Sends the request of this principal, and returns the answer.
+    pub(super) fn ask_as(
+        &mut self,
+        principal: Principal,
+        request: ClientRequest,
+    ) -> Result<ClientResponse, RequestError> {
+        let call = ClientCall { deadline_ms: 1_000, request };
+        let caller = Caller { principal: Arc::new(principal), ..Caller::operator(Actor::session(30_000, 1)) };
+        let (connection, request) = (self.connection, RequestId(1));
+        self.handle(Input::ClientCall { connection, request, caller, call });
+        // Requests for long rows wait for their turn.
+        while self.is_storing && self.answers.is_empty() {
+            self.now.instant = self.now.instant + Duration::from_millis(1);
+            self.handle(Input::Tick);
+        }
+        self.answers.pop().expect("it answers at once")
+    }
+
+    pub(super) fn keyspace(&mut self) -> KeyspaceId {
+        self.keyspace_named(KeyspaceName::new("app").unwrap())
+    }
+
+    pub(super) fn keyspace_named(&mut self, name: KeyspaceName) -> KeyspaceId {
+        self.create(name, spec())
+    }
+
+    pub(super) fn consistent_keyspace(&mut self) -> KeyspaceId {
+        self.create(KeyspaceName::new("core").unwrap(), KeyspaceSpec { conflict: Conflict::Refuse, ..spec() })
+    }
+
+    fn create(&mut self, name: KeyspaceName, spec: KeyspaceSpec) -> KeyspaceId {
+        match self.ask(ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec })) {
+            Ok(ClientResponse::Keyspace(info)) => info.id,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Sends a request of another node that has the same view.
+    pub(super) fn asked(&mut self, request: PeerRequest) {
+        self.called(PeerCall::new(Duration::from_secs(1), Some(self.node.hello().view), request));
+    }
+
+    pub(super) fn called(&mut self, call: PeerCall) {
+        self.handle(Input::PeerCall { link: LinkId(1), from: NodeId(2), request: RequestId(1), call });
+    }
+
+    pub(super) fn status(&self) -> Status {
+        self.node.status(now().instant)
+    }
+}
+
+pub(super) fn spec() -> KeyspaceSpec {
+    KeyspaceSpec {
+        class: CLASS,
+        layout: KeyspaceLayout::Key,
+        conflict: Conflict::Siblings,
+        quorum: QuorumMode::Strict,
+        ttl_s: None,
+        ttl_max_s: None,
+    }
+}
+
+/// Returns a place whose partition is in number `cell` of `cells`.
+pub(super) fn place_in(keyspace: KeyspaceId, cell: u8, cells: u8) -> Place {
+    let places =
+        (0..).map(|number: u32| Place { keyspace, collection: "".into(), key: number.to_string().into_bytes().into() });
+    let is_there = |place: &Place| place.partition(CLASS).index % u16::from(cells) == u16::from(cell);
+    places.into_iter().find(is_there).unwrap()
+}
+
+pub(super) fn now() -> Now {
+    Now { instant: Instant(1_000_000), wall: WallTime(1_800_000_000_000) }
+}
+
+pub(super) fn recovered(cell: u8, damaged_records: usize) -> Recovered {
+    Recovered {
+        created: false,
+        cluster: Some(ClusterId(1)),
+        leases: StoreLeases { incarnation: Actor(100 + u64::from(cell)), dots_end: 0, lsns_end: 0 },
+        memtable: Memtable::default(),
+        room: DiskSpace::Enough,
+        rows: RowsAt::default(),
+        blobs: BTreeMap::new(),
+        damaged_records,
+    }
+}
+
+pub(super) fn config() -> NodeConfig {
+    NodeConfig {
+        cluster: ClusterId(1),
+        node: NodeId(1),
+        name: "a".into(),
+        zone: String::new(),
+        weight: 100,
+        advertise_peer: Vec::new(),
+        advertise_client: Vec::new(),
+        version: String::new(),
+        expect: 1,
+        join: crate::cluster::metadata::JoinMode::Auto,
+        seeds: Vec::new(),
+        found_alone: true,
+        boot_nonce: 1,
+        workers_count: 1,
+        allocations: None,
+        limits: NodeLimits::default(),
+    }
+}
+
+pub(super) const CLASS: Class = Class { n: 1, r: 0, w: 0 };

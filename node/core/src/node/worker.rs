@@ -1,0 +1,330 @@
+//! A worker: the part of a node that one event loop runs. It has a coordinator, a proposer and some of the cells.
+//!
+//! Shape: a worker handles the requests for data. It reads the rest of the node, and changes only itself, so all workers
+//! can run at the same time. Work that changes another room is *passed* to the whole node, and stays in the worker's queue
+//! until the node takes the worker back (`workers`). A cell of another worker is asked like a replica on another node.
+//! Source: docs/decisions/0052.
+//! Invariant: a worker that has passed work handles no further input until the node has done that work.
+
+mod clients;
+mod peers;
+mod proposer;
+mod routing;
+mod throttle;
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use shoal_protocol::id::RequestId;
+use shoal_protocol::peer::PeerCall;
+use shoal_protocol::time::{Instant, Now};
+
+use self::clients::{Accounts, QuickAnswers};
+pub(super) use self::routing::WorkerWork;
+use shoal_storage::{CellId, DiskSpace};
+
+use super::calls::PeerAnswer;
+use super::old_clients::OldClients;
+use super::work::{PassedWork, Turn, Work};
+use super::writers::WriteSpace;
+use super::{Asker, ClientTag, Effect, Input, Node, PeerTag};
+use crate::admission::{Budget, Pauses};
+use crate::cluster::leases::Acked;
+use crate::coordinator::{self, Coordinator, MissedWrite};
+use crate::paxos::{Proposer, ProposerInput, ReceiptLimits};
+use crate::replica::{Replica, ReplicaEffect};
+
+/// The number of a worker, from 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WorkerId(pub u8);
+
+impl WorkerId {
+    /// The worker with the home cell.
+    pub const FIRST: Self = Self(0);
+
+    /// Returns the `number`-th id for a connection or link of this worker.
+    #[must_use]
+    pub const fn connection_id(self, number: u64) -> u64 {
+        number << WORKER_BITS | self.0 as u64
+    }
+
+    /// Returns the worker of a connection or link, among `count` workers.
+    pub(super) const fn of_connection(id: u64, count: u8) -> Self {
+        Self(id as u8 % WORKERS_COUNT_MAX % count)
+    }
+
+    /// Returns the worker that owns a cell, among `count` workers.
+    #[must_use]
+    pub const fn of_cell(cell: CellId, count: u8) -> Self {
+        Self(cell.0 % count)
+    }
+
+    /// Returns the worker whose coordinator or proposer has asked a question, among `count` workers.
+    pub(super) const fn of_ask(ask: RequestId, count: u8) -> Self {
+        Self::of_connection(ask.0 >> ASK_BITS, count)
+    }
+
+    /// Returns the number of this worker's first question. Half of its numbers are left for the later ones.
+    const fn first_ask(self, random: u64) -> u64 {
+        (self.0 as u64) << ASK_BITS | random >> (u64::BITS - ASK_BITS + 1)
+    }
+}
+
+/// A worker that the node has lent to an event loop; see [`Node::lend_workers`].
+#[derive(Debug)]
+pub struct Worker {
+    pub(super) id: WorkerId,
+    pub(super) cells: Vec<Replica<Asker>>,
+    pub(super) state: Box<WorkerState>,
+}
+
+/// A worker without its cells.
+#[derive(Debug)]
+pub(super) struct WorkerState {
+    pub(super) coordinator: Coordinator<ClientTag>,
+    pub(super) proposer: Proposer<Asker>,
+    pauses: Pauses<(PeerTag, PeerCall)>,
+    accounts: Accounts,
+    quick_answers: QuickAnswers,
+    pub(super) old_clients: OldClients,
+    /// The load of the other workers, a moment ago.
+    pub(super) others: WorkerLoad,
+    /// The requests of clients, and the questions to replicas that were asked for clients.
+    pub(super) requests_count: u64,
+    /// The acks of other nodes that the leases have not seen yet.
+    pub(super) acked: Acked,
+    /// The missed writes that handoff has not seen yet, and when it must see them.
+    pub(super) missed: Vec<MissedWrite>,
+    missed_due: Instant,
+    /// The work that waits for the whole node.
+    pub(super) work: VecDeque<Work>,
+    /// Buffers that are empty between inputs. They are kept because nearly every input needs them.
+    coordinator_effects: Vec<coordinator::Effect<ClientTag>>,
+    replica_effects: Vec<ReplicaEffect<Asker>>,
+}
+
+/// What a worker has to do, as far as the limits of the whole node depend on it.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct WorkerLoad {
+    /// Unanswered requests of clients.
+    requests_count: usize,
+    /// Requests that wait in cells.
+    waiting_count: usize,
+    /// The highest pressure of a store.
+    pressure: f32,
+    /// The space on the fullest disk.
+    room: DiskSpace,
+}
+
+impl WorkerLoad {
+    /// Returns the load of both together.
+    #[must_use]
+    pub fn plus(self, other: Self) -> Self {
+        Self {
+            requests_count: self.requests_count + other.requests_count,
+            waiting_count: self.waiting_count + other.waiting_count,
+            pressure: self.pressure.max(other.pressure),
+            room: self.room.max(other.room),
+        }
+    }
+}
+
+/// A worker while it runs, with the node that it reads. That node has no cells or state of workers to show.
+pub(super) struct WorkerRun<'a> {
+    node: &'a Node,
+    id: WorkerId,
+    cells: &'a mut [Replica<Asker>],
+    pub(super) state: &'a mut WorkerState,
+}
+
+impl Worker {
+    #[must_use]
+    pub const fn id(&self) -> WorkerId {
+        self.id
+    }
+
+    /// Handles an input that [`Node::worker_for`] gives to this worker, or to none. `Input::Tick` concerns this worker
+    /// only. Afterwards the host must look at [`Worker::needs_node`].
+    pub fn handle(&mut self, node: &Node, now: Now, input: Input, out: &mut Vec<Effect>) {
+        debug_assert!(self.state.work.is_empty(), "the node has not taken this worker back");
+        let mut turn = Turn { now, work: std::mem::take(&mut self.state.work), out };
+        let mut run = self.run(node);
+        run.take(&mut turn, input);
+        run.deliver(&mut turn);
+        self.state.work = turn.into_queue();
+    }
+
+    /// Returns whether the node must take this worker back before its next input.
+    #[must_use]
+    pub fn needs_node(&self, now: Instant) -> bool {
+        !self.state.work.is_empty() || self.state.missed_deadline().is_some_and(|at| at <= now)
+    }
+
+    /// Takes the processor time of the last input; see [`Node::took`].
+    pub fn took(&mut self, now: Now, time: Duration) {
+        self.state.took(&mut self.cells, now, time);
+    }
+
+    /// Returns when this worker needs its next `Tick`.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Instant> {
+        self.state.next_deadline(&self.cells)
+    }
+
+    /// Returns whether requests wait for the next turn; see [`Node::is_behind`].
+    #[must_use]
+    pub fn is_behind(&self) -> bool {
+        self.state.is_behind(&self.cells)
+    }
+
+    /// Returns the pressure of one of this worker's cells; see [`Node::storage_pressure`].
+    #[must_use]
+    pub fn storage_pressure(&self, node: &Node, cell: CellId) -> f32 {
+        self.cells[node.cells.position(cell)].store().pressure()
+    }
+
+    #[must_use]
+    pub fn load(&self) -> WorkerLoad {
+        self.state.load(&self.cells)
+    }
+
+    /// Takes the load of all other workers together.
+    pub fn note_others(&mut self, others: WorkerLoad) {
+        self.state.others = others;
+    }
+
+    pub(super) fn run<'a>(&'a mut self, node: &'a Node) -> WorkerRun<'a> {
+        WorkerRun { node, id: self.id, cells: &mut self.cells, state: &mut self.state }
+    }
+}
+
+impl WorkerState {
+    /// Creates the state of a worker. `random` must differ from that of the node's earlier processes.
+    pub(super) fn new(id: WorkerId, random: u64, budget: &Budget, mut seed: [u8; 32]) -> Self {
+        seed[0] ^= id.0;
+        Self {
+            coordinator: Coordinator::new(id.first_ask(random), budget.clone()),
+            proposer: Proposer::new(id.first_ask(random), ReceiptLimits::default(), seed),
+            pauses: Pauses::new(),
+            accounts: Accounts::default(),
+            quick_answers: QuickAnswers::default(),
+            old_clients: OldClients::default(),
+            others: WorkerLoad::default(),
+            requests_count: 0,
+            acked: Acked::default(),
+            missed: Vec::new(),
+            missed_due: Instant(0),
+            work: VecDeque::new(),
+            coordinator_effects: Vec::new(),
+            replica_effects: Vec::new(),
+        }
+    }
+
+    pub(super) fn next_deadline(&self, cells: &[Replica<Asker>]) -> Option<Instant> {
+        let deadlines = [
+            self.coordinator.next_deadline(),
+            self.proposer.next_deadline(),
+            self.pauses.next_deadline(),
+            self.old_clients.next_deadline(),
+            self.missed_deadline(),
+            cells.iter().filter_map(Replica::next_deadline).min(),
+            next_sweep(cells),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    pub(super) fn is_behind(&self, cells: &[Replica<Asker>]) -> bool {
+        self.coordinator.has_backlog() || self.pauses.is_behind() || cells.iter().any(Replica::is_behind)
+    }
+
+    pub(super) fn load(&self, cells: &[Replica<Asker>]) -> WorkerLoad {
+        let of_cell = |cell: &Replica<Asker>| WorkerLoad {
+            requests_count: 0,
+            waiting_count: cell.waiting_count(),
+            pressure: cell.store().pressure(),
+            room: cell.store().room(),
+        };
+        let own = WorkerLoad { requests_count: self.open_requests_count(), ..WorkerLoad::default() };
+        cells.iter().map(of_cell).fold(own, WorkerLoad::plus)
+    }
+
+    /// Returns the number of unanswered requests of clients, without watches that wait for a change.
+    fn open_requests_count(&self) -> usize {
+        self.coordinator.in_flight() + self.old_clients.waiting_count()
+    }
+
+    fn missed_deadline(&self) -> Option<Instant> {
+        (!self.missed.is_empty()).then_some(self.missed_due)
+    }
+}
+
+impl WorkerRun<'_> {
+    /// Begins the work for an input.
+    fn take(&mut self, turn: &mut Turn<'_>, input: Input) {
+        match input {
+            Input::Tick => self.tick(turn),
+            Input::ClientCall { connection, request, caller, call } => {
+                self.client_called(turn, ClientTag { connection, request }, &caller, call);
+            }
+            Input::ClientsGone { connections } => self.clients_gone(turn, connections),
+            Input::PeerCall { link, from, request, call } => {
+                self.peer_called(turn, PeerTag { link, from, request }, call);
+            }
+            Input::PeerAnswer { from, request, response } => {
+                self.peer_answered(turn, PeerAnswer { from, request, response });
+            }
+            Input::Stored { cell, done } => {
+                let now = turn.now;
+                self.run_cell(turn, cell, |replica, effects| replica.stored(now, done, effects));
+            }
+            Input::PeerUp { .. }
+            | Input::PeerDown { .. }
+            | Input::Gossip { .. }
+            | Input::PacketSize { .. }
+            | Input::Drain
+            | Input::Leave
+            | Input::SeedFound { .. }
+            | Input::SeedFailed { .. }
+            | Input::Doubled => turn.pass(PassedWork::Input(input)),
+        }
+    }
+
+    /// Begins the work that is due.
+    fn tick(&mut self, turn: &mut Turn<'_>) {
+        let now = turn.now;
+        self.run_coordinator(turn, |coordinator, view, effects| coordinator.tick(view, effects));
+        if self.state.proposer.next_deadline().is_some_and(|at| at <= now.instant) {
+            self.run_proposer(turn, ProposerInput::Tick);
+        }
+        for cell in self.node.cells.ids_of(self.id) {
+            self.run_cell(turn, cell, |replica, effects| replica.tick(now, effects));
+        }
+        self.resume_paused(turn);
+        if let Some((principal, bytes)) = self.state.old_clients.tick(now.instant, turn.out) {
+            self.state.coordinator.note_work(principal, bytes);
+        }
+        if next_sweep(self.cells).is_some_and(|at| at <= now.instant) {
+            turn.pass(PassedWork::Sweep);
+        }
+    }
+
+    /// Returns the memory and disk space that are left for writes. A write is admitted before its cell is known, so the
+    /// fullest store counts.
+    fn write_space(&self) -> WriteSpace {
+        let stores = || self.cells.iter().map(Replica::store);
+        WriteSpace {
+            pressure: stores().map(|store| store.pressure()).fold(self.state.others.pressure, f32::max),
+            room: stores().map(|store| store.room()).fold(self.state.others.room, Ord::max),
+        }
+    }
+}
+
+fn next_sweep(cells: &[Replica<Asker>]) -> Option<Instant> {
+    cells.iter().filter_map(|cell| cell.store().next_sweep()).min()
+}
+
+/// Most workers of a node.
+pub const WORKERS_COUNT_MAX: u8 = 1 << WORKER_BITS;
+/// The bits that name a worker: the lowest ones in the id of a connection, and the highest ones in the number of a question.
+const WORKER_BITS: u32 = 4;
+const ASK_BITS: u32 = super::calls::NUMBER_BITS - WORKER_BITS;

@@ -1,0 +1,238 @@
+//! Admits the requests of a worker's clients, and begins those for data.
+//!
+//! Source: docs/design/requests.md#overload.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use shoal_protocol::access::Right;
+use shoal_protocol::client::{ClientCall, ClientRequest, ClusterRequest, DataRequest, KeyspaceRequest};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::feature::Features;
+use shoal_protocol::time::{Instant, Now};
+
+use super::WorkerRun;
+use crate::admission::{Account, Budget, admits, is_small};
+use crate::cluster::decommission::DRAINING;
+use crate::coordinator::Call;
+use crate::node::clients::{RETRY_AFTER_MS, answer};
+use crate::node::work::{PassedWork, Turn};
+use crate::node::{Caller, ClientTag, ConnectionId};
+
+impl WorkerRun<'_> {
+    /// Handles a client's request.
+    pub(super) fn client_called(&mut self, turn: &mut Turn<'_>, tag: ClientTag, caller: &Caller, call: ClientCall) {
+        self.state.requests_count += 1;
+        if !caller.features.contains(Features::FORGETTING) {
+            self.state.old_clients.add(tag.connection);
+        }
+        match self.admit_call(turn.now, caller, call) {
+            Ok(call) if self.node.names_unknown(&call.request) => turn.pass(PassedWork::ClientCall(tag, call)),
+            Ok(call) => self.begin(turn, tag, call),
+            Err(error) => answer(tag, Err(error), turn.out),
+        }
+    }
+
+    /// Carries out a request whose keyspaces were looked up, or passes it on.
+    pub(in crate::node) fn begin(&mut self, turn: &mut Turn<'_>, tag: ClientTag, call: Call<ClientRequest>) {
+        let (client, request) = call.split();
+        match request {
+            ClientRequest::Data(request) => self.run_coordinator(turn, |coordinator, view, effects| {
+                coordinator.start(view, tag, client.with(request), effects);
+            }),
+            ClientRequest::Batch(items) => self.run_coordinator(turn, |coordinator, view, effects| {
+                coordinator.start_batch(view, tag, client.with(items), effects);
+            }),
+            // Each operation over HTTP begins with this request.
+            ClientRequest::Keyspace(KeyspaceRequest::Show { name }) => {
+                answer(tag, self.node.show_keyspace(name, self.state.old_clients.has(tag.connection)), turn.out);
+            }
+            ClientRequest::Keyspace(_) | ClientRequest::Cluster(_) | ClientRequest::Access(_) => {
+                turn.pass(PassedWork::ClientCall(tag, client.with(request)));
+            }
+        }
+    }
+
+    /// Ends the requests of clients that have gone.
+    pub(super) fn clients_gone(&mut self, turn: &mut Turn<'_>, connections: BTreeSet<ConnectionId>) {
+        let now = turn.now.instant;
+        let is_gone = |tag: ClientTag| connections.contains(&tag.connection);
+        self.run_coordinator(turn, |coordinator, _, _| coordinator.forget(now, is_gone));
+        connections.iter().for_each(|connection| self.state.old_clients.remove(*connection));
+        if self.node.lookups.len() + self.node.gatherings.len() > 0 {
+            turn.pass(PassedWork::ClientsGone(connections));
+        }
+    }
+
+    /// Checks a request against the caller's rights and this node's limits.
+    fn admit_call(&mut self, now: Now, caller: &Caller, call: ClientCall) -> Result<Call<ClientRequest>, RequestError> {
+        let deadline = now.instant + Duration::from_millis(u64::from(call.deadline_ms.min(DEADLINE_MS_MAX)));
+        let refusal = self.node.permit(now, &caller.principal, &call.request).err();
+        let account = self.state.accounts.of(&self.node.budget, &caller.principal.name);
+        self.state.pauses.asked(now.instant, account.id());
+        let rights = caller.principal.rights.clone();
+        let call = Call { session: caller.session, rights, account, deadline, request: call.request };
+        refusal.or_else(|| self.not_now(now, &call)).map_or(Ok(call), Err)
+    }
+
+    /// Returns the reason to refuse a request before any work is done for it, if there is one.
+    fn not_now(&mut self, now: Now, call: &Call<ClientRequest>) -> Option<RequestError> {
+        let Call { account, request, rights, .. } = call;
+        if matches!(request, ClientRequest::Cluster(_) | ClientRequest::Keyspace(KeyspaceRequest::List))
+            && !self.state.quick_answers.admit(now.instant, account.name())
+        {
+            return Some(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS });
+        }
+        if matches!(request, ClientRequest::Cluster(ClusterRequest::Status)) {
+            return None;
+        }
+        if self.node.cluster.rings.is_none() && !matches!(request, ClientRequest::Cluster(ClusterRequest::MemberViews))
+        {
+            return Some(self.node.not_serving());
+        }
+        let is_watch = matches!(request, ClientRequest::Data(DataRequest::Watch(_)));
+        if self.node.departure.is_draining()
+            && matches!(request, ClientRequest::Data(_) | ClientRequest::Batch(_))
+            && !is_watch
+        {
+            return Some(RequestError::NotServing { reason: DRAINING.into() });
+        }
+        let writes = matches!(request, ClientRequest::Batch(_))
+            || matches!(request, ClientRequest::Data(request) if request.subject().right == Right::Write);
+        if let Err(error) = self.check_requests_count(account) {
+            return Some(error);
+        }
+        if let Err(error) = self.node.cluster_work.admit(now.instant, account.id(), rights, request) {
+            return Some(error);
+        }
+        let left = self.write_space();
+        writes.then(|| self.node.writers.admit(now.instant, account.id(), request, left).err()).flatten()
+    }
+
+    /// Checks that a client may begin one more request.
+    pub(in crate::node) fn check_requests_count(&self, account: &Account) -> Result<(), RequestError> {
+        let node = self.node;
+        let waiting = node.lookups.len() + node.gatherings.len() + node.routing.system_calls.changes.len();
+        let under_way = self.state.open_requests_count() + self.state.others.requests_count + waiting;
+        let (count_max, own) = (node.config.limits.requests_max, account.requests_count());
+        // Batches and the reads for watches take a client beyond the limit, and could use up a reserve. The memory budget
+        // bounds the requests of many small clients.
+        let has_room = is_small(count_max, own + 1) || admits(count_max, under_way, own, 1);
+        if has_room { Ok(()) } else { Err(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS }) }
+    }
+}
+
+/// The accounts that a worker has used lately. The budget finds one only behind a lock, which all workers share.
+#[derive(Debug, Default)]
+pub(super) struct Accounts(BTreeMap<Arc<str>, Account>);
+
+impl Accounts {
+    fn of(&mut self, budget: &Budget, name: &str) -> Account {
+        if let Some(account) = self.0.get(name) {
+            return account.clone();
+        }
+        if self.0.len() >= ACCOUNTS_COUNT_MAX {
+            self.0.clear();
+        }
+        let account = budget.account(name);
+        self.0.insert(Arc::clone(account.name()), account.clone());
+        account
+    }
+}
+
+/// The questions about the cluster that were admitted in this turn of the event loop, by principal. They need a limit
+/// of their own, because they do not pass the coordinator, which shares the node's time between clients.
+#[derive(Debug, Default)]
+pub(super) struct QuickAnswers {
+    turn: Instant,
+    counts: BTreeMap<Arc<str>, usize>,
+}
+
+impl QuickAnswers {
+    /// Counts a question, unless its client has asked too many in this turn.
+    fn admit(&mut self, now: Instant, principal: &Arc<str>) -> bool {
+        if std::mem::replace(&mut self.turn, now) != now {
+            self.counts.clear();
+        }
+        let count = self.counts.entry(Arc::clone(principal)).or_default();
+        *count += 1;
+        *count <= QUICK_ANSWERS_MAX
+    }
+}
+
+/// Questions about the cluster that a client can ask in one turn. Together they take about 5 ms. Many clients with one
+/// credential may connect at the same time.
+const QUICK_ANSWERS_MAX: usize = 128;
+/// Longest time that a request may take; longer deadlines are shortened to it.
+const DEADLINE_MS_MAX: u32 = 120_000;
+/// Most accounts that a worker keeps. Guess: more than the clients that are busy at the same time.
+const ACCOUNTS_COUNT_MAX: usize = 256;
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::client::{BatchItem, Get};
+    use shoal_protocol::id::{Actor, RequestId};
+    use shoal_protocol::object::Object;
+    use shoal_protocol::time::Day;
+
+    use super::*;
+    use crate::node::old_clients::Answer;
+    use crate::node::rig::{Rig, config, place_in};
+    use crate::node::{Input, NodeConfig, NodeLimits, Principal, WorkerId};
+
+    #[test]
+    fn a_client_far_above_the_limit_of_requests_does_not_keep_another_one_out() {
+        let mut rig =
+            Rig::with(NodeConfig { limits: NodeLimits { requests_max: 64, ..NodeLimits::default() }, ..config() }, 1);
+        let get = Get { place: place_in(rig.keyspace(), 0, 1), r: None, min_ctx: None };
+        // The rig reads no rows, so each request that is admitted stays open.
+        let mut is_admitted = |name: &str, count| {
+            let principal = Arc::new(Principal { name: name.into(), ..Principal::operator() });
+            let caller = Caller { principal, ..Caller::operator(Actor::session(30_000, 1)) };
+            let call = ClientCall {
+                deadline_ms: 1_000,
+                request: ClientRequest::Batch(vec![BatchItem::Get(get.clone()); count]),
+            };
+            rig.handle(Input::ClientCall { connection: ConnectionId(1), request: RequestId(1), caller, call });
+            rig.answers.pop().is_none()
+        };
+        assert_eq!([is_admitted("hog", 200), is_admitted("hog", 1), is_admitted("other", 1)], [true, false, true]);
+    }
+
+    #[test]
+    fn answers_that_wait_to_be_rewritten_for_an_old_client_count_as_its_open_requests() {
+        let mut rig =
+            Rig::with(NodeConfig { limits: NodeLimits { requests_max: 64, ..NodeLimits::default() }, ..config() }, 1);
+        let get = Get { place: place_in(rig.keyspace(), 0, 1), r: None, min_ctx: None };
+        let get = ClientRequest::Data(DataRequest::Get(get));
+        let to = ClientTag { connection: ConnectionId(2), request: RequestId(1) };
+        let (account, mut with_floor) = (rig.node.budget.account("hog"), Object::default());
+        with_floor.forget(Day(9));
+        rig.node.in_worker(WorkerId::FIRST, |worker| {
+            worker.state.old_clients.add(to.connection);
+            for _ in 0..64 {
+                let result = Err(RequestError::Stale { object: with_floor.encode() });
+                worker.state.old_clients.send(Answer { to, result, held: account.hold() }, &mut Vec::new());
+            }
+        });
+
+        rig.is_storing = true;
+        let ask = |rig: &mut Rig, name: &str| {
+            rig.ask_as(Principal { name: name.into(), ..Principal::operator() }, get.clone()).is_ok()
+        };
+        assert!(!ask(&mut rig, "hog"));
+        rig.handle(Input::ClientsGone { connections: [to.connection].into() });
+        assert!(ask(&mut rig, "hog"));
+    }
+
+    #[test]
+    fn a_client_can_ask_so_much_about_the_cluster_in_each_turn_and_others_can_ask_too() {
+        let mut answers = QuickAnswers::default();
+        let [ada, bob] = ["ada", "bob"].map(Arc::from);
+        let admitted = (0..1_000).filter(|_| answers.admit(Instant(5), &ada)).count();
+        assert_eq!(admitted, QUICK_ANSWERS_MAX);
+        assert!(answers.admit(Instant(5), &bob));
+        assert!(answers.admit(Instant(6), &ada));
+    }
+}

@@ -1,0 +1,174 @@
+//! In whose name a proposer asks for votes, and what that means for the other clients of a key.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use shoal_protocol::address::Place;
+use shoal_protocol::causality::{ContextKey, ContextKeys};
+use shoal_protocol::conditional::{
+    Ballot, Change, Condition, ConditionalWrite, Epoch, Proposal, Stamp, Standing, Ticket, Vote, VoteAsk, Voted,
+};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::{Actor, Class, KeyspaceId, Lsn, NodeId, Partition, PrincipalId, RefillCount, ViewId};
+use shoal_protocol::layout::{Intent, Layout, NodeRole, StoreMark};
+use shoal_protocol::object::{DigestKey, Value, Versioned};
+use shoal_protocol::peer::{Applied, PeerResponse, Refusal, ReplicaRequest, StoreGeneration};
+use shoal_protocol::time::{Calendar, Instant, Now, WallTime};
+
+use crate::cluster::ring::Rings;
+use crate::coordinator::ClusterView;
+use crate::paxos::{ProposalRequest, Proposer, ProposerEffect, ProposerInput, ReceiptLimits, VoteQuestion};
+
+const WRITER: PrincipalId = PrincipalId(1);
+const READER: PrincipalId = PrincipalId(2);
+const WALL: WallTime = WallTime(1_000_000);
+
+/// A proposer on node 1 of three, whose requests are for one key. `vote` is the answer of a replica, if it gives one.
+struct Scene {
+    proposer: Proposer<PrincipalId>,
+    now: Instant,
+    vote: fn(&VoteQuestion) -> Option<PeerResponse>,
+    /// The stamp of the writer's ticket.
+    stamp: Stamp,
+    /// The principals in whose names replicas were asked to accept a state.
+    accepts: Vec<PrincipalId>,
+    answers: BTreeMap<PrincipalId, PeerResponse>,
+}
+
+impl Scene {
+    fn new(vote: fn(&VoteQuestion) -> Option<PeerResponse>) -> Self {
+        let proposer = Proposer::new(0, ReceiptLimits::default(), [0; 32]);
+        Self { proposer, now: Instant(0), vote, stamp: Stamp::of(WALL), accepts: Vec::new(), answers: BTreeMap::new() }
+    }
+
+    /// Sends a put of `WRITER`, or a read of another principal.
+    fn request(&mut self, principal: PrincipalId) {
+        let change = Change::Put { value: Value::json("1"), condition: Condition::Always };
+        let ticket = Ticket { lane: 1, stamp: self.stamp };
+        let write = (principal == WRITER).then(|| Box::new(ConditionalWrite { change, fence: None, ticket }));
+        let place = Place { keyspace: KeyspaceId(7), collection: "c".into(), key: "k".into() };
+        self.handle(ProposerInput::Proposed(ProposalRequest {
+            from: principal,
+            deadline: self.now + Duration::from_secs(60),
+            partition: Partition { class: Class { n: 3, r: 2, w: 2 }, index: 0 },
+            principal,
+            may_only_remove: false,
+            proposal: Proposal { place, write, is_failover: false },
+        }));
+    }
+
+    fn pass(&mut self, time: Duration) {
+        let end = self.now + time;
+        while let Some(due) = self.proposer.next_deadline().filter(|due| *due <= end) {
+            self.now = due;
+            self.handle(ProposerInput::Tick);
+        }
+        self.now = end;
+    }
+
+    fn handle(&mut self, input: ProposerInput<PrincipalId>) {
+        let nodes = (1..=3).map(|n| (NodeId(n), NodeRole::active("z"))).collect();
+        let stores = (1..=3).map(|n| (NodeId(n), StoreMark::first(Actor::incarnation(n)))).collect();
+        let around = ClusterView {
+            now: Now { instant: self.now, wall: WALL },
+            clocks_differ: false,
+            clock_dispute_ms: None,
+            calendar: Calendar::default(),
+            me: NodeId(1),
+            rings: &Rings::new(&[Layout::new(Intent { nodes }, stores)], None).unwrap(),
+            view: ViewId(0),
+            alive: &(1..=3).map(NodeId).collect(),
+            suspects: &BTreeSet::new(),
+            far: &BTreeMap::new(),
+            in_other_zones: &BTreeSet::new(),
+            replaced: &BTreeMap::new(),
+            keyspaces: &BTreeMap::new(),
+            context_keys: &ContextKeys(vec![ContextKey { id: 1, key: [1; 32] }]),
+            digest_key: &DigestKey([2; 32]),
+        };
+
+        let mut effects = Vec::new();
+        self.proposer.handle(around, input, &mut effects);
+        while let Some(effect) = effects.pop() {
+            if let ProposerEffect::Answer { to, response } = effect {
+                self.answers.insert(to, response);
+            } else if let ProposerEffect::Ask(question) = effect {
+                if matches!(question.request, ReplicaRequest::Vote { ask: VoteAsk::Accept { .. }, .. }) {
+                    self.accepts.push(question.principal);
+                }
+                if let Some(response) = (self.vote)(&question) {
+                    self.proposer.handle(around, ProposerInput::Answered { ask: question.ask, response }, &mut effects);
+                }
+            }
+        }
+    }
+
+    fn has_read(&self) -> bool {
+        matches!(self.answers.get(&READER), Some(PeerResponse::Current { .. }))
+    }
+}
+
+/// Returns the answer of a replica whose state is of the first epoch, and that has promised this one.
+fn granted(promised: Epoch) -> PeerResponse {
+    let state = Versioned { ballot: Ballot(Epoch(1).start().0 + 1), ..Versioned::default() };
+    let standing = Standing { accepted: state.ballot, promised };
+    let vote = Vote { is_granted: true, standing, object: Some(state.object().encode()) };
+    let store = StoreGeneration { generation: 0, incarnation: Actor::incarnation(1), refill: RefillCount::default() };
+    let applied = Applied { store, cell: 0, lsn: Lsn(1), known: Vec::new() };
+    PeerResponse::Voted(Box::new(Voted { vote, applied }))
+}
+
+const fn is_read(question: &VoteQuestion) -> bool {
+    matches!(question.request, ReplicaRequest::Vote { ask: VoteAsk::Read { .. }, .. })
+}
+
+#[test]
+fn a_read_that_writes_the_state_again_counts_for_its_client() {
+    // A read cannot rely on replicas that have promised a later epoch than that of their state.
+    let mut scene = Scene::new(|_| Some(granted(Epoch(2))));
+    scene.request(READER);
+    assert!(scene.has_read());
+    assert_eq!(scene.accepts, [READER; 3]);
+}
+
+#[test]
+fn a_round_counts_for_a_writer_whose_ticket_was_refused() {
+    let mut scene = Scene::new(|_| Some(granted(Epoch(1))));
+    scene.stamp = Stamp(0);
+    scene.request(WRITER);
+    let refusal = &scene.answers[&WRITER];
+    assert!(
+        matches!(refusal, PeerResponse::Refused(Refusal::Request(RequestError::TicketRefused { .. }))),
+        "{refusal:?}"
+    );
+    assert_eq!(scene.accepts, [WRITER; 3]);
+}
+
+#[test]
+fn a_writer_whose_votes_wait_delays_a_reader_by_one_poll_at_most() {
+    for reader_after_ms in (0..20_000).step_by(130) {
+        let mut scene = Scene::new(|question| (question.principal != WRITER).then(|| granted(Epoch(1))));
+        scene.request(WRITER);
+        scene.pass(Duration::from_millis(reader_after_ms));
+        scene.request(READER);
+        scene.pass(Duration::from_secs(1));
+        assert!(scene.has_read(), "after {reader_after_ms} ms: {:?}", scene.answers);
+
+        scene.vote = |_| Some(granted(Epoch(1)));
+        scene.pass(Duration::from_secs(10));
+        assert!(matches!(scene.answers[&WRITER], PeerResponse::Decided(Ok(_))), "{:?}", scene.answers);
+    }
+}
+
+#[test]
+fn a_writer_that_is_refused_for_space_does_not_fail_a_reader() {
+    let mut scene = Scene::new(|_| None);
+    scene.request(READER);
+    scene.request(WRITER);
+    scene.request(READER);
+    scene.vote =
+        |question| Some(if is_read(question) { granted(Epoch(1)) } else { PeerResponse::Refused(Refusal::Full) });
+    scene.pass(Duration::from_secs(1));
+    assert!(scene.has_read(), "{:?}", scene.answers);
+    assert_eq!(scene.answers[&WRITER], PeerResponse::Refused(Refusal::Request(RequestError::DiskFull)));
+}

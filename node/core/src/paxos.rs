@@ -1,0 +1,279 @@
+//! Proposer: decides the reads and writes of keys in consistent keyspaces, by CASPaxos on each key's replicas.
+//!
+//! Shape: requests wait in a `queue` for each key. One *round* takes all that wait, applies them to the newest state (`ledger`),
+//! and has the result accepted by a majority. `rounds` leads a round through its phases, and `poll` counts the votes of one phase.
+//! A proposer that has written a key keeps its epoch, so its next round needs one phase only.
+//! Any node may propose for any key at any time. Coordinators choose the same one only because that is faster.
+//! Source: docs/design/conditional-writes.md.
+//! Invariants: every request gets one answer, by its deadline. A write that was part of an `Accept` is answered with its
+//! outcome or with `unknown`. Nothing here needs to survive a restart.
+
+mod fair_cache;
+mod in_flight;
+mod lease_ages;
+mod ledger;
+mod poll;
+mod queue;
+mod rounds;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use rand_chacha::ChaCha8Rng;
+use rand_core::SeedableRng;
+use shoal_protocol::address::Place;
+use shoal_protocol::conditional::Proposal;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::{NodeId, Partition, PrincipalId, RequestId};
+use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
+use shoal_protocol::time::Instant;
+
+use self::in_flight::OpenVotes;
+pub use self::ledger::ReceiptLimits;
+use shoal_storage::table::Table;
+
+use self::queue::{KeyQueue, ProposerShares, Waiter};
+use self::rounds::Remembered;
+use crate::coordinator::{ClusterView, MissedWrite};
+
+/// The requests for which this node proposes. `T` is the node's name for a request.
+#[derive(Debug)]
+pub struct Proposer<T> {
+    queues: Table<Place, Box<KeyQueue<T>>>,
+    /// When to look at each queue again.
+    timers: BTreeSet<(Instant, Place)>,
+    shares: ProposerShares,
+    votes: OpenVotes,
+    remembered: Remembered,
+    limits: ReceiptLimits,
+    rng: ChaCha8Rng,
+    figures: ProposerFigures,
+}
+
+#[derive(Debug)]
+pub enum ProposerInput<T> {
+    /// A coordinator asks for a decision. It has checked the request.
+    Proposed(ProposalRequest<T>),
+    /// A replica has answered `ProposerEffect::Ask`.
+    Answered { ask: RequestId, response: PeerResponse },
+    /// A node will answer no open question.
+    PeerDown(NodeId),
+    /// The time of `Proposer::next_deadline` has come.
+    Tick,
+}
+
+/// A request of a coordinator.
+#[derive(Debug)]
+pub struct ProposalRequest<T> {
+    pub from: T,
+    pub deadline: Instant,
+    pub partition: Partition,
+    pub principal: PrincipalId,
+    /// Whether the principal is stopped for disk space. Its write is then made only if it deletes a value or renews a lease.
+    pub may_only_remove: bool,
+    pub proposal: Proposal,
+}
+
+#[derive(Debug)]
+pub enum ProposerEffect<T> {
+    /// Ask a replica, which can be this node's own.
+    Ask(VoteQuestion),
+    Answer {
+        to: T,
+        response: PeerResponse,
+    },
+    /// Note for handoff that a replica lacks an accepted state.
+    MissedWrite(MissedWrite),
+    /// Exchange system state, because views differ.
+    Exchange {
+        with: NodeId,
+    },
+}
+
+/// A question to a replica.
+#[derive(Debug)]
+pub struct VoteQuestion {
+    pub to: NodeId,
+    pub ask: RequestId,
+    pub deadline: Instant,
+    pub partition: Partition,
+    /// The client whose shares at the replica the question counts for.
+    pub principal: PrincipalId,
+    pub request: ReplicaRequest,
+}
+
+/// Counts since the process began.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ProposerFigures {
+    /// Rounds that have answered their requests.
+    pub rounds: u64,
+    /// Epochs that were asked for. Each costs a round trip and a sync.
+    pub prepares: u64,
+    /// Rounds that had to begin again, because of a rival, a lost message or a new view.
+    pub retries: u64,
+    /// Writes that were answered with `unknown`.
+    pub unknown: u64,
+}
+
+impl std::iter::Sum for ProposerFigures {
+    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
+        all.fold(Self::default(), |sum, one| Self {
+            rounds: sum.rounds + one.rounds,
+            prepares: sum.prepares + one.prepares,
+            retries: sum.retries + one.retries,
+            unknown: sum.unknown + one.unknown,
+        })
+    }
+}
+
+/// The data that one input can use, and the effects that it causes.
+struct Moment<'a, T> {
+    around: ClusterView<'a>,
+    out: &'a mut Vec<ProposerEffect<T>>,
+}
+
+impl<T> Proposer<T> {
+    /// Creates a proposer that numbers its questions from `first_id`, which no earlier process of this node has used.
+    #[must_use]
+    pub fn new(first_id: u64, limits: ReceiptLimits, seed: [u8; 32]) -> Self {
+        Self {
+            queues: Table::default(),
+            timers: BTreeSet::new(),
+            shares: ProposerShares::default(),
+            votes: OpenVotes::new(first_id),
+            remembered: Remembered::new(),
+            limits,
+            rng: ChaCha8Rng::from_seed(seed),
+            figures: ProposerFigures::default(),
+        }
+    }
+
+    /// Handles one input, and appends the effects to `out`.
+    pub fn handle(&mut self, around: ClusterView<'_>, input: ProposerInput<T>, out: &mut Vec<ProposerEffect<T>>) {
+        let mut at = Moment { around, out };
+        match input {
+            ProposerInput::Proposed(request) => self.enqueue(&mut at, request),
+            ProposerInput::Answered { ask, response } => self.answered(&mut at, ask, response),
+            ProposerInput::PeerDown(node) => {
+                for ask in self.votes.asked_of(node) {
+                    self.answered(&mut at, ask, PeerResponse::Refused(Refusal::Storage));
+                }
+            }
+            ProposerInput::Tick => self.tick(&mut at),
+        }
+
+        while let Some((principal, place)) = self.shares.next_turn() {
+            self.with_queue(&mut at, &place, |this, at, queue| this.begin_round(at, queue, principal));
+        }
+    }
+
+    /// Returns when `ProposerInput::Tick` must be sent next.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Instant> {
+        self.timers.first().map(|(at, _)| *at).into_iter().chain(self.votes.next_deadline()).min()
+    }
+
+    #[must_use]
+    pub const fn figures(&self) -> ProposerFigures {
+        self.figures
+    }
+
+    fn enqueue(&mut self, at: &mut Moment<'_, T>, request: ProposalRequest<T>) {
+        let ProposalRequest { from, deadline, partition, principal, may_only_remove, proposal } = request;
+        let bytes = REQUEST_BYTES + proposal.written_bytes();
+        if !self.shares.admit(principal, bytes) {
+            let overloaded = RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS };
+            return at.out.push(ProposerEffect::Answer { to: from, response: refused(overloaded) });
+        }
+
+        // The coordinator must get the answer before its own deadline.
+        let now = at.around.now.instant;
+        let left = deadline.since(now);
+        let deadline = now + left.saturating_sub((left / 10).min(ANSWER_TRAVELS));
+
+        let Proposal { place, write, .. } = proposal;
+        let may_only_remove = may_only_remove && write.is_some();
+        let waiter =
+            Waiter { from, deadline, principal, bytes, write, may_only_remove, was_proposed: false, outcome: None };
+        let mut queue = self.queues.remove(&place).unwrap_or_else(|| Box::new(KeyQueue::new(place.clone(), partition)));
+        if queue.must_yield_to(principal) {
+            queue.end_turn(&mut self.shares);
+        }
+        queue.push(waiter);
+        self.put_back(place, queue);
+    }
+
+    fn answered(&mut self, at: &mut Moment<'_, T>, ask: RequestId, response: PeerResponse) {
+        let is_granted = matches!(&response, PeerResponse::Voted(voted) if voted.vote.is_granted);
+        let Some(asked) = self.votes.end(ask) else { return };
+        at.out.extend(asked.missed.filter(|_| !is_granted).map(ProposerEffect::MissedWrite));
+
+        if self.queues.get(&asked.place).is_some_and(|queue| queue.awaits(ask)) {
+            self.with_queue(at, &asked.place, |this, at, queue| this.count(at, queue, asked.to, response));
+        }
+    }
+
+    fn tick(&mut self, at: &mut Moment<'_, T>) {
+        let now = at.around.now.instant;
+        while let Some(ask) = self.votes.overdue(now) {
+            self.answered(at, ask, PeerResponse::Refused(Refusal::Overloaded));
+        }
+
+        while let Some((_, place)) = self.timers.first().filter(|(due, _)| *due <= now).cloned() {
+            self.with_queue(at, &place, |this, at, queue| {
+                queue.take_expired(now).into_iter().for_each(|waiter| this.give_up(at, waiter, queue.unavailable()));
+                this.wake(at, queue);
+            });
+        }
+    }
+
+    /// Runs `step` on the queue of a key.
+    fn with_queue(
+        &mut self,
+        at: &mut Moment<'_, T>,
+        place: &Place,
+        step: impl FnOnce(&mut Self, &mut Moment<'_, T>, &mut KeyQueue<T>),
+    ) {
+        let Some((place, mut queue)) = self.queues.remove_entry(place) else { return };
+        step(self, at, &mut queue);
+        self.put_back(place, queue);
+    }
+
+    /// Gives a queue its next turn and its timer, or drops it.
+    fn put_back(&mut self, place: Place, mut queue: Box<KeyQueue<T>>) {
+        queue.wait_for_turn(&mut self.shares);
+
+        let due = queue.next_deadline();
+        if due != queue.timer {
+            queue.timer.into_iter().for_each(|earlier| _ = self.timers.remove(&(earlier, place.clone())));
+            self.timers.extend(due.map(|due| (due, place.clone())));
+            queue.timer = due;
+        }
+        if !queue.is_idle() {
+            self.queues.insert(place, queue);
+        }
+    }
+
+    fn answer(&mut self, at: &mut Moment<'_, T>, waiter: Waiter<T>, response: PeerResponse) {
+        self.shares.release(waiter.principal, waiter.bytes);
+        at.out.push(ProposerEffect::Answer { to: waiter.from, response });
+    }
+
+    /// Ends a request without an outcome.
+    fn give_up(&mut self, at: &mut Moment<'_, T>, waiter: Waiter<T>, why: RequestError) {
+        self.figures.unknown += u64::from(waiter.was_proposed);
+        let error = if waiter.was_proposed { RequestError::Unknown { acked: 0, needed: 1 } } else { why };
+        self.answer(at, waiter, refused(error));
+    }
+}
+
+const fn refused(error: RequestError) -> PeerResponse {
+    PeerResponse::Refused(Refusal::Request(error))
+}
+
+/// Memory of a waiting request without its value, in bytes: its places in the queues.
+const REQUEST_BYTES: usize = 1 << 10;
+/// Pause suggested to a client that has too many requests waiting. Guess: some dozen rounds.
+const RETRY_AFTER_MS: u32 = 50;
+/// Time reserved for the way of an answer to the coordinator.
+const ANSWER_TRAVELS: Duration = Duration::from_millis(100);

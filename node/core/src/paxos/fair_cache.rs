@@ -1,0 +1,84 @@
+//! A cache in which one principal cannot push out the entries of others.
+//!
+//! Shape: each entry belongs to the principal that has put it there. A full cache drops the oldest entry of the principal that
+//! holds most. Units: bytes.
+
+use std::collections::BTreeMap;
+use std::hash::Hash;
+
+use shoal_protocol::id::PrincipalId;
+use shoal_storage::table::Table;
+
+#[derive(Debug)]
+pub(super) struct FairCache<K, V> {
+    entries: Table<K, OwnedEntry<V>>,
+    /// The bytes of each principal that has entries, and its keys by age.
+    owners: BTreeMap<PrincipalId, (usize, BTreeMap<u64, K>)>,
+    inserts_count: u64,
+    bytes: usize,
+    bytes_max: usize,
+}
+
+#[derive(Debug)]
+struct OwnedEntry<V> {
+    value: V,
+    owner: PrincipalId,
+    number: u64,
+    bytes: usize,
+}
+
+impl<K: Hash + Ord + Clone, V> FairCache<K, V> {
+    pub(super) fn new(bytes_max: usize) -> Self {
+        Self { entries: Table::default(), owners: BTreeMap::new(), inserts_count: 0, bytes: 0, bytes_max }
+    }
+
+    pub(super) fn get(&self, key: &K) -> Option<&V> {
+        self.entries.get(key).map(|slot| &slot.value)
+    }
+
+    pub(super) fn insert(&mut self, owner: PrincipalId, key: K, value: V, bytes: usize) {
+        self.remove(&key);
+        self.inserts_count += 1;
+        self.bytes += bytes;
+        let (held, keys) = self.owners.entry(owner).or_default();
+        *held += bytes;
+        keys.insert(self.inserts_count, key.clone());
+        self.entries.insert(key, OwnedEntry { value, owner, number: self.inserts_count, bytes });
+
+        while self.bytes > self.bytes_max {
+            let largest = self.owners.values().max_by_key(|(held, _)| *held);
+            let Some(oldest) = largest.and_then(|(_, keys)| keys.values().next().cloned()) else { return };
+            self.remove(&oldest);
+        }
+    }
+
+    pub(super) fn remove(&mut self, key: &K) -> Option<V> {
+        let OwnedEntry { value, owner, number, bytes } = self.entries.remove(key)?;
+        self.bytes -= bytes;
+        let (held, keys) = self.owners.get_mut(&owner)?;
+        *held -= bytes;
+        keys.remove(&number);
+        if keys.is_empty() {
+            self.owners.remove(&owner);
+        }
+        Some(value)
+    }
+}
+
+/// Memory of an entry, without its content.
+pub(super) const ENTRY_BYTES: usize = 256;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_principal_that_floods_the_cache_pushes_out_its_own_oldest_entries() {
+        let mut cache = FairCache::new(10);
+        cache.insert(PrincipalId(1), 0, "lease", 1);
+        (1..100).for_each(|key| cache.insert(PrincipalId(2), key, "flood", 1));
+
+        let kept: Vec<u32> = (0..100).filter(|key| cache.get(key).is_some()).collect();
+        assert_eq!(kept, [0, 91, 92, 93, 94, 95, 96, 97, 98, 99]);
+    }
+}

@@ -1,0 +1,135 @@
+//! The questions to replicas that are not answered yet, also those of rounds that have ended.
+//!
+//! Invariant: the questions under way to one node are limited in number and bytes. A replica that is slower than the majority
+//! is left out, and gets the states by handoff. A client with few open questions can exceed the limit by a reserve.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use shoal_protocol::address::Place;
+use shoal_protocol::id::{NodeId, PrincipalId, RequestId};
+use shoal_protocol::time::Instant;
+
+use crate::admission::admits;
+use crate::coordinator::MissedWrite;
+
+#[derive(Debug)]
+pub(super) struct OpenVotes {
+    /// In the order of their ids, which is also that of their deadlines.
+    open: BTreeMap<RequestId, OpenVote>,
+    /// The weight of the open questions to each node.
+    loads: BTreeMap<NodeId, usize>,
+    /// The part of each load that a client has, if any.
+    shares: BTreeMap<VoterShare, usize>,
+    last_id: u64,
+}
+
+/// The questions of one client to one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct VoterShare {
+    pub(super) to: NodeId,
+    pub(super) principal: PrincipalId,
+}
+
+#[derive(Debug)]
+pub(super) struct OpenVote {
+    pub(super) to: NodeId,
+    pub(super) place: Place,
+    /// What to note for handoff if the replica does not accept. It is known once a majority has.
+    pub(super) missed: Option<MissedWrite>,
+    principal: PrincipalId,
+    weight: usize,
+    deadline: Instant,
+}
+
+impl OpenVotes {
+    pub(super) const fn new(first_id: u64) -> Self {
+        Self { open: BTreeMap::new(), loads: BTreeMap::new(), shares: BTreeMap::new(), last_id: first_id }
+    }
+
+    /// Notes a client's question of `bytes` to a node, and returns its id and deadline; `None` if too many to this node are open.
+    pub(super) fn begin(
+        &mut self,
+        now: Instant,
+        voter: VoterShare,
+        place: &Place,
+        bytes: usize,
+    ) -> Option<(RequestId, Instant)> {
+        let VoterShare { to, principal } = voter;
+        let (weight, deadline) = (QUESTION_WEIGHT + bytes, now + ANSWER_WITHIN);
+        let load = self.loads.entry(to).or_default();
+        let share = self.shares.get(&voter).copied().unwrap_or(0);
+        if *load >= LOAD_MAX && !admits(LOAD_MAX, *load, share, weight) {
+            return None;
+        }
+
+        *load += weight;
+        self.shares.insert(voter, share + weight);
+        self.last_id += 1;
+        self.open.insert(
+            RequestId(self.last_id),
+            OpenVote { to, place: place.clone(), missed: None, principal, weight, deadline },
+        );
+        Some((RequestId(self.last_id), deadline))
+    }
+
+    pub(super) fn end(&mut self, ask: RequestId) -> Option<OpenVote> {
+        let asked = self.open.remove(&ask)?;
+        self.loads.entry(asked.to).and_modify(|load| *load -= asked.weight);
+        let voter = VoterShare { to: asked.to, principal: asked.principal };
+        if let Some(share) = self.shares.remove(&voter).filter(|share| *share > asked.weight) {
+            self.shares.insert(voter, share - asked.weight);
+        }
+        Some(asked)
+    }
+
+    /// Keeps a missed write until the answer to `ask` shows whether it is one. Returns it if the question is not open.
+    pub(super) fn keep(&mut self, ask: Option<RequestId>, missed: MissedWrite) -> Option<MissedWrite> {
+        let Some(asked) = ask.and_then(|ask| self.open.get_mut(&ask)) else { return Some(missed) };
+        asked.missed = Some(missed);
+        None
+    }
+
+    pub(super) fn asked_of(&self, node: NodeId) -> Vec<RequestId> {
+        self.open.iter().filter(|(_, asked)| asked.to == node).map(|(ask, _)| *ask).collect()
+    }
+
+    /// Returns a question that is at its deadline.
+    pub(super) fn overdue(&self, now: Instant) -> Option<RequestId> {
+        self.open.first_key_value().filter(|(_, asked)| asked.deadline <= now).map(|(ask, _)| *ask)
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.open.first_key_value().map(|(_, asked)| asked.deadline)
+    }
+}
+
+/// Most weight of the open questions to one node, in bytes: more than the largest states of all rounds have.
+const LOAD_MAX: usize = 32 << 20;
+/// Weight of a question without its state. So about 8,000 short ones can be open.
+const QUESTION_WEIGHT: usize = 4 << 10;
+/// How long a replica may take to vote. Guess: far longer than the slowest disk that is still useful.
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use shoal_protocol::id::KeyspaceId;
+
+    use super::*;
+
+    #[test]
+    fn the_open_votes_of_one_client_leave_room_for_those_of_another_one() {
+        let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
+        let mut votes = OpenVotes::new(0);
+        let voter = |principal| VoterShare { to: NodeId(1), principal: PrincipalId(principal) };
+        let mut begin = |principal, bytes| votes.begin(Instant(0), voter(principal), &place, bytes);
+        let open: Vec<_> = std::iter::from_fn(|| begin(1, 1 << 20)).take(100).collect();
+        assert_eq!(open.len(), LOAD_MAX >> 20);
+        assert!(begin(1, 100).is_none());
+        let other = begin(2, 100).expect("the other client is admitted");
+
+        open.into_iter().chain([other]).for_each(|(ask, _)| _ = votes.end(ask));
+        assert!(votes.shares.is_empty());
+    }
+}

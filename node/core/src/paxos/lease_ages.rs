@@ -1,0 +1,91 @@
+//! Measures how long this process has known the version of each key with a lease.
+//!
+//! Shape: the first principal that asks for a version owns the entry that all use. Each further one gets a copy, because the owner
+//! can push its entry out of the cache.
+//! Source: docs/design/conditional-writes.md#proposers.
+//! Invariant: a lost entry only makes a lease last longer.
+
+use std::time::Duration;
+
+use shoal_protocol::address::Place;
+use shoal_protocol::conditional::Version;
+use shoal_protocol::id::{KeyspaceId, PrincipalId};
+use shoal_protocol::object::Versioned;
+use shoal_protocol::time::Instant;
+use shoal_storage::rules::Rule;
+
+use super::fair_cache::{ENTRY_BYTES, FairCache};
+
+/// The ages by the hash of their key. A copy also names its principal.
+#[derive(Debug)]
+pub(super) struct LeaseAges(FairCache<(KeyspaceId, u64, Option<PrincipalId>), KnownLease>);
+
+#[derive(Clone, Copy, Debug)]
+struct KnownLease {
+    version: Version,
+    since: Instant,
+    owner: PrincipalId,
+}
+
+impl LeaseAges {
+    pub(super) fn new() -> Self {
+        Self(FairCache::new(BYTES_MAX))
+    }
+
+    /// Returns whether the state has a lease that was not renewed for its length. The holder counts from before it asked for
+    /// this version, so its lease ends first, even if its clock is a hundredth slower.
+    pub(super) fn has_ended(
+        &mut self,
+        now: Instant,
+        place: &Place,
+        state: &Versioned,
+        askers: impl Iterator<Item = PrincipalId> + Clone,
+    ) -> bool {
+        let Some(lease) = state.ledger.lease else { return false };
+        let (version, hash) = (state.ledger.version, place.row_hash());
+        let key = |copy_of| (place.keyspace, hash, copy_of);
+        let known = |ages: &Self, copy_of| {
+            let entry = ages.0.get(&key(copy_of)).copied();
+            entry.filter(|entry| entry.version == version || Rule::RenewalsResetAges.is_broken())
+        };
+
+        let entries = askers.clone().map(Some).chain([None]).filter_map(|copy_of| known(self, copy_of));
+        let since = entries.map(|entry| entry.since).min().unwrap_or(now);
+        for owner in askers {
+            let copy_of = match known(self, None) {
+                None => None,
+                Some(shared) if shared.owner != owner && known(self, Some(owner)).is_none() => Some(owner),
+                Some(_) => continue,
+            };
+            self.0.insert(owner, key(copy_of), KnownLease { version, since, owner }, ENTRY_BYTES);
+        }
+        now.since(since) > Duration::from_micros(u64::from(lease.lease_ms) * 1_010)
+    }
+}
+
+/// Memory for 32,000 ages.
+const BYTES_MAX: usize = 8 << 20;
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::object::LeaseTerms;
+
+    use super::*;
+
+    #[test]
+    fn a_reader_cannot_make_another_principal_forget_the_age_of_a_lease() {
+        let mut state = Versioned::default();
+        state.ledger.lease = Some(LeaseTerms { fence: Version(1), lease_ms: 1_000 });
+        let mut ages = LeaseAges::new();
+        let mut has_ended = |ms: u64, key: usize, principal| {
+            let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: key.to_string().into() };
+            ages.has_ended(Instant(1_000 * ms), &place, &state, [PrincipalId(principal)].into_iter())
+        };
+        let (reader, contender) = (1, 2);
+        assert!(!has_ended(0, 0, reader) && !has_ended(500, 0, contender));
+
+        (1..=BYTES_MAX / ENTRY_BYTES).for_each(|key| _ = has_ended(600, key, reader));
+        assert!(!has_ended(900, 0, reader) && !has_ended(1_000, 0, contender));
+        assert!(has_ended(1_100, 0, contender));
+    }
+}

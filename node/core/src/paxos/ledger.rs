@@ -1,0 +1,342 @@
+//! Applies writes to the state of a key, each exactly once.
+//!
+//! Shape: each write that is made takes the next ballot of the proposer's epoch as its version. Every write, made or refused,
+//! leaves a receipt. Another attempt of it finds the receipt, and gets the same outcome.
+//! Source: docs/design/conditional-writes.md#tickets.
+//! Invariant: a write without a receipt whose stamp is above `Ledger::dropped` has not been applied to this state.
+
+use shoal_protocol::conditional::{
+    Ballot, Change, Condition, ConditionalWrite, Done, Outcome, Stamp, Ticket, Unmet, Version,
+};
+use shoal_protocol::object::{ContentType, LeaseTerms, Receipt, Value, Versioned};
+use shoal_protocol::time::{CLOCK_AHEAD_MS_MAX, WallTime};
+use shoal_storage::rules::Rule;
+
+/// Which receipts a key keeps. Any limits are safe; with lower ones, more repeated writes end as `unknown`.
+#[derive(Clone, Copy, Debug)]
+pub struct ReceiptLimits {
+    /// So many are kept however old they are.
+    pub count_min: usize,
+    pub count_max: usize,
+    /// Age at which further ones are dropped.
+    pub age_ms_max: u64,
+}
+
+/// The next state of a key, while writes are applied to it.
+pub(super) struct Draft {
+    state: Versioned,
+    /// The last ballot that was used.
+    last: Ballot,
+    wall: WallTime,
+    limits: ReceiptLimits,
+}
+
+/// Why a write got no outcome. The state has not changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Unapplied {
+    /// The state does not tell whether the write was applied before, or its stamp is too far ahead.
+    Ticket { fitting: Stamp },
+    /// The write would take space and free none, be it only for its receipt.
+    TakesSpace,
+}
+
+impl Default for ReceiptLimits {
+    /// The age is above the time for which clients repeat a write by default.
+    fn default() -> Self {
+        Self { count_min: 2, count_max: 256, age_ms_max: 15_000 }
+    }
+}
+
+impl ReceiptLimits {
+    /// Returns how many receipts may have stamps of the future. The others still cover a whole round.
+    const fn ahead_count_max(self) -> usize {
+        self.count_max / 4
+    }
+}
+
+impl Draft {
+    /// Begins a state that follows `state`. Its versions and its ballot come after `after`.
+    pub(super) const fn new(state: Versioned, after: Ballot, wall: WallTime, limits: ReceiptLimits) -> Self {
+        Self { state, last: after, wall, limits }
+    }
+
+    /// Deletes the value of a lease that was not renewed.
+    pub(super) fn end_lease(&mut self) {
+        self.write(None, None);
+    }
+
+    /// Applies a write, unless that was done before.
+    pub(super) fn apply(&mut self, write: &ConditionalWrite) -> Result<Outcome, Unapplied> {
+        self.apply_once(write, |draft| Ok(draft.decide(write)))
+    }
+
+    /// Does the same as `apply`, but only if the write deletes a value or renews a lease.
+    pub(super) fn apply_removal(&mut self, write: &ConditionalWrite) -> Result<Outcome, Unapplied> {
+        self.apply_once(write, |draft| {
+            let may_remove = draft.state.value.is_some() && !write.change.brings_content();
+            may_remove.then(|| draft.decide(write)).filter(Result::is_ok).ok_or(Unapplied::TakesSpace)
+        })
+    }
+
+    fn apply_once(
+        &mut self,
+        write: &ConditionalWrite,
+        decide: impl FnOnce(&mut Self) -> Result<Outcome, Unapplied>,
+    ) -> Result<Outcome, Unapplied> {
+        let (ticket, digest, ledger) = (write.ticket, write.digest(), &self.state.ledger);
+        let earlier = ledger.receipts.iter().position(|receipt| receipt.ticket.lane == ticket.lane);
+        let receipt = earlier.map(|at| ledger.receipts[at]).filter(|_| !Rule::ReceiptsAreRead.is_broken());
+        if let Some(receipt) = receipt.filter(|receipt| receipt.ticket == ticket && receipt.digest == digest) {
+            return Ok(receipt.outcome);
+        }
+
+        let dropped = if Rule::DroppedReceiptsCount.is_broken() { Stamp(0) } else { ledger.dropped };
+        if ticket.stamp <= receipt.map_or(dropped, |receipt| receipt.ticket.stamp) || self.is_too_far_ahead(ticket) {
+            let newest = ledger.receipts.last().map_or(ledger.dropped, |last| last.ticket.stamp);
+            return Err(Unapplied::Ticket { fitting: newest.min(self.present()).next(self.wall) });
+        }
+
+        let outcome = decide(self)?;
+        if outcome.is_ok() || !Rule::RefusalsGetReceipts.is_broken() {
+            let receipts = &mut self.state.ledger.receipts;
+            earlier.into_iter().for_each(|at| _ = receipts.remove(at));
+            let at = receipts.partition_point(|receipt| receipt.ticket.stamp <= ticket.stamp);
+            receipts.insert(at, Receipt { ticket, digest, outcome });
+        }
+        Ok(outcome)
+    }
+
+    /// Drops old receipts, and returns the state with its ballot.
+    pub(super) fn finish(mut self) -> Versioned {
+        let (ledger, limits) = (&mut self.state.ledger, self.limits);
+        let oldest = Stamp::of(WallTime(self.wall.0.saturating_sub(limits.age_ms_max)));
+        let aged_count = ledger.receipts.partition_point(|receipt| receipt.ticket.stamp < oldest);
+        let kept_count = (ledger.receipts.len() - aged_count).clamp(limits.count_min, limits.count_max);
+        if let Some(last) = ledger.receipts.drain(..ledger.receipts.len().saturating_sub(kept_count)).next_back() {
+            ledger.dropped = ledger.dropped.max(last.ticket.stamp);
+        }
+
+        // A state without a new version needs a ballot, too.
+        let is_unused = self.last.0 != ledger.version.0 || self.last == self.state.ballot;
+        Versioned { ballot: Ballot(self.last.0 + u64::from(is_unused)), ..self.state }
+    }
+
+    /// Returns whether a stamp is refused because it lies in the future. The receipts with the lowest stamps are dropped first,
+    /// so those of the future must stay few.
+    fn is_too_far_ahead(&self, ticket: Ticket) -> bool {
+        let present = self.present().next(self.wall);
+        let ahead = self.state.ledger.receipts.iter().rev().take_while(|receipt| receipt.ticket.stamp > present);
+        let others = ahead.filter(|receipt| receipt.ticket.lane != ticket.lane);
+        ticket.stamp > present
+            && (ticket.stamp > self.stamp_in(CLOCK_AHEAD_MS_MAX) || others.count() >= self.limits.ahead_count_max())
+    }
+
+    /// Returns the stamp up to which tickets are not of the future. If more receipts than allowed seem to be, this node's
+    /// clock is slow, and the receipts tell the time.
+    fn present(&self) -> Stamp {
+        let ledger = &self.state.ledger;
+        let usual = ledger.receipts.iter().nth_back(self.limits.ahead_count_max());
+        usual.map_or(Stamp(0), |receipt| receipt.ticket.stamp).max(ledger.dropped).max(self.stamp_in(PRESENT_MS))
+    }
+
+    const fn stamp_in(&self, ms: u64) -> Stamp {
+        Stamp::of(WallTime(self.wall.0.saturating_add(ms)))
+    }
+
+    fn decide(&mut self, write: &ConditionalWrite) -> Outcome {
+        let greatest = self.state.ledger.fence;
+        let is_wrong = write.change == Change::Refence { wrong: greatest };
+        if write.fence.is_some_and(|fence| fence < greatest) && !is_wrong {
+            return Err(Unmet::Fenced { fence: greatest });
+        }
+
+        let done = self.change(&write.change)?;
+        self.state.ledger.fence = write.fence.unwrap_or(greatest);
+        Ok(done)
+    }
+
+    fn change(&mut self, change: &Change) -> Outcome {
+        let lease = self.state.ledger.lease;
+        let own_lease = |fence| lease.filter(|lease| lease.fence == fence).ok_or(Unmet::NotHeld);
+        match *change {
+            Change::Put { ref value, condition } => {
+                self.check(condition).map(|()| self.write(Some(value.clone()), None))
+            }
+            Change::Delete { condition } => self.check(condition).map(|()| self.write(None, None)),
+            Change::Add { by, least, most } => {
+                let number = self.number()?;
+                let is_allowed = |sum: &i64| {
+                    (by >= 0 || least.is_none_or(|least| *sum >= least))
+                        && (by <= 0 || most.is_none_or(|most| *sum <= most))
+                };
+                let beyond = if by < 0 { Unmet::TooLittle { number } } else { Unmet::TooMuch { number } };
+                let sum = number.checked_add(by).filter(is_allowed).ok_or(beyond)?;
+                Ok(Done { number: Some(sum), ..self.write(Some(Value::json(sum.to_string())), None) })
+            }
+            Change::Acquire { ref value, lease_ms } => {
+                if let Some(LeaseTerms { fence, lease_ms }) = lease {
+                    return Err(Unmet::Held { fence, lease_ms });
+                }
+                self.check(Condition::Absent)?;
+                Ok(self.write(Some(value.clone()), Some(LeaseTerms { fence: Version(self.last.0 + 1), lease_ms })))
+            }
+            Change::Renew { fence } => own_lease(fence).map(|lease| self.write(self.state.value.clone(), Some(lease))),
+            Change::Release { fence } => own_lease(fence).map(|_| self.write(None, None)),
+            Change::Refence { .. } => Ok(self.write(self.state.value.clone(), lease)),
+        }
+    }
+
+    fn check(&self, condition: Condition) -> Result<(), Unmet> {
+        match (condition, self.state.version()) {
+            (Condition::Absent, Some(version)) => Err(Unmet::Exists { version }),
+            (Condition::Present | Condition::Version(_), None) => Err(Unmet::Absent),
+            (Condition::Version(wanted), Some(version)) if wanted != version => Err(Unmet::Changed { version }),
+            (Condition::Always, _)
+            | (Condition::Absent, None)
+            | (Condition::Present | Condition::Version(_), Some(_)) => Ok(()),
+        }
+    }
+
+    fn number(&self) -> Result<i64, Unmet> {
+        let Some(value) = &self.state.value else { return Ok(0) };
+        let text = str::from_utf8(&value.bytes).ok().filter(|_| value.content_type == ContentType::Json);
+        text.and_then(|text| text.trim().parse().ok()).ok_or(Unmet::NotANumber)
+    }
+
+    fn write(&mut self, value: Option<Value>, lease: Option<LeaseTerms>) -> Done {
+        self.last.0 += 1;
+        self.state.value = value;
+        self.state.written_at = self.state.written_at.next_write(self.wall);
+        self.state.ledger.lease = lease;
+        self.state.ledger.version = Version(self.last.0);
+        Done { version: self.state.ledger.version, number: None }
+    }
+}
+
+/// Lead of a stamp that still counts as the present, in ms. Guess: far more than that of a synchronized clock.
+const PRESENT_MS: u64 = 500;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: WallTime = WallTime(1_000_000);
+
+    fn draft() -> Draft {
+        Draft::new(Versioned::default(), Ballot(10_000), NOW, ReceiptLimits::default())
+    }
+
+    fn write(lane: u64, stamp: u64, change: Change) -> ConditionalWrite {
+        ConditionalWrite { change, fence: None, ticket: Ticket { lane, stamp: Stamp(stamp) } }
+    }
+
+    fn add(by: i64, least: Option<i64>, most: Option<i64>) -> Change {
+        Change::Add { by, least, most }
+    }
+
+    /// Applies the changes as writes of one lane, and returns the codes of their outcomes.
+    fn codes(changes: impl IntoIterator<Item = Change>) -> Vec<&'static str> {
+        let mut draft = draft();
+        let outcomes = (1..).zip(changes).map(|(stamp, change)| draft.apply(&write(1, stamp, change)).unwrap());
+        outcomes.map(|outcome| outcome.map_or_else(|unmet| unmet.code(), |_| "done")).collect()
+    }
+
+    #[test]
+    fn bounds_hold_back_only_the_additions_that_lead_beyond_them() {
+        let changes =
+            [add(-1, Some(0), None), add(3, Some(5), Some(3)), add(1, None, Some(3)), add(-3, Some(0), Some(-9))];
+        assert_eq!(codes(changes), ["too_little", "done", "too_much", "done"]);
+        assert_eq!(codes([add(i64::MAX, None, None), add(1, None, None)]), ["done", "too_much"]);
+
+        let text = Change::Put { value: Value::json("1.5"), condition: Condition::Always };
+        assert_eq!(codes([text, add(1, None, None)]), ["done", "not_a_number"]);
+    }
+
+    #[test]
+    fn only_the_token_of_a_lease_renews_and_releases_it() {
+        let acquire = || Change::Acquire { value: Value::json("1"), lease_ms: 100 };
+        let (own, other) = (Version(10_001), Version(10_002));
+        let renewals = [Change::Renew { fence: own }, Change::Renew { fence: other }];
+        let releases = [other, own, own].map(|fence| Change::Release { fence });
+
+        let changes = [acquire(), acquire()].into_iter().chain(renewals).chain(releases).chain([acquire()]);
+        assert_eq!(codes(changes), ["done", "held", "done", "not_held", "not_held", "done", "not_held", "done"]);
+    }
+
+    #[test]
+    fn a_key_refuses_a_lower_fencing_token_also_after_a_delete() {
+        let mut draft = draft();
+        let mut delete = |stamp, fence: Option<u64>| {
+            let write = write(1, stamp, Change::Delete { condition: Condition::Always });
+            draft.apply(&ConditionalWrite { fence: fence.map(Version), ..write }).unwrap().map(drop)
+        };
+
+        assert_eq!([delete(1, Some(7)), delete(2, None), delete(3, Some(7))], [Ok(()); 3]);
+        assert_eq!(delete(4, Some(6)), Err(Unmet::Fenced { fence: Version(7) }));
+    }
+
+    #[test]
+    fn a_ticket_that_is_too_old_or_too_far_ahead_is_told_a_stamp_that_fits() {
+        let mut first = draft();
+        (1..=5).for_each(|lane| _ = first.apply(&write(lane, lane, add(1, None, None))));
+        let state = first.finish();
+        assert_eq!((state.ledger.receipts.len(), state.ledger.dropped), (2, Stamp(3)));
+
+        let mut next = Draft::new(state, Ballot(20_000), NOW, ReceiptLimits::default());
+        let refusal = Err(Unapplied::Ticket { fitting: Stamp::of(NOW) });
+        assert_eq!(next.apply(&write(3, 3, add(1, None, None))), refusal);
+        assert_eq!(next.apply(&write(9, u64::MAX, add(1, None, None))), refusal);
+        assert_eq!(
+            next.apply(&write(4, 4, add(1, None, None))),
+            Ok(Ok(Done { version: Version(10_004), number: Some(4) }))
+        );
+        assert_eq!(next.apply(&write(3, Stamp::of(NOW).0, add(1, None, None))).unwrap().unwrap().number, Some(6));
+    }
+
+    #[test]
+    fn a_stopped_writer_gets_a_receipt_only_for_a_delete_or_a_renewal() {
+        let mut draft = draft();
+        let acquire = Change::Acquire { value: Value::json("1"), lease_ms: 100 };
+        let fence = draft.apply(&write(1, 1, acquire)).unwrap().unwrap().version;
+        let delete = |condition| Change::Delete { condition };
+        let mut is_made = |lane, change| draft.apply_removal(&write(lane, lane, change)).map(|outcome| outcome.is_ok());
+
+        assert_eq!(is_made(2, add(1, None, None)), Err(Unapplied::TakesSpace));
+        assert_eq!(is_made(3, delete(Condition::Absent)), Err(Unapplied::TakesSpace));
+        assert_eq!(is_made(4, Change::Renew { fence }), Ok(true));
+        assert_eq!([5, 5].map(|lane| is_made(lane, delete(Condition::Always))), [Ok(true); 2]);
+        assert_eq!(is_made(6, delete(Condition::Always)), Err(Unapplied::TakesSpace));
+        assert_eq!(draft.state.ledger.receipts.len(), 3);
+    }
+
+    #[test]
+    fn stamps_of_the_future_do_not_push_out_the_receipts_of_others() {
+        let mut flooded = draft();
+        let future = Stamp::of(WallTime(NOW.0 + CLOCK_AHEAD_MS_MAX)).0;
+        let taken = (1..1_000).filter(|lane| flooded.apply(&write(*lane, future - 1, add(0, None, None))).is_ok());
+        assert_eq!(taken.count(), 64);
+        assert!(flooded.apply(&write(1, future, add(0, None, None))).is_ok(), "a lane keeps its place");
+
+        let Err(Unapplied::Ticket { fitting }) = flooded.apply(&write(1_000, future, add(0, None, None))) else {
+            panic!()
+        };
+        assert!(fitting.0 <= Stamp::of(WallTime(NOW.0 + PRESENT_MS)).0 + 1);
+        assert!(flooded.apply(&write(1_000, fitting.0, add(0, None, None))).is_ok());
+
+        let honest = write(0, Stamp::of(NOW).0, add(1, None, None));
+        let outcome = flooded.apply(&honest).unwrap();
+        let mut next = Draft::new(flooded.finish(), Ballot(20_000), NOW, ReceiptLimits::default());
+        assert_eq!(next.apply(&honest), Ok(outcome));
+    }
+
+    #[test]
+    fn a_proposer_with_a_slow_clock_names_stamps_whose_receipts_are_kept() {
+        let mut first = draft();
+        (1..1_000).for_each(|lane| _ = first.apply(&write(lane, Stamp::of(NOW).0 + lane, add(0, None, None))));
+        let mut slow = Draft::new(first.finish(), Ballot(20_000), WallTime(0), ReceiptLimits::default());
+
+        let Err(Unapplied::Ticket { fitting }) = slow.apply(&write(0, 1, add(1, None, None))) else { panic!() };
+        assert!(slow.apply(&write(0, fitting.0, add(1, None, None))).is_ok());
+        assert!(slow.finish().ledger.receipts.iter().any(|receipt| receipt.ticket.lane == 0));
+    }
+}

@@ -1,0 +1,160 @@
+//! One phase of a round: one question to the replicas of a key, and the count of their votes.
+//!
+//! Invariants: a poll needs a majority in each active layout, and belongs to one view. The vote of a store that is known to be
+//! replaced does not count (docs/decisions/0014).
+
+use std::time::Duration;
+
+use shoal_protocol::conditional::{Epoch, Standing, Voted};
+use shoal_protocol::id::{Lsn, NodeId, Partition, RequestId, ViewId};
+use shoal_protocol::object::{Object, Versioned};
+use shoal_protocol::sorted::SortedMap;
+use shoal_protocol::time::Instant;
+use shoal_storage::rules::Rule;
+
+use crate::coordinator::{ClusterView, Tally, WriteAcks, majorities};
+
+#[derive(Debug)]
+pub(super) struct Poll {
+    pub(super) phase: RoundPhase,
+    pub(super) view: ViewId,
+    /// The state of the greatest ballot that is known. In `RoundPhase::Accept`, the proposed one.
+    pub(super) newest: Versioned,
+    /// Replicas that were not asked yet, the preferred ones first.
+    pub(super) unasked: Vec<NodeId>,
+    /// Replicas that were asked and have not answered.
+    pub(super) waiting: SortedMap<NodeId, RequestId>,
+    /// Replicas that have granted what was asked.
+    granted: SortedMap<NodeId, Standing>,
+    acks: WriteAcks,
+    tally: Tally,
+    /// Whether a replica has refused because its disk is nearly full.
+    pub(super) is_full: bool,
+    pub(super) began: Instant,
+    /// When to ask the remaining replicas, or, if there are none, to give up.
+    pub(super) wake: Instant,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RoundPhase {
+    /// Reads the nearest replica, to learn which epoch is free.
+    Peek,
+    /// Reads replicas until a majority vouches for one state.
+    Read,
+    /// Asks for an epoch, and learns the newest state.
+    Prepare(Epoch),
+    /// Has a new state stored.
+    Accept,
+}
+
+impl Poll {
+    /// Prepares a poll of the replicas that can vote now.
+    pub(super) fn new(around: ClusterView<'_>, partition: Partition, phase: RoundPhase, newest: Versioned) -> Self {
+        let mut unasked = around.rings.owners(partition);
+        unasked.retain(|node| around.alive.contains(node) && has_memory(around, *node));
+        around.sort_by_preference(&mut unasked);
+
+        Self {
+            phase,
+            view: around.view,
+            newest,
+            unasked,
+            waiting: SortedMap::new(),
+            granted: SortedMap::new(),
+            acks: WriteAcks::default(),
+            tally: majorities(around.rings, partition),
+            is_full: false,
+            began: around.now.instant,
+            wake: around.now.instant,
+        }
+    }
+
+    pub(super) fn has_asked(&self, ask: RequestId) -> bool {
+        self.waiting.values().any(|open| *open == ask)
+    }
+
+    pub(super) const fn next_deadline(&self) -> Instant {
+        self.wake
+    }
+
+    /// Returns the next replica to ask. A read asks the nearest one alone, then as many as a majority needs.
+    pub(super) fn next_to_ask(&mut self, around: ClusterView<'_>, is_hedge: bool) -> Option<NodeId> {
+        let is_first_own = self.granted.is_empty() && self.waiting.contains_key(&around.me);
+        let is_coming = |node: &NodeId| self.waiting.contains_key(node) || self.vouches(around, *node);
+        let is_needed = |node: &NodeId| match self.phase {
+            _ if is_hedge => true,
+            RoundPhase::Prepare(_) | RoundPhase::Accept => true,
+            RoundPhase::Peek => self.waiting.is_empty(),
+            RoundPhase::Read => !is_first_own && self.tally.lacks(*node, is_coming),
+        };
+        self.unasked.iter().position(is_needed).map(|at| self.unasked.remove(at))
+    }
+
+    /// Counts a vote. An object that cannot be read makes it void.
+    pub(super) fn count(&mut self, from: NodeId, voted: Voted) {
+        let Voted { vote, applied } = voted;
+        if vote.is_granted && vote.standing.accepted > self.newest.ballot {
+            let object = vote.object.and_then(|bytes| Object::decode_shared(&bytes).ok());
+            let Some(state) = object.as_ref().and_then(Versioned::of) else { return };
+            self.newest = state;
+        }
+
+        self.acks.take(from, applied);
+        if vote.is_granted {
+            self.granted.insert(from, vote.standing);
+        }
+    }
+
+    /// Returns whether the phase has reached its aim.
+    pub(super) fn is_won(&self, around: ClusterView<'_>) -> bool {
+        let (count, needed) = match self.phase {
+            RoundPhase::Peek => return !self.granted.is_empty(),
+            RoundPhase::Read => self.tally.reach(|node| self.vouches(around, *node)),
+            RoundPhase::Prepare(_) | RoundPhase::Accept => self.reach(around),
+        };
+        count >= needed
+    }
+
+    /// Returns whether too few replicas are left for a majority.
+    pub(super) fn is_lost(&self, around: ClusterView<'_>) -> bool {
+        let is_open = |node: &NodeId| self.waiting.contains_key(node) || self.unasked.contains(node);
+        let (possible, needed) = self.tally.reach(|node| is_open(node) || self.counts(around, *node));
+        possible < needed || self.waiting.is_empty() && self.unasked.is_empty()
+    }
+
+    /// Returns how many replicas have granted what was asked, and how many must.
+    pub(super) fn reach(&self, around: ClusterView<'_>) -> (u8, u8) {
+        self.tally.reach(|node| self.counts(around, *node))
+    }
+
+    /// Returns how many replicas could be asked, and how many must grant.
+    pub(super) fn reach_at_best(&self) -> (u8, u8) {
+        self.tally.reach(|node| self.unasked.contains(node))
+    }
+
+    /// Returns the position of the vote in the change feed of a replica, if that vote counts.
+    pub(super) fn lsn_at(&self, around: ClusterView<'_>, node: NodeId) -> Option<Lsn> {
+        self.acks.lsn(node).filter(|_| self.counts(around, node))
+    }
+
+    pub(super) fn lasted(&self, now: Instant) -> Duration {
+        now.since(self.began)
+    }
+
+    fn counts(&self, around: ClusterView<'_>, node: NodeId) -> bool {
+        let is_kept = self.acks.counts(node, around.replaced) || Rule::ReplacedStoresDoNotVote.is_broken();
+        self.granted.contains_key(&node) && is_kept
+    }
+
+    /// Returns whether a replica has the newest state, and will show it to every later epoch.
+    fn vouches(&self, around: ClusterView<'_>, node: NodeId) -> bool {
+        let is_vote = |standing: &Standing| {
+            standing.accepted == self.newest.ballot && (standing.is_vote() || Rule::CopiesAreNoVotes.is_broken())
+        };
+        self.counts(around, node) && (self.granted.get(&node).is_some_and(is_vote) || Rule::ReadsNeedVotes.is_broken())
+    }
+}
+
+fn has_memory(around: ClusterView<'_>, node: NodeId) -> bool {
+    !around.replaced.contains_key(&node) || Rule::VotesNeedMemory.is_broken()
+}

@@ -1,0 +1,388 @@
+//! The requests that wait for one key, and the shares of principals in the proposer's memory and rounds.
+//!
+//! Shape: a round asks for votes in the name of one principal, its *sponsor*, whose limits at the replicas can make it fail. So
+//! after a failed round, the principals that wait get rounds of their own, one after the other, until one succeeds.
+//! Invariants: otherwise the requests for one key are decided in the order of their arrival. A key has one round at a time. The next free
+//! round goes to the principal that has the fewest. A key waits in the lines of all principals that want it, so the
+//! long line of one delays no other.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use shoal_protocol::address::Place;
+use shoal_protocol::conditional::{ConditionalWrite, Epoch, Outcome, VERSIONED_BYTES_MAX};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::{Partition, PrincipalId, RequestId};
+use shoal_protocol::time::Instant;
+use smallvec::SmallVec;
+
+use super::poll::Poll;
+use crate::admission::admits;
+
+#[derive(Debug)]
+pub(super) struct KeyQueue<T> {
+    pub(super) place: Place,
+    pub(super) partition: Partition,
+    /// Requests that came after the round had begun.
+    waiting: VecDeque<Waiter<T>>,
+    /// The requests of the round.
+    pub(super) batch: Vec<Waiter<T>>,
+    /// No request expires before this.
+    first_deadline: Option<Instant>,
+    pub(super) turn: QueueTurn,
+    /// The principals in whose lines the key stands, in order of their ids.
+    lines: SmallVec<[PrincipalId; 2]>,
+    pub(super) poll: Option<Poll>,
+    /// The end of the pause after a failed round.
+    pub(super) paused_until: Option<Instant>,
+    /// Failed rounds in a row.
+    pub(super) failures_count: u32,
+    /// The principal in whose name the round asks for votes: its first writer, or else its first reader. The principal stays if
+    /// its requests end early, because the round still writes the state.
+    pub(super) sponsor: PrincipalId,
+    /// The sponsor of the last round, if that has failed.
+    pub(super) failed_sponsor: Option<PrincipalId>,
+    /// The principal that has this round to itself.
+    only: Option<PrincipalId>,
+    /// The latest epoch that a replica has named.
+    pub(super) promised: Epoch,
+    /// The votes that the last failed poll got, and those that it needed.
+    pub(super) reach: (u8, u8),
+    /// The time under which the queue stands in the proposer's timers.
+    pub(super) timer: Option<Instant>,
+}
+
+/// Whether a queue may run a round, and the principal whose share that counts for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum QueueTurn {
+    None,
+    Awaited,
+    Running(PrincipalId),
+}
+
+#[derive(Debug)]
+pub(super) struct Waiter<T> {
+    pub(super) from: T,
+    pub(super) deadline: Instant,
+    pub(super) principal: PrincipalId,
+    /// The request's part of the principal's share.
+    pub(super) bytes: usize,
+    /// `None` for a read.
+    pub(super) write: Option<Box<ConditionalWrite>>,
+    /// Whether this is a write of a principal that is stopped for disk space.
+    pub(super) may_only_remove: bool,
+    /// Whether a replica may have accepted a state with the outcome of this write.
+    pub(super) was_proposed: bool,
+    /// The outcome in the state that was proposed last.
+    pub(super) outcome: Option<Outcome>,
+}
+
+/// The memory and the rounds of all principals.
+#[derive(Debug, Default)]
+pub(super) struct ProposerShares {
+    principals: BTreeMap<PrincipalId, ProposerShare>,
+    bytes: usize,
+    rounds_count: usize,
+    ready_count: usize,
+}
+
+#[derive(Debug, Default)]
+struct ProposerShare {
+    bytes: usize,
+    rounds_count: usize,
+    /// The longest value of its recent rounds, in bytes. A round carries the whole value, however short its requests are.
+    value_bytes: usize,
+    /// Keys that wait for a turn.
+    ready: VecDeque<Place>,
+}
+
+impl ProposerShare {
+    /// Returns whether the values of this many rounds may be under way at a time.
+    const fn carries(&self, rounds_count: usize) -> bool {
+        rounds_count * self.value_bytes <= VALUES_BYTES_MAX
+    }
+}
+
+impl<T> KeyQueue<T> {
+    pub(super) fn new(place: Place, partition: Partition) -> Self {
+        Self {
+            place,
+            partition,
+            waiting: VecDeque::new(),
+            batch: Vec::new(),
+            first_deadline: None,
+            turn: QueueTurn::None,
+            lines: SmallVec::new(),
+            poll: None,
+            paused_until: None,
+            failures_count: 0,
+            sponsor: PrincipalId(0),
+            failed_sponsor: None,
+            only: None,
+            promised: Epoch(0),
+            reach: (0, 1),
+            timer: None,
+        }
+    }
+
+    pub(super) fn push(&mut self, waiter: Waiter<T>) {
+        self.first_deadline = Some(self.first_deadline.map_or(waiter.deadline, |first| first.min(waiter.deadline)));
+        self.waiting.push_back(waiter);
+    }
+
+    /// Chooses the requests of a new round.
+    pub(super) fn begin_batch(&mut self) {
+        self.only = self.failed_sponsor.and_then(|failed| {
+            let others = self.batch.iter().chain(&self.waiting).map(|waiter| waiter.principal);
+            others.filter(|other| *other != failed).min_by_key(|other| other.0.wrapping_sub(failed.0))
+        });
+        if self.only.is_some() {
+            self.batch.drain(..).rev().for_each(|waiter| self.waiting.push_front(waiter));
+        }
+        self.fill_batch();
+        self.sponsor = self.writer().or(self.batch.first().map(|first| first.principal)).unwrap_or(self.sponsor);
+    }
+
+    /// Moves waiting requests into the batch, as far as it has room.
+    pub(super) fn fill_batch(&mut self) {
+        if let Some(only) = self.only {
+            for waiter in std::mem::take(&mut self.waiting) {
+                let is_taken = waiter.principal == only && self.batch.len() < BATCH_COUNT_MAX;
+                if is_taken { self.batch.push(waiter) } else { self.waiting.push_back(waiter) }
+            }
+        } else {
+            let count = BATCH_COUNT_MAX.saturating_sub(self.batch.len()).min(self.waiting.len());
+            self.batch.extend(self.waiting.drain(..count));
+        }
+        self.sponsor = self.writer().unwrap_or(self.sponsor);
+    }
+
+    /// Returns the principal of the first write of the round.
+    pub(super) fn writer(&self) -> Option<PrincipalId> {
+        self.batch.iter().find(|waiter| waiter.write.is_some()).map(|writer| writer.principal)
+    }
+
+    /// Returns the principal whose share the round counts for.
+    pub(super) const fn payer(&self) -> PrincipalId {
+        match self.turn {
+            QueueTurn::Running(principal) => principal,
+            QueueTurn::Awaited | QueueTurn::None => PrincipalId(0),
+        }
+    }
+
+    /// Returns whether the running round only repeats the failed one of another principal. Such a round can take seconds.
+    pub(super) fn must_yield_to(&self, principal: PrincipalId) -> bool {
+        self.poll.is_some() && self.only.is_none() && self.failed_sponsor.is_some_and(|failed| failed != principal)
+    }
+
+    pub(super) fn has_writes(&self) -> bool {
+        self.writer().is_some()
+    }
+
+    /// Removes the requests that are at their deadline.
+    pub(super) fn take_expired(&mut self, now: Instant) -> Vec<Waiter<T>> {
+        if self.first_deadline.is_none_or(|first| now < first) {
+            return Vec::new();
+        }
+
+        let mut expired: Vec<_> = self.batch.extract_if(.., |waiter| waiter.deadline <= now).collect();
+        for waiter in std::mem::take(&mut self.waiting) {
+            if waiter.deadline <= now { expired.push(waiter) } else { self.waiting.push_back(waiter) }
+        }
+        self.first_deadline = self.batch.iter().chain(&self.waiting).map(|waiter| waiter.deadline).min();
+        expired
+    }
+
+    /// Asks for a turn if requests wait for one. Must be called after each `push`.
+    pub(super) fn wait_for_turn(&mut self, shares: &mut ProposerShares) {
+        let known_count = match self.turn {
+            QueueTurn::None if self.paused_until.is_none() => 0,
+            QueueTurn::Awaited => (self.batch.len() + self.waiting.len()).saturating_sub(1),
+            QueueTurn::None | QueueTurn::Running(_) => return,
+        };
+        for waiter in self.batch.iter().chain(&self.waiting).skip(known_count) {
+            self.turn = QueueTurn::Awaited;
+            if let Err(position) = self.lines.binary_search(&waiter.principal) {
+                self.lines.insert(position, waiter.principal);
+                shares.line_up(waiter.principal, self.place.clone());
+            }
+        }
+    }
+
+    /// Takes the turn that the key has got in the line of a principal. Returns `false`, and gives the turn back, if the key
+    /// has had one from another line meanwhile.
+    pub(super) fn take_turn(&mut self, principal: PrincipalId, shares: &mut ProposerShares) -> bool {
+        self.lines.retain(|line| *line != principal);
+        let is_awaited = self.turn == QueueTurn::Awaited;
+        if is_awaited {
+            self.turn = QueueTurn::Running(principal);
+        } else {
+            shares.end_round(principal);
+        }
+        is_awaited
+    }
+
+    /// Ends the round, and gives its turn back.
+    pub(super) fn end_turn(&mut self, shares: &mut ProposerShares) {
+        self.poll = None;
+        if let QueueTurn::Running(principal) = std::mem::replace(&mut self.turn, QueueTurn::None) {
+            shares.end_round(principal);
+        }
+    }
+
+    pub(super) fn awaits(&self, ask: RequestId) -> bool {
+        self.poll.as_ref().is_some_and(|poll| poll.has_asked(ask))
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let deadlines = [self.first_deadline, self.paused_until, self.poll.as_ref().map(Poll::next_deadline)];
+        deadlines.into_iter().flatten().min().filter(|_| !self.is_idle())
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.turn == QueueTurn::None && self.lines.is_empty() && self.batch.is_empty() && self.waiting.is_empty()
+    }
+
+    pub(super) const fn unavailable(&self) -> RequestError {
+        RequestError::Unavailable { replied: self.reach.0, needed: self.reach.1 }
+    }
+}
+
+impl ProposerShares {
+    /// Counts a request, unless its principal has no room for it.
+    pub(super) fn admit(&mut self, principal: PrincipalId, bytes: usize) -> bool {
+        let own = self.principals.get(&principal).map_or(0, |share| share.bytes);
+        let has_room = admits(BYTES_MAX, self.bytes, own, bytes);
+        if has_room {
+            self.bytes += bytes;
+            self.principals.entry(principal).or_default().bytes += bytes;
+        }
+        has_room
+    }
+
+    pub(super) fn release(&mut self, principal: PrincipalId, bytes: usize) {
+        self.bytes -= bytes;
+        self.change(principal, |share| share.bytes -= bytes);
+    }
+
+    /// Puts a key at the end of a principal's line. It counts until its turn, because its requests may expire sooner.
+    fn line_up(&mut self, principal: PrincipalId, place: Place) {
+        let share = self.principals.entry(principal).or_default();
+        share.ready.push_back(place);
+        share.bytes += QUEUE_BYTES;
+        self.bytes += QUEUE_BYTES;
+        self.ready_count += 1;
+    }
+
+    /// Returns a principal and a key that may begin a round now, and counts that round.
+    pub(super) fn next_turn(&mut self) -> Option<(PrincipalId, Place)> {
+        if self.ready_count == 0 {
+            return None;
+        }
+
+        let is_ready = |share: &ProposerShare| !share.ready.is_empty() && share.carries(share.rounds_count + 1);
+        let ready = self.principals.iter_mut().filter(|(_, share)| is_ready(share));
+        let (principal, share) = ready.min_by_key(|(_, share)| share.rounds_count)?;
+        if !admits(ROUNDS_COUNT_MAX, self.rounds_count, share.rounds_count, 1) {
+            return None;
+        }
+
+        self.ready_count -= 1;
+        self.rounds_count += 1;
+        share.rounds_count += 1;
+        self.bytes -= QUEUE_BYTES;
+        share.bytes -= QUEUE_BYTES;
+        Some((*principal, share.ready.pop_front()?))
+    }
+
+    fn end_round(&mut self, principal: PrincipalId) {
+        self.rounds_count -= 1;
+        self.change(principal, |share| share.rounds_count -= 1);
+    }
+
+    /// Notes the length of a value in a round. Returns whether all running rounds of the principal may go on.
+    pub(super) fn note_value(&mut self, principal: PrincipalId, bytes: usize) -> bool {
+        let Some(share) = self.principals.get_mut(&principal) else { return true };
+        share.value_bytes = bytes.max(share.value_bytes / 16 * 15);
+        share.carries(share.rounds_count)
+    }
+
+    fn change(&mut self, principal: PrincipalId, change: impl FnOnce(&mut ProposerShare)) {
+        let Some(share) = self.principals.get_mut(&principal) else { return };
+        change(share);
+        if share.bytes == 0 && share.rounds_count == 0 && share.ready.is_empty() {
+            self.principals.remove(&principal);
+        }
+    }
+}
+
+/// Most requests in one round. A key keeps twice as many receipts, so the writes of a failed round still find theirs.
+pub(super) const BATCH_COUNT_MAX: usize = 128;
+/// Most rounds at a time.
+const ROUNDS_COUNT_MAX: usize = 256;
+/// Most bytes of values in the rounds of one principal. Others wait behind them on links and in the log. Guess: a few
+/// milliseconds of both.
+const VALUES_BYTES_MAX: usize = 8 * VERSIONED_BYTES_MAX;
+/// Memory of a key that waits for its turn, in bytes: its queue, and the longest names.
+const QUEUE_BYTES: usize = 2 << 10;
+/// Most memory of all requests that wait, in bytes.
+const BYTES_MAX: usize = 16 << 20;
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::id::{Class, KeyspaceId};
+
+    use super::*;
+
+    /// Returns the queue of a key for which these principals wait.
+    fn queue_of(shares: &mut ProposerShares, keyspace: u64, principals: &[u64]) -> KeyQueue<()> {
+        let place = Place { keyspace: KeyspaceId(keyspace), collection: "".into(), key: "k".into() };
+        let mut queue = KeyQueue::new(place, Partition { class: Class { n: 3, r: 0, w: 0 }, index: 0 });
+        for principal in principals {
+            let (deadline, principal) = (Instant(0), PrincipalId(*principal));
+            let (write, may_only_remove, was_proposed, outcome) = Default::default();
+            queue.push(Waiter {
+                from: (),
+                deadline,
+                principal,
+                bytes: 0,
+                write,
+                may_only_remove,
+                was_proposed,
+                outcome,
+            });
+            queue.wait_for_turn(shares);
+        }
+        queue
+    }
+
+    #[test]
+    fn a_key_does_not_wait_in_the_long_line_of_its_first_principal() {
+        let mut shares = ProposerShares::default();
+        (0..1_000).for_each(|_| _ = queue_of(&mut shares, 0, &[1]));
+        let mut shared = queue_of(&mut shares, 7, &[1, 1, 2]);
+        let (principal, place) = std::iter::from_fn(|| shares.next_turn()).nth(1).unwrap();
+        assert_eq!((principal, place.keyspace), (PrincipalId(2), KeyspaceId(7)));
+        assert!(shared.take_turn(principal, &mut shares));
+    }
+
+    #[test]
+    fn keys_whose_requests_have_expired_count_until_their_turn() {
+        let mut shares = ProposerShares::default();
+        (0..BYTES_MAX / QUEUE_BYTES).for_each(|_| _ = queue_of(&mut shares, 0, &[1]).take_expired(Instant(1)));
+        assert_eq!([1, 2].map(|principal| shares.admit(PrincipalId(principal), 1)), [false, true]);
+        shares.next_turn().unwrap();
+        assert!(shares.admit(PrincipalId(1), 1));
+    }
+
+    #[test]
+    fn a_principal_with_long_values_gets_few_rounds_and_others_get_theirs() {
+        let mut shares = ProposerShares::default();
+        let wait = |shares: &mut ProposerShares, principal| _ = queue_of(shares, principal, &[principal]);
+        (0..100).for_each(|_| [1, 2].into_iter().for_each(|principal| wait(&mut shares, principal)));
+        assert!(shares.note_value(PrincipalId(1), VERSIONED_BYTES_MAX) && shares.note_value(PrincipalId(2), 100));
+
+        let turns: Vec<_> = std::iter::from_fn(|| shares.next_turn()).map(|(_, place)| place.keyspace.0).collect();
+        assert_eq!([1, 2].map(|principal| turns.iter().filter(|of| **of == principal).count()), [8, 100]);
+        assert!(!shares.note_value(PrincipalId(2), VERSIONED_BYTES_MAX), "its rounds have found long values");
+    }
+}

@@ -1,0 +1,357 @@
+//! Leads the requests of one key through the phases of a round.
+//!
+//! Shape: a round with writes is `Peek`, `Prepare`, `Accept`, or only `Accept` if this proposer still has the key's epoch. A round
+//! of reads is `Read`. If that finds no majority for one state, or a lease that has ended, it goes on with `Prepare`.
+//! A failed round pauses, and begins again; `queue` chooses its requests.
+//! Source: docs/design/conditional-writes.md#rounds.
+//! Invariant: an epoch is kept only after a majority has accepted a state in it, and only as long as the view stays.
+
+use std::time::Duration;
+
+use rand_core::Rng;
+use shoal_protocol::address::Place;
+use shoal_protocol::conditional::{Ballot, Epoch, Ticket, VoteAsk};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::{NodeId, PrincipalId, ViewId};
+use shoal_protocol::object::{Receipt, Versioned};
+use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
+use shoal_protocol::time::Instant;
+
+use super::fair_cache::{ENTRY_BYTES, FairCache};
+use super::in_flight::VoterShare;
+use super::lease_ages::LeaseAges;
+use super::ledger::{Draft, Unapplied};
+use super::poll::{Poll, RoundPhase};
+use super::queue::{BATCH_COUNT_MAX, KeyQueue, Waiter};
+use super::{Moment, Proposer, ProposerEffect, VoteQuestion};
+use crate::coordinator::{MissedWrite, VIEW_RETRY};
+
+/// What the proposer keeps of keys between their rounds.
+#[derive(Debug)]
+pub(super) struct Remembered {
+    /// The last state that this proposer has written, in an epoch that it may still have.
+    epochs: FairCache<Place, (ViewId, Versioned)>,
+    leases: LeaseAges,
+}
+
+impl Remembered {
+    pub(super) fn new() -> Self {
+        Self { epochs: FairCache::new(EPOCHS_BYTES_MAX), leases: LeaseAges::new() }
+    }
+
+    fn has_lease_ended<T>(&mut self, now: Instant, queue: &KeyQueue<T>, state: &Versioned) -> bool {
+        let askers = queue.batch.iter().map(|waiter| waiter.principal);
+        self.leases.has_ended(now, &queue.place, state, askers)
+    }
+}
+
+impl<T> Proposer<T> {
+    /// Begins a round, because the queue has got its turn in the line of a principal.
+    pub(super) fn begin_round(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, principal: PrincipalId) {
+        if !queue.take_turn(principal, &mut self.shares) {
+            return;
+        }
+        queue.begin_batch();
+
+        if queue.batch.is_empty() {
+            queue.end_turn(&mut self.shares);
+        } else if !queue.has_writes() {
+            self.begin_poll(at, queue, RoundPhase::Read, Versioned::default());
+        } else if let Some((view, state)) = self.remembered.epochs.remove(&queue.place) {
+            if view == at.around.view && has_room(state.ballot) {
+                self.propose(at, queue, state.ballot, state);
+            } else {
+                self.prepare(at, queue, state);
+            }
+        } else {
+            self.begin_poll(at, queue, RoundPhase::Peek, Versioned::default());
+        }
+    }
+
+    /// Counts a replica's answer in the poll of a queue.
+    pub(super) fn count(
+        &mut self,
+        at: &mut Moment<'_, T>,
+        queue: &mut KeyQueue<T>,
+        from: NodeId,
+        response: PeerResponse,
+    ) {
+        let Some(poll) = &mut queue.poll else { return };
+        poll.waiting.remove(&from);
+        if poll.view != at.around.view {
+            return self.retry(at, queue, VIEW_RETRY);
+        }
+
+        if let PeerResponse::Voted(voted) = response {
+            queue.promised = queue.promised.max(voted.vote.standing.promised);
+            // A rival has a later epoch. The remaining replicas may never answer.
+            if !voted.vote.is_granted {
+                return self.retry(at, queue, Duration::ZERO);
+            }
+            poll.count(from, *voted);
+        } else if response == PeerResponse::Refused(Refusal::UnknownView) {
+            at.out.push(ProposerEffect::Exchange { with: from });
+        } else if let PeerResponse::Refused(Refusal::Request(gone @ RequestError::KeyspaceGone { .. })) = response {
+            return self.fail(at, queue, &gone);
+        } else {
+            poll.is_full |= response == PeerResponse::Refused(Refusal::Full);
+        }
+        self.advance(at, queue);
+    }
+
+    /// Ends a pause, asks further replicas, or gives up a poll that takes too long.
+    pub(super) fn wake(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>) {
+        let now = at.around.now.instant;
+        queue.paused_until.take_if(|until| *until <= now);
+
+        let Some(poll) = queue.poll.as_mut().filter(|poll| poll.wake <= now) else { return };
+        if poll.unasked.is_empty() {
+            return self.retry(at, queue, Duration::ZERO);
+        }
+        poll.wake = now + poll_patience(queue.failures_count);
+        self.ask(at, queue, true);
+    }
+
+    fn begin_poll(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, phase: RoundPhase, newest: Versioned) {
+        let mut poll = Poll::new(at.around, queue.partition, phase, newest);
+        let (replied, needed) = poll.reach_at_best();
+        if replied < needed {
+            return self.fail(at, queue, &RequestError::Unavailable { replied, needed });
+        }
+
+        let asks_all = matches!(phase, RoundPhase::Prepare(_) | RoundPhase::Accept);
+        poll.wake = poll.began
+            + if asks_all {
+                poll_patience(queue.failures_count)
+            } else {
+                HEDGE_AFTER + at.around.farthest().round_trip()
+            };
+        queue.poll = Some(poll);
+        self.advance(at, queue);
+    }
+
+    /// Goes on to the next phase if the poll is decided. Otherwise it asks the replicas that are needed.
+    fn advance(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>) {
+        let around = at.around;
+        if let Some(poll) = queue.poll.take_if(|poll| poll.is_won(around)) {
+            return self.won(at, queue, poll);
+        }
+
+        self.ask(at, queue, false);
+        let Some(poll) = queue.poll.as_ref().filter(|poll| poll.is_lost(around)) else { return };
+        let (replied, needed) = poll.reach(around);
+        if poll.phase == RoundPhase::Read && replied >= needed {
+            let newest = poll.newest.clone();
+            self.prepare(at, queue, newest);
+        } else if poll.is_full {
+            self.fail_for_space(at, queue);
+        } else {
+            self.retry(at, queue, VIEW_RETRY);
+        }
+    }
+
+    fn won(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, poll: Poll) {
+        let (now, principal) = (at.around.now.instant, queue.payer());
+        match poll.phase {
+            RoundPhase::Peek => self.peeked(at, queue, poll.newest),
+            RoundPhase::Read if self.remembered.has_lease_ended(now, queue, &poll.newest) => {
+                self.prepare(at, queue, poll.newest);
+            }
+            RoundPhase::Read => {
+                self.shares.note_value(principal, value_bytes(&poll.newest));
+                self.finish(at, queue, &poll.newest);
+            }
+            RoundPhase::Prepare(epoch) => self.propose(at, queue, epoch.start(), poll.newest),
+            RoundPhase::Accept => {
+                self.note_missed(at, queue, &poll);
+                self.finish(at, queue, &poll.newest);
+                self.keep_epoch(principal, &queue.place, poll);
+            }
+        }
+    }
+
+    /// Asks for an epoch. A promise for a new key creates its row, so the writes that must take no space end here.
+    fn peeked(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, newest: Versioned) {
+        if newest.ballot == Ballot(0) {
+            for waiter in queue.batch.extract_if(.., |waiter| waiter.may_only_remove) {
+                self.give_up(at, waiter, RequestError::DiskFull);
+            }
+        }
+        // If the values are longer than expected, the key waits for another turn.
+        let may_go_on = self.shares.note_value(queue.payer(), value_bytes(&newest));
+        if queue.has_writes() && may_go_on { self.prepare(at, queue, newest) } else { queue.end_turn(&mut self.shares) }
+    }
+
+    fn prepare(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, newest: Versioned) {
+        self.figures.prepares += 1;
+        self.remembered.epochs.remove(&queue.place);
+        queue.promised = match queue.promised.max(newest.ballot.epoch()) {
+            Epoch(0) => Epoch::first(at.around.now.wall),
+            Epoch(latest) => Epoch(latest + 1),
+        };
+        self.begin_poll(at, queue, RoundPhase::Prepare(queue.promised), newest);
+    }
+
+    /// Applies the batch to `state`, and asks the replicas to accept the result under a ballot after `after`.
+    fn propose(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, after: Ballot, state: Versioned) {
+        let (now, principal) = (at.around.now, queue.payer());
+        let has_lease_ended = self.remembered.has_lease_ended(now.instant, queue, &state);
+        let mut draft = Draft::new(state, after, now.wall, self.limits);
+        if has_lease_ended {
+            draft.end_lease();
+        }
+
+        // Requests that have come meanwhile need not wait for another round.
+        queue.fill_batch();
+        for mut waiter in std::mem::take(&mut queue.batch) {
+            let apply = if waiter.may_only_remove { Draft::apply_removal } else { Draft::apply };
+            match waiter.write.as_deref().map(|write| apply(&mut draft, write)) {
+                Some(Err(Unapplied::TakesSpace)) => self.give_up(at, waiter, RequestError::DiskFull),
+                Some(Err(Unapplied::Ticket { fitting: stamp })) => {
+                    let ticket = Ticket { lane: self.rng.next_u64(), stamp };
+                    self.give_up(at, waiter, RequestError::TicketRefused { ticket });
+                }
+                Some(Ok(outcome)) => {
+                    (waiter.outcome, waiter.was_proposed) = (Some(outcome), true);
+                    queue.batch.push(waiter);
+                }
+                None => queue.batch.push(waiter),
+            }
+        }
+
+        let state = draft.finish();
+        self.shares.note_value(principal, value_bytes(&state));
+        // The age of a lease begins here.
+        self.remembered.has_lease_ended(now.instant, queue, &state);
+        self.begin_poll(at, queue, RoundPhase::Accept, state);
+    }
+
+    fn ask(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, is_hedge: bool) {
+        let KeyQueue { poll: Some(poll), place, partition, sponsor, .. } = queue else { return };
+        let principal = *sponsor;
+
+        let mut question = None;
+        while let Some(to) = poll.next_to_ask(at.around, is_hedge) {
+            let ask: &VoteAsk = question.get_or_insert_with(|| match poll.phase {
+                RoundPhase::Peek | RoundPhase::Read => VoteAsk::Read { have: poll.newest.ballot },
+                RoundPhase::Prepare(epoch) => VoteAsk::Prepare { epoch, have: poll.newest.ballot },
+                RoundPhase::Accept => VoteAsk::Accept { object: poll.newest.object().encode() },
+            });
+            let request = ReplicaRequest::Vote { place: place.clone(), ask: ask.clone() };
+
+            let bytes = request.written_bytes().unwrap_or(0);
+            let voter = VoterShare { to, principal };
+            if let Some((ask, deadline)) = self.votes.begin(at.around.now.instant, voter, place, bytes) {
+                poll.waiting.insert(to, ask);
+                at.out.push(ProposerEffect::Ask(VoteQuestion {
+                    to,
+                    ask,
+                    deadline,
+                    partition: *partition,
+                    principal,
+                    request,
+                }));
+            }
+        }
+    }
+
+    /// Answers the batch. Its reads see the state after all its writes.
+    fn finish(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, state: &Versioned) {
+        let mut shown = None;
+        for waiter in std::mem::take(&mut queue.batch) {
+            let current =
+                || PeerResponse::Current { object: shown.get_or_insert_with(|| state.shown().encode()).clone() };
+            let response = waiter.outcome.map_or_else(current, PeerResponse::Decided);
+            self.answer(at, waiter, response);
+        }
+
+        self.figures.rounds += 1;
+        (queue.failures_count, queue.failed_sponsor) = (0, None);
+        queue.end_turn(&mut self.shares);
+    }
+
+    fn keep_epoch(&mut self, owner: PrincipalId, place: &Place, poll: Poll) {
+        let mut state = poll.newest;
+        // Names and values can be parts of a long message, which the cache must not keep.
+        let (collection, key) = (place.collection.to_vec().into(), place.key.to_vec().into());
+        state.value.iter_mut().for_each(|value| value.bytes = value.bytes.to_vec().into());
+
+        let bytes = ENTRY_BYTES
+            + size_of::<Versioned>()
+            + place.collection.len()
+            + place.key.len()
+            + value_bytes(&state)
+            + state.ledger.receipts.capacity() * size_of::<Receipt>();
+        self.remembered.epochs.insert(owner, Place { collection, key, ..*place }, (poll.view, state), bytes);
+    }
+
+    /// Notes for handoff the replicas that do not accept the state.
+    fn note_missed(&mut self, at: &mut Moment<'_, T>, queue: &KeyQueue<T>, poll: &Poll) {
+        let (around, partition) = (at.around, queue.partition);
+        let owners = || around.rings.each_owner(partition).map(|node| (node, poll.lsn_at(around, node)));
+        let Some((by, lsn)) = owners().find(|(_, lsn)| lsn.is_some()) else { return };
+
+        for (target, _) in owners().filter(|(_, lsn)| lsn.is_none()) {
+            let missed =
+                self.votes.keep(poll.waiting.get(&target).copied(), MissedWrite { target, partition, by, lsn });
+            at.out.extend(missed.map(ProposerEffect::MissedWrite));
+        }
+    }
+
+    /// Lets the round begin again after a random pause, so that one of two rivals gets through.
+    fn retry(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, pause_min: Duration) {
+        let now = at.around.now.instant;
+        let Some(poll) = queue.poll.take() else { return };
+        let usual = (poll.lasted(now).max(PAUSE_MIN) * (1 << queue.failures_count.min(7))).min(PAUSE_MAX);
+        let share = u32::try_from(self.rng.next_u64() % 100).unwrap_or(0);
+
+        self.figures.retries += 1;
+        queue.failures_count += 1;
+        queue.failed_sponsor = Some(queue.sponsor);
+        queue.reach = poll.reach(at.around);
+        queue.paused_until = Some(now + pause_min.max(usual * (50 + share) / 100));
+        queue.end_turn(&mut self.shares);
+    }
+
+    /// Ends the writes of the sponsor, because replicas may have refused only that principal. Without writes, ends the batch.
+    fn fail_for_space(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>) {
+        let writer = queue.writer();
+        let is_refused =
+            |waiter: &mut Waiter<T>| writer.is_none_or(|of| waiter.principal == of && waiter.write.is_some());
+        for waiter in queue.batch.extract_if(.., is_refused) {
+            self.give_up(at, waiter, RequestError::DiskFull);
+        }
+        queue.failed_sponsor = writer;
+        queue.end_turn(&mut self.shares);
+    }
+
+    /// Ends the batch without outcomes.
+    fn fail(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, why: &RequestError) {
+        for waiter in std::mem::take(&mut queue.batch) {
+            self.give_up(at, waiter, why.clone());
+        }
+        queue.end_turn(&mut self.shares);
+    }
+}
+
+fn value_bytes(state: &Versioned) -> usize {
+    state.value.as_ref().map_or(0, |value| value.bytes.len())
+}
+
+/// Returns whether the epoch of `ballot` has ballots left for a whole batch and the end of a lease.
+const fn has_room(ballot: Ballot) -> bool {
+    ballot.0 % Ballot::PER_EPOCH + BATCH_COUNT_MAX as u64 + 2 < Ballot::PER_EPOCH
+}
+
+/// Returns how long a poll waits for its votes. The time grows, so that slow disks and links get through in the end.
+fn poll_patience(failures_count: u32) -> Duration {
+    Duration::from_millis(500 << failures_count.min(3))
+}
+
+/// How long a read waits for the nearest replicas before it asks the others. Guess: a slow sync.
+const HEDGE_AFTER: Duration = Duration::from_millis(20);
+/// Bounds of the mean pause after a failed round. It begins with the duration of the failed poll, and doubles with each failure.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
+/// Memory for the states of keys whose epoch is kept: 20,000 keys with values of 256 bytes.
+const EPOCHS_BYTES_MAX: usize = 16 << 20;

@@ -1,0 +1,432 @@
+//! Repair: compares this node's data with other replicas, makes both sides equal, and restores rows that cannot
+//! be read.
+//!
+//! Shape: `Repair` begins exchanges, on a schedule or when another part of the node asks for one. An exchange
+//! compares partitions with one peer: first the roots of Merkle trees, then, where they differ, smaller and
+//! smaller parts, down to objects, which both sides merge (`exchange`, `descent`, `objects`). If this node lacks
+//! a partition, its rows are copied as a stream. `RowServer` answers the questions of comparisons. `Handoff` is
+//! separate: it delivers writes that other nodes missed, from the change feed or from hints.
+//! Source: docs/design/repair.md.
+//! Invariants: this node's own replica is asked with the same messages as a peer. There is at most one exchange
+//! with each peer, and none begins while `EXCHANGES_MAX` are at work. Repair keeps to its budget. Every step can be repeated safely,
+//! because objects are merged.
+
+mod anti_entropy;
+mod calls;
+mod damage;
+mod heal;
+mod hinted_handoff;
+mod input;
+mod rate_limit;
+mod scrub;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use rand_chacha::ChaCha8Rng;
+use rand_core::{Rng, SeedableRng};
+use shoal_protocol::id::{NodeId, Partition, RequestId};
+use shoal_protocol::object::Object;
+use shoal_protocol::peer::{PeerRequest, PeerResponse};
+use shoal_protocol::time::Instant;
+
+use self::anti_entropy::exchange::{Exchange, ExchangeAction, PartitionStates, PartitionVerdict, Tag};
+use self::anti_entropy::merkle_diff::{DescentQuestion, ExchangeSide};
+use self::anti_entropy::schedule::Schedule;
+use self::anti_entropy::yielding::Yielding;
+use self::calls::{CallPurpose, ExchangeId, RepairCall, RepairCalls};
+use self::heal::Heals;
+use self::rate_limit::RateLimit;
+use self::scrub::Scrub;
+
+pub use self::anti_entropy::schedule::Clean;
+pub use self::anti_entropy::serve::{KEYS_BYTES_MAX, QuestionId, RowServer, ServeEffect, Shown};
+pub use self::heal::Holding;
+pub use self::hinted_handoff::Handoff;
+pub use self::hinted_handoff::effect::{
+    DeliveryId, DeliveryOutcome, HandoffEffect, HandoffFigures, HandoffLimits, HandoffRow, HintsPage, JobId,
+};
+pub(crate) use self::hinted_handoff::notices::{MissedWritesNotice, Notices};
+pub use self::input::{HeldData, NoSource, PullProgress, RepairConfig, RepairEffect, RepairFigures, RepairInput};
+pub use self::rate_limit::Moved;
+
+/// Plans and performs comparisons, the scrub, and the restoring of damaged rows.
+#[derive(Debug)]
+pub struct Repair {
+    me: NodeId,
+    held: BTreeMap<Partition, Holding>,
+    states: PartitionStates,
+    schedule: Schedule,
+    exchanges: BTreeMap<NodeId, Exchange>,
+    exchanges_count: u64,
+    /// For each peer, the roots of the partitions that were equal when they were last compared.
+    equal: BTreeMap<NodeId, BTreeMap<Partition, u64>>,
+    calls: RepairCalls,
+    alive: BTreeSet<NodeId>,
+    budget: RateLimit,
+    yielding: Yielding,
+    /// When questions may be sent again, if the budget is exceeded or clients come first.
+    blocked_until: Option<Instant>,
+    scrub: Scrub,
+    heals: Heals,
+    rng: ChaCha8Rng,
+    figures: RepairFigures,
+    pulls: PullProgress,
+    now: Instant,
+}
+
+impl Repair {
+    /// Creates the repair of node `me`.
+    #[must_use]
+    pub fn new(me: NodeId, config: RepairConfig, seed: [u8; 32]) -> Self {
+        let mut rng = ChaCha8Rng::from_seed(seed);
+        let mut schedule_seed = [0; 32];
+        rng.fill_bytes(&mut schedule_seed);
+
+        Self {
+            me,
+            held: BTreeMap::new(),
+            states: PartitionStates::default(),
+            schedule: Schedule::new(Duration::from_millis(config.exchange_period_ms as u64), schedule_seed),
+            exchanges: BTreeMap::new(),
+            exchanges_count: 0,
+            equal: BTreeMap::new(),
+            calls: RepairCalls::default(),
+            alive: BTreeSet::new(),
+            budget: RateLimit::new(config.bytes_per_s as u64, config.objects_per_s as u64),
+            yielding: Yielding::new(config.bytes_per_s),
+            blocked_until: None,
+            scrub: Scrub::new(Duration::from_secs(config.scrub_period_s as u64)),
+            heals: Heals::default(),
+            rng,
+            figures: RepairFigures::default(),
+            pulls: PullProgress::default(),
+            now: Instant(0),
+        }
+    }
+
+    /// Handles one input, and appends the work that follows from it to `out`.
+    pub fn handle(&mut self, now: Instant, input: RepairInput, out: &mut Vec<RepairEffect>) {
+        self.now = now;
+        match input {
+            RepairInput::Tick => {}
+            RepairInput::Held(held) => self.hold(held),
+            RepairInput::PeerUp(node) => {
+                self.alive.insert(node);
+                self.schedule.peer_reachable(now, node);
+            }
+            RepairInput::PeerDown(node) => self.lose(node, out),
+            RepairInput::GivenTo(nodes) => self.schedule.wait_for(nodes),
+            RepairInput::Wanted { pulls } => self.want(&pulls),
+            RepairInput::Lost { peer, partitions } => self.schedule.suspect(now, peer, partitions),
+            RepairInput::Compare(wanted) => {
+                wanted.into_iter().for_each(|(peer, partitions)| self.schedule.hurry(now, peer, partitions));
+            }
+            RepairInput::Restart => self.restart(out),
+            RepairInput::Horizon { horizon, behind } => {
+                (self.states.horizon, self.states.behind) = (horizon, behind);
+                self.restart(out);
+            }
+            RepairInput::Behind(partitions) => self.states.behind = partitions,
+            RepairInput::Answered { ask, response } => self.answered(ask, response, out),
+            RepairInput::Ingested { ask } => self.ingested(ask, out),
+            RepairInput::Damaged { keys } => self.damaged(keys, out),
+            RepairInput::Verified { partition, report } => {
+                self.verified(partition, *report, out);
+            }
+            RepairInput::Refilled => self.heals.counted(),
+            RepairInput::Failed => self.store_failed(out),
+        }
+
+        self.expire(out);
+        self.go_on(out);
+    }
+
+    /// Takes the number of requests that this node has served for clients since it started. Call it before `handle`.
+    pub fn count_requests(&mut self, now: Instant, count: u64) {
+        self.yielding.count_requests(now, count);
+    }
+
+    /// Returns when `handle` needs the next `Tick`.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let calls = self.calls.next_deadline().filter(|at| *at < NEVER);
+        let exchange = self.has_room().then(|| self.schedule.next_at(|node| self.exchanges.contains_key(&node)));
+        let others = [calls, exchange.flatten(), self.scrub.next_at(), self.heals.next_at(self.now)];
+        others.into_iter().chain([self.blocked_until]).flatten().min()
+    }
+
+    /// Returns statistics since the process started.
+    #[must_use]
+    pub fn figures(&self) -> RepairFigures {
+        let (damaged_count, healed_count) = self.heals.counts();
+        RepairFigures { damaged_count, healed_count, scrubbed_count: self.scrub.verified_count(), ..self.figures }
+    }
+
+    /// Returns the progress of the wanted pulls.
+    #[must_use]
+    pub fn pulls(&self) -> PullProgress {
+        let (wanted_count, done_count) = self.schedule.pulls();
+        PullProgress { wanted_count, done_count, ..self.pulls }
+    }
+
+    /// Returns the partitions that this node holds.
+    pub fn partitions(&self) -> impl Iterator<Item = Partition> {
+        self.held.keys().copied()
+    }
+
+    /// Returns, for each partition and each peer that shares it, when both sides were last equal.
+    pub fn clean(&self) -> impl Iterator<Item = (Partition, NodeId, Clean)> {
+        self.schedule.clean()
+    }
+
+    /// Returns how many pairs of a partition and a peer were never found equal.
+    #[must_use]
+    pub fn never_clean_count(&self) -> usize {
+        self.clean().filter(|(_, _, clean)| clean.at.is_none()).count()
+    }
+
+    /// Returns the longest time that has passed since a partition was last found equal to another holder's.
+    #[must_use]
+    pub fn clean_age_max(&self) -> Duration {
+        let age = |clean: Clean| self.now.since(clean.at.unwrap_or(clean.since));
+        self.clean().map(|(_, _, clean)| age(clean)).max().unwrap_or_default()
+    }
+
+    fn want(&mut self, pulls: &BTreeSet<(Partition, NodeId)>) {
+        self.schedule.want(self.now, self.exchanges_count, pulls);
+        if pulls.is_empty() {
+            // The totals stay readable until new pulls are wanted.
+            self.pulls.since = None;
+        } else if self.pulls.since.is_none() {
+            self.pulls = PullProgress { since: Some(self.now), ..PullProgress::default() };
+        }
+    }
+
+    fn lose(&mut self, node: NodeId, out: &mut Vec<RepairEffect>) {
+        self.alive.remove(&node);
+        self.yielding.lose(node);
+        self.schedule.peer_unreachable(node);
+        for call in self.calls.take(|call| call.to == node) {
+            self.unanswered(&call);
+        }
+        if let Some(exchange) = self.exchanges.get_mut(&node) {
+            exchange.give_up();
+        }
+        self.settle(node, out);
+    }
+
+    fn store_failed(&mut self, out: &mut Vec<RepairEffect>) {
+        let me = self.me;
+        for call in self.calls.take(|call| call.to == me) {
+            self.unanswered(&call);
+        }
+        self.give_up_exchanges(out);
+    }
+
+    fn restart(&mut self, out: &mut Vec<RepairEffect>) {
+        self.calls.take(|call| matches!(call.purpose, CallPurpose::Fetch(_)));
+        self.heals.restart();
+        self.give_up_exchanges(out);
+        // The next comparisons look at all rows, and not only at those that have changed.
+        self.equal.clear();
+    }
+
+    fn give_up_exchanges(&mut self, out: &mut Vec<RepairEffect>) {
+        for node in self.exchanges.keys().copied().collect::<Vec<_>>() {
+            if let Some(exchange) = self.exchanges.get_mut(&node) {
+                exchange.give_up();
+            }
+            self.settle(node, out);
+        }
+    }
+
+    fn answered(&mut self, ask: RequestId, response: PeerResponse, out: &mut Vec<RepairEffect>) {
+        let Some(call) = self.calls.answer(ask) else { return };
+        match call.purpose {
+            CallPurpose::Compare { with, side, tag } => {
+                // Objects are asked for many at a time.
+                if !call.purpose.waits_for_flush() && !matches!(tag, Tag::Descent(_, DescentQuestion::Object(_))) {
+                    self.yielding.stepped(self.now, call.to, self.now.since(call.began));
+                }
+                self.yielding.ended(self.now, &call);
+                let Some(exchange) = self.open(with) else { return };
+                let is_page = matches!(response, PeerResponse::Rows { .. });
+                let moved = exchange.answered(side, tag, response);
+                self.moved(with.peer, tag, moved);
+                if is_page {
+                    self.figures.streamed.add(moved);
+                } else {
+                    self.figures.exchanged.add(moved);
+                }
+                self.settle(with.peer, out);
+            }
+            CallPurpose::Fetch(key) => {
+                let mut found = None;
+                if let PeerResponse::State { object, .. } = response {
+                    self.figures.healed.bytes += object.len() as u64;
+                    found = Object::decode_shared(&object).ok();
+                }
+                self.heals.answered(call.to, &key, found);
+            }
+            CallPurpose::Heal(key) => {
+                let is_healed = matches!(response, PeerResponse::Applied(_));
+                self.figures.healed.objects += u64::from(is_healed);
+                self.heals.written(&key, is_healed);
+            }
+            CallPurpose::Ingest { .. } => {}
+        }
+    }
+
+    fn ingested(&mut self, ask: RequestId, out: &mut Vec<RepairEffect>) {
+        let call = self.calls.answer(ask);
+        let Some(RepairCall { purpose: CallPurpose::Ingest { with, partition }, began, .. }) = call else { return };
+        self.yielding.stepped(self.now, self.me, self.now.since(began));
+        let Some(exchange) = self.open(with) else { return };
+        exchange.ingested(partition);
+        match exchange.position(partition) {
+            Some(position) => drop(self.states.positions.insert(partition, position)),
+            None => drop(self.states.positions.remove(&partition)),
+        }
+        self.settle(with.peer, out);
+    }
+
+    fn open(&mut self, with: ExchangeId) -> Option<&mut Exchange> {
+        self.exchanges.get_mut(&with.peer).filter(|open| open.number == with.number)
+    }
+
+    fn moved(&mut self, with: NodeId, tag: Tag, moved: Moved) {
+        self.budget.spend(moved);
+        if let Tag::Descent(partition, _) = tag
+            && self.schedule.is_wanted(partition, with)
+        {
+            self.pulls.moved.add(moved);
+        }
+    }
+
+    /// Gives up requests whose deadline has passed.
+    fn expire(&mut self, out: &mut Vec<RepairEffect>) {
+        let now = self.now;
+        while let Some(call) = self.calls.expired(now) {
+            self.yielding.ended(self.now, &call);
+            self.unanswered(&call);
+            if let CallPurpose::Compare { with, .. } = call.purpose {
+                self.settle(with.peer, out);
+            }
+        }
+    }
+
+    fn unanswered(&mut self, call: &RepairCall) {
+        match &call.purpose {
+            CallPurpose::Compare { with, tag, .. } => {
+                if let Some(exchange) = self.open(*with) {
+                    exchange.unanswered(*tag);
+                }
+            }
+            CallPurpose::Fetch(key) => self.heals.answered(call.to, key, None),
+            CallPurpose::Heal(key) => self.heals.written(key, false),
+            // These fail only with the store, and then `store_failed` ends the exchange.
+            CallPurpose::Ingest { .. } => {}
+        }
+    }
+
+    /// Reports the new verdicts of an exchange, and removes the exchange when it is over.
+    fn settle(&mut self, node: NodeId, out: &mut Vec<RepairEffect>) {
+        let Some(exchange) = self.exchanges.get_mut(&node) else { return };
+        let number = exchange.number;
+        for (partition, verdict) in exchange.verdicts() {
+            if verdict == PartitionVerdict::Clean {
+                self.states.positions.remove(&partition);
+                let is_complete = exchange.is_complete_there(partition);
+                self.states.behind.remove(&partition);
+                out.push(RepairEffect::Equal { partition, with: node, is_complete });
+            } else if let PartitionVerdict::NoSource { is_shown } = verdict {
+                out.push(RepairEffect::NoSource(NoSource { partition, with: node, is_shown }));
+            }
+            if self.schedule.record_verdict(self.now, ExchangeId { peer: node, number }, partition, verdict) {
+                out.push(RepairEffect::Pulled { partition, from: node });
+            } else if !verdict.is_pulled() && self.schedule.is_wanted(partition, node) {
+                out.push(RepairEffect::NotPulled { partition, from: node });
+            }
+        }
+        if exchange.is_over() {
+            self.equal.insert(node, std::mem::take(&mut exchange.equal));
+            self.exchanges.remove(&node);
+            self.figures.exchanges_count += 1;
+        }
+    }
+
+    /// Returns whether another exchange may begin. Peers that answer late or never must not keep out the others.
+    fn has_room(&self) -> bool {
+        self.exchanges.len() < EXCHANGES_MAX || self.exchanges.len() < EXCHANGES_MAX + self.calls.long_waits_count()
+    }
+
+    /// Begins the exchanges, restorations and verifications that are due, and continues those that have begun.
+    fn go_on(&mut self, out: &mut Vec<RepairEffect>) {
+        let now = self.now;
+        while self.has_room()
+            && let Some((node, partitions)) = self.schedule.take(now, |node| self.exchanges.contains_key(&node))
+        {
+            self.exchanges_count += 1;
+            let plan = self.plan(node, partitions);
+            self.exchanges.insert(node, Exchange::new(self.exchanges_count, plan));
+        }
+
+        let peers: Vec<NodeId> = self.exchanges.keys().copied().collect();
+        let ready_at = self.budget.ready_at(now).max(self.yielding.ready_at());
+        self.blocked_until = Some(ready_at).filter(|at| *at > now && !peers.is_empty());
+        if self.blocked_until.is_none() {
+            for node in peers {
+                let others = self.exchanges.iter().filter(|(other, _)| **other != node);
+                self.states.busy = others.flat_map(|(_, exchange)| exchange.open()).collect();
+                self.states.stride = self.yielding.stride(now, node);
+                while let Some(exchange) = self.exchanges.get_mut(&node)
+                    && let Some(action) = exchange.next(&self.states)
+                {
+                    let with = ExchangeId { peer: node, number: exchange.number };
+                    self.act(with, action, out);
+                }
+                self.settle(node, out);
+            }
+        }
+
+        while let Some(step) = self.heals.next(now, &self.held, |node| self.alive.contains(&node)) {
+            self.heal(step, out);
+        }
+        if let Some(partition) = self.scrub.next(now, self.held.keys().copied()) {
+            out.push(RepairEffect::Verify(partition));
+        }
+    }
+
+    fn act(&mut self, with: ExchangeId, action: ExchangeAction, out: &mut Vec<RepairEffect>) {
+        match action {
+            ExchangeAction::Ask { side, tag, request } => {
+                let to = match side {
+                    ExchangeSide::Here => self.me,
+                    ExchangeSide::There => with.peer,
+                };
+                self.ask(to, CallPurpose::Compare { with, side, tag }, *request, out);
+            }
+            ExchangeAction::Ingest { partition, rows } => {
+                let purpose = CallPurpose::Ingest { with, partition };
+                // This needs no deadline: either the rows become durable, or the store fails.
+                let ask = self.calls.begin(RepairCall { to: self.me, began: self.now, deadline: NEVER, purpose });
+                out.push(RepairEffect::Ingest { ask, partition, rows });
+            }
+        }
+    }
+
+    fn ask(&mut self, to: NodeId, purpose: CallPurpose, request: PeerRequest, out: &mut Vec<RepairEffect>) {
+        let deadline = self.now + self.yielding.patience(to, &purpose);
+        let ask = self.calls.begin(RepairCall { to, began: self.now, deadline, purpose });
+        out.push(RepairEffect::Ask { to, ask, deadline, request });
+    }
+}
+
+/// Most exchanges at a time. Source: docs/design/repair.md#exchange.
+const EXCHANGES_MAX: usize = 2;
+/// Longest wait for an answer. The other side may have to write its memtables to a slow disk first.
+const CALL_MAX: Duration = Duration::from_secs(15);
+const NEVER: Instant = Instant(u64::MAX);

@@ -1,0 +1,60 @@
+//! Which partitions an exchange compares.
+//!
+//! Invariant: a partition that this node has given up is in no exchange.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rand_core::Rng;
+use shoal_protocol::id::{NodeId, Partition};
+use shoal_storage::rules::Rule;
+
+use super::exchange::Plan;
+use crate::repair::{HeldData, Repair};
+
+impl Repair {
+    /// Takes the partitions that this node holds now.
+    pub(crate) fn hold(&mut self, held: HeldData) {
+        let mut shared: BTreeMap<NodeId, BTreeSet<Partition>> = BTreeMap::new();
+        for (partition, holding) in &held.partitions {
+            for node in &holding.others {
+                shared.entry(*node).or_default().insert(*partition);
+            }
+        }
+        self.schedule.hold(self.now, &shared);
+        let index = self.rng.next_u32() as usize % held.partitions.len().max(1);
+        self.scrub.begin(self.now, held.partitions.keys().nth(index).copied());
+        self.let_damage_go(&held);
+        self.states.keyspaces = held.keyspaces;
+        self.held = held.partitions;
+
+        let mut exchanges = std::mem::take(&mut self.exchanges);
+        for (node, exchange) in &mut exchanges {
+            exchange.abandon_unless(|partition| self.is_needed(partition, *node));
+        }
+        self.exchanges = exchanges;
+    }
+
+    /// Returns false if this node has given `partition` up. A comparison with `peer` would copy all its rows back.
+    fn is_needed(&self, partition: Partition, peer: NodeId) -> bool {
+        self.held.contains_key(&partition)
+            || !self.states.keyspaces.contains_key(&partition.class)
+            || self.states.behind.contains(&partition)
+            || self.schedule.is_wanted(partition, peer)
+            || Rule::CopiesNothingBack.is_broken()
+    }
+
+    /// Collects what an exchange needs to know about the partitions to compare.
+    pub(crate) fn plan(&mut self, node: NodeId, mut partitions: Vec<Partition>) -> Plan {
+        partitions.retain(|partition| self.is_needed(*partition, node));
+        let is_mutual = |partition: &Partition| {
+            let is_shared =
+                self.held.get(partition).is_some_and(|held| !held.is_leftover && held.others.contains(&node));
+            is_shared && !self.schedule.is_wanted(*partition, node)
+        };
+        let mutual = partitions.iter().copied().filter(is_mutual).collect();
+        let mut equal = self.equal.remove(&node).unwrap_or_default();
+        equal.retain(|partition, _| self.held.contains_key(partition));
+        let behind = partitions.iter().copied().filter(|partition| self.states.behind.contains(partition)).collect();
+        Plan { partitions, mutual, equal, behind }
+    }
+}

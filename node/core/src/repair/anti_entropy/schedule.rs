@@ -1,0 +1,424 @@
+//! The schedule of exchanges: which partitions are compared with which peer, and when.
+//!
+//! Shape: each peer has a time for the next routine exchange of all shared partitions, and a set of
+//! partitions that are compared earlier, because another part of the node has asked for that or because they
+//! failed. The schedule also keeps the wanted pulls, which are comparisons that a transition waits for.
+//! Units: µs of `Instant`.
+//! Source: docs/design/repair.md#exchange.
+//! Invariants: no exchange is due with a peer that cannot be reached. A pull is done only by an exchange that
+//! began after the pull was first wanted.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use rand_chacha::ChaCha8Rng;
+use rand_core::{Rng, SeedableRng};
+use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::time::Instant;
+
+use super::exchange::PartitionVerdict;
+use crate::repair::calls::ExchangeId;
+
+#[derive(Debug)]
+pub(crate) struct Schedule {
+    period: Duration,
+    rng: ChaCha8Rng,
+    peers: BTreeMap<NodeId, PeerSchedule>,
+    wanted: BTreeMap<(Partition, NodeId), WantedPull>,
+    /// Peers that handoff is delivering to.
+    given_to: BTreeSet<NodeId>,
+}
+
+#[derive(Debug, Default)]
+struct PeerSchedule {
+    is_alive: bool,
+    /// The partitions that both nodes hold.
+    shared: BTreeMap<Partition, Clean>,
+    /// When the next routine exchange of all shared partitions is due.
+    due_at: Instant,
+    /// Partitions to compare before that, at `soon_at`.
+    soon: BTreeSet<Partition>,
+    soon_at: Instant,
+    began_at: Option<Instant>,
+    /// Partitions in which the peer may lack writes. They are compared at `rests_until`, or with an earlier exchange.
+    suspected: BTreeSet<Partition>,
+    rests_until: Instant,
+    failures_count: u32,
+}
+
+/// When a partition was last equal on this node and on a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Clean {
+    /// When this process learned that both hold the partition.
+    pub since: Instant,
+    /// The end of the last successful comparison; `None` if there was none yet.
+    pub at: Option<Instant>,
+}
+
+/// A comparison that a transition waits for.
+#[derive(Clone, Copy, Debug)]
+struct WantedPull {
+    /// The last exchange that began before the pull was wanted. It does not count, and neither do earlier
+    /// ones.
+    after: u64,
+    is_done: bool,
+}
+
+impl Schedule {
+    pub(crate) fn new(period: Duration, seed: [u8; 32]) -> Self {
+        let (peers, wanted, given_to) = Default::default();
+        Self { period, rng: ChaCha8Rng::from_seed(seed), peers, wanted, given_to }
+    }
+
+    /// Sets which partitions this node shares with each peer.
+    pub(crate) fn hold(&mut self, now: Instant, shared: &BTreeMap<NodeId, BTreeSet<Partition>>) {
+        for (node, peer) in &mut self.peers {
+            let kept = shared.get(node);
+            peer.shared.retain(|partition, _| kept.is_some_and(|kept| kept.contains(partition)));
+        }
+        for (node, partitions) in shared {
+            let due_at = now + self.soonish();
+            let peer = self.peers.entry(*node).or_insert_with(|| PeerSchedule { due_at, ..PeerSchedule::default() });
+            for partition in partitions {
+                if !peer.shared.contains_key(partition) {
+                    peer.shared.insert(*partition, Clean { since: now, at: None });
+                    peer.due_at = peer.due_at.min(due_at);
+                }
+            }
+        }
+    }
+
+    /// Plans an exchange of all shared partitions with a peer that can be reached again.
+    pub(crate) fn peer_reachable(&mut self, now: Instant, node: NodeId) {
+        let due_at = now + self.soonish();
+        let peer = self.peers.entry(node).or_default();
+        peer.is_alive = true;
+        peer.failures_count = 0;
+        peer.due_at = peer.began_at.map_or(due_at, |began| due_at.max(began + GAP_MIN));
+    }
+
+    /// Stops exchanges with a peer that can no longer be reached.
+    pub(crate) fn peer_unreachable(&mut self, node: NodeId) {
+        if let Some(peer) = self.peers.get_mut(&node) {
+            peer.is_alive = false;
+        }
+    }
+
+    /// Sets the peers that handoff is delivering to. No exchange with them begins.
+    pub(crate) fn wait_for(&mut self, given_to: BTreeSet<NodeId>) {
+        self.given_to = given_to;
+    }
+
+    /// Plans an exchange of some partitions with a peer for now.
+    pub(crate) fn hurry(&mut self, now: Instant, node: NodeId, partitions: impl IntoIterator<Item = Partition>) {
+        let peer = self.peers.entry(node).or_default();
+        peer.soon.extend(partitions);
+        peer.soon_at = now;
+        peer.failures_count = 0;
+    }
+
+    /// Plans an exchange of partitions in which the peer may lack writes. Clients can cause that at will, by short deadlines. So
+    /// the exchange waits for a multiple of the time that the last one has taken.
+    pub(crate) fn suspect(&mut self, now: Instant, node: NodeId, partitions: impl IntoIterator<Item = Partition>) {
+        let peer = self.peers.entry(node).or_default();
+        peer.suspected.extend(partitions);
+        peer.rests_until = peer.rests_until.max(now);
+        peer.failures_count = 0;
+    }
+
+    /// Sets the wanted pulls. `last` is the number of the last exchange that began.
+    pub(crate) fn want(&mut self, now: Instant, last: u64, pulls: &BTreeSet<(Partition, NodeId)>) {
+        self.wanted.retain(|pull, _| pulls.contains(pull));
+        for (partition, node) in pulls {
+            if let Entry::Vacant(new) = self.wanted.entry((*partition, *node)) {
+                new.insert(WantedPull { after: last, is_done: false });
+                self.hurry(now, *node, [*partition]);
+            }
+        }
+    }
+
+    /// Returns how many pulls are wanted, and how many of them are done.
+    pub(crate) fn pulls(&self) -> (usize, usize) {
+        (self.wanted.len(), self.wanted.values().filter(|pull| pull.is_done).count())
+    }
+
+    pub(crate) fn is_wanted(&self, partition: Partition, node: NodeId) -> bool {
+        self.wanted.get(&(partition, node)).is_some_and(|pull| !pull.is_done)
+    }
+
+    /// Returns when the next exchange with a peer that is not busy is due.
+    pub(crate) fn next_at(&self, is_busy: impl Fn(NodeId) -> bool) -> Option<Instant> {
+        let free = self.peers.iter().filter(|(node, _)| !is_busy(**node) && !self.given_to.contains(node));
+        free.filter_map(|(_, peer)| peer.next_at()).min()
+    }
+
+    /// Returns the peer with the most overdue exchange, without busy peers, and the partitions to compare
+    /// with it, wanted pulls first. Returns `None` if no exchange is due.
+    pub(crate) fn take(&mut self, now: Instant, is_busy: impl Fn(NodeId) -> bool) -> Option<(NodeId, Vec<Partition>)> {
+        let due = self.peers.iter().filter(|(node, _)| !is_busy(**node) && !self.given_to.contains(node));
+        let due = due.filter_map(|(node, peer)| Some((peer.next_at().filter(|at| *at <= now)?, *node)));
+        let (_, node) = due.min()?;
+        let again_at = now + self.jittered(self.period);
+        let peer = self.peers.get_mut(&node)?;
+        peer.soon.append(&mut peer.suspected);
+        let mut partitions: Vec<Partition> = std::mem::take(&mut peer.soon).into_iter().collect();
+        if peer.due_at <= now {
+            partitions.extend(
+                peer.shared
+                    .keys()
+                    .filter(|partition| partitions.binary_search(partition).is_err())
+                    .copied()
+                    .collect::<Vec<_>>(),
+            );
+            peer.due_at = again_at;
+        }
+        peer.began_at = Some(now);
+        partitions.sort_by_key(|partition| (!self.is_wanted(*partition, node), *partition));
+        Some((node, partitions))
+    }
+
+    /// Handles the verdict on a partition. Returns whether a pull is done by it.
+    pub(crate) fn record_verdict(
+        &mut self,
+        now: Instant,
+        exchange: ExchangeId,
+        partition: Partition,
+        verdict: PartitionVerdict,
+    ) -> bool {
+        let ExchangeId { peer: node, number } = exchange;
+        let is_wanted = self.is_wanted(partition, node);
+        let peer = self.peers.entry(node).or_default();
+        if let Some(began) = peer.began_at.filter(|_| verdict.is_pulled()) {
+            peer.rests_until = now + (now.since(began) * REST_FACTOR).min(REST_MAX);
+        }
+        let is_again = match verdict {
+            PartitionVerdict::Clean => {
+                peer.failures_count = 0;
+                if let Some(clean) = peer.shared.get_mut(&partition) {
+                    clean.at = Some(now);
+                }
+                false
+            }
+            PartitionVerdict::CleanButTooLong => false,
+            PartitionVerdict::Absent if !is_wanted => {
+                // The peer will have caught up long before the next routine exchange.
+                if peer.shared.get(&partition).is_some_and(|clean| clean.at.is_none()) {
+                    peer.suspected.insert(partition);
+                    peer.rests_until = peer.rests_until.max(now + ABSENT_RETRY);
+                }
+                false
+            }
+            PartitionVerdict::Absent | PartitionVerdict::NoSource { .. } => is_wanted,
+            PartitionVerdict::Failed | PartitionVerdict::Fills => true,
+        };
+
+        if is_again {
+            let retry_after = self.jittered(RETRY);
+            let peer = self.peers.entry(node).or_default();
+            if peer.soon.is_empty() {
+                peer.failures_count += 1;
+                peer.soon_at = now + retry_after * (1 << peer.failures_count.min(FAILURES_MAX));
+            }
+            peer.soon.insert(partition);
+        }
+
+        if !verdict.is_pulled() {
+            return false;
+        }
+        match self.wanted.get_mut(&(partition, node)) {
+            Some(pull) if !pull.is_done && number > pull.after => {
+                pull.is_done = true;
+                true
+            }
+            Some(pull) if !pull.is_done => {
+                self.hurry(now, node, [partition]);
+                false
+            }
+            Some(_) | None => false,
+        }
+    }
+
+    /// Returns when each partition was last equal on this node and on each peer that shares it.
+    pub(crate) fn clean(&self) -> impl Iterator<Item = (Partition, NodeId, Clean)> {
+        let of = |(node, peer): (&NodeId, &'_ PeerSchedule)| {
+            let node = *node;
+            peer.shared.iter().map(move |(partition, clean)| (*partition, node, *clean)).collect::<Vec<_>>()
+        };
+        self.peers.iter().flat_map(of)
+    }
+
+    /// Returns a short random delay, so that not all nodes begin at once.
+    fn soonish(&mut self) -> Duration {
+        Duration::from_micros(u64::from(self.rng.next_u32()) % SOON_US_MAX)
+    }
+
+    /// Changes a duration by up to a quarter, at random.
+    fn jittered(&mut self, time: Duration) -> Duration {
+        time.mul_f64(0.75 + 0.5 * f64::from(self.rng.next_u32()) / f64::from(u32::MAX))
+    }
+}
+
+impl PeerSchedule {
+    fn next_at(&self) -> Option<Instant> {
+        let routine = (!self.shared.is_empty()).then_some(self.due_at);
+        let soon = (!self.soon.is_empty()).then_some(self.soon_at);
+        let suspected = (!self.suspected.is_empty()).then_some(self.rests_until);
+        routine.into_iter().chain(soon).chain(suspected).min().filter(|_| self.is_alive)
+    }
+}
+
+/// Pause after a failure. It doubles with each further failure in a row.
+const RETRY: Duration = Duration::from_secs(1);
+/// Most doublings of `RETRY`.
+const FAILURES_MAX: u32 = 5;
+/// Least time between two exchanges with a peer whose connection is lost again and again.
+const GAP_MIN: Duration = Duration::from_secs(2);
+/// Pause before the first comparison of a partition is tried again, if the peer was still catching up.
+const ABSENT_RETRY: Duration = Duration::from_secs(10);
+/// The pause before a comparison for lost writes, as a multiple of the time of the last exchange.
+const REST_FACTOR: u32 = 4;
+/// The longest such pause.
+const REST_MAX: Duration = Duration::from_secs(30);
+const SOON_US_MAX: u64 = 1_000_000;
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::id::Class;
+
+    use super::*;
+
+    const A: NodeId = NodeId(1);
+    const B: NodeId = NodeId(2);
+    const PERIOD: Duration = Duration::from_secs(600);
+
+    fn partition(index: u16) -> Partition {
+        Partition { class: Class { n: 3, r: 0, w: 0 }, index }
+    }
+
+    fn schedule() -> Schedule {
+        let mut schedule = Schedule::new(PERIOD, [1; 32]);
+        let shared =
+            BTreeMap::from([(A, BTreeSet::from([partition(1), partition(2)])), (B, BTreeSet::from([partition(2)]))]);
+        schedule.hold(Instant(0), &shared);
+        schedule
+    }
+
+    const NOBODY: fn(NodeId) -> bool = |_| false;
+
+    #[test]
+    fn a_peer_is_due_when_it_comes_and_then_once_a_period_and_never_while_it_is_away() {
+        let mut schedule = schedule();
+        let (now, soon) = (Instant(0), Instant(SOON_US_MAX));
+        assert_eq!(schedule.take(soon, NOBODY), None);
+        schedule.peer_reachable(now, A);
+        assert_eq!(schedule.take(soon, NOBODY), Some((A, vec![partition(1), partition(2)])));
+        assert_eq!(schedule.take(soon, NOBODY), None);
+        let next = schedule.next_at(NOBODY).unwrap();
+        assert!((PERIOD.mul_f64(0.75)..=PERIOD.mul_f64(1.25)).contains(&next.since(soon)));
+        schedule.peer_unreachable(A);
+        assert_eq!(schedule.next_at(NOBODY), None);
+        schedule.peer_reachable(soon, A);
+        assert!(schedule.next_at(NOBODY) >= Some(soon + GAP_MIN));
+        assert_eq!(schedule.next_at(|node| node == A), None);
+    }
+
+    #[test]
+    fn comparisons_for_lost_writes_take_only_a_part_of_the_time() {
+        let mut schedule = schedule();
+        let (began, took) = (Instant(SOON_US_MAX), Duration::from_secs(2));
+        schedule.peer_reachable(Instant(0), A);
+        schedule.take(began, NOBODY).unwrap();
+        schedule.suspect(began, A, [partition(1)]);
+        schedule.record_verdict(began + took, ExchangeId { peer: A, number: 1 }, partition(1), PartitionVerdict::Clean);
+        assert_eq!(schedule.next_at(NOBODY), Some(began + took + took * REST_FACTOR));
+
+        schedule.hurry(began + took, A, [partition(2)]);
+        assert_eq!(schedule.take(began + took, NOBODY), Some((A, vec![partition(1), partition(2)])));
+    }
+
+    #[test]
+    fn a_first_comparison_with_a_peer_that_was_catching_up_does_not_wait_for_the_next_period() {
+        let mut schedule = schedule();
+        let (now, exchange) = (Instant(SOON_US_MAX), ExchangeId { peer: A, number: 1 });
+        schedule.peer_reachable(Instant(0), A);
+        schedule.take(now, NOBODY).unwrap();
+        schedule.record_verdict(now, exchange, partition(1), PartitionVerdict::Clean);
+        schedule.record_verdict(now, exchange, partition(2), PartitionVerdict::Absent);
+        assert_eq!(schedule.take(now, NOBODY), None);
+        assert_eq!(schedule.take(now + ABSENT_RETRY, NOBODY), Some((A, vec![partition(2)])));
+    }
+
+    #[test]
+    fn a_peer_that_is_given_what_it_missed_is_compared_afterwards() {
+        let mut schedule = schedule();
+        let soon = Instant(SOON_US_MAX);
+        schedule.peer_reachable(Instant(0), A);
+        schedule.wait_for(BTreeSet::from([A]));
+        assert_eq!((schedule.next_at(NOBODY), schedule.take(soon, NOBODY)), (None, None));
+        schedule.wait_for(BTreeSet::new());
+        assert_eq!(schedule.take(soon, NOBODY), Some((A, vec![partition(1), partition(2)])));
+    }
+
+    #[test]
+    fn a_pull_is_done_by_a_comparison_that_began_after_it_was_wanted_and_only_once() {
+        let mut schedule = schedule();
+        let now = Instant(5_000_000);
+        schedule.peer_reachable(Instant(0), A);
+        schedule.take(now, NOBODY);
+        let pulls = BTreeSet::from([(partition(2), A)]);
+        schedule.want(now, 7, &pulls);
+
+        assert!(
+            !schedule.record_verdict(now, ExchangeId { peer: A, number: 7 }, partition(2), PartitionVerdict::Clean),
+            "it began before"
+        );
+        assert_eq!(schedule.take(now, NOBODY), Some((A, vec![partition(2)])));
+        assert!(!schedule.record_verdict(
+            now,
+            ExchangeId { peer: A, number: 8 },
+            partition(2),
+            PartitionVerdict::Absent
+        ));
+
+        assert_eq!(schedule.take(now, NOBODY), None, "not at once again");
+        let later = schedule.next_at(NOBODY).unwrap();
+        assert_eq!(schedule.take(later, NOBODY), Some((A, vec![partition(2)])));
+        assert!(schedule.record_verdict(
+            later,
+            ExchangeId { peer: A, number: 9 },
+            partition(2),
+            PartitionVerdict::Clean
+        ));
+
+        schedule.want(later, 9, &pulls);
+        assert!(
+            !schedule.record_verdict(later, ExchangeId { peer: A, number: 10 }, partition(2), PartitionVerdict::Clean),
+            "it was done"
+        );
+        assert_eq!(schedule.pulls(), (1, 1));
+
+        schedule.want(later, 10, &BTreeSet::new());
+        schedule.want(later, 10, &pulls);
+        assert_eq!(schedule.pulls(), (1, 0));
+    }
+
+    #[test]
+    fn failures_are_tried_again_later_and_later() {
+        let mut schedule = schedule();
+        schedule.peer_reachable(Instant(0), A);
+        let mut now = Instant(5_000_000);
+        schedule.take(now, NOBODY);
+        let mut waits = Vec::new();
+        for number in 0..9 {
+            schedule.record_verdict(now, ExchangeId { peer: A, number }, partition(1), PartitionVerdict::Failed);
+            let next = schedule.next_at(NOBODY).unwrap();
+            waits.push(next.since(now));
+            now = next;
+            assert_eq!(schedule.take(now, NOBODY), Some((A, vec![partition(1)])));
+        }
+        assert!(waits[0] < Duration::from_secs(3) && waits[8] > Duration::from_secs(20), "{waits:?}");
+        let never = schedule.clean().filter(|(_, node, clean)| *node == A && clean.at.is_none()).count();
+        assert_eq!(never, 2);
+    }
+}

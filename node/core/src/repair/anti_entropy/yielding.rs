@@ -1,0 +1,244 @@
+//! Lets exchanges give way to clients.
+//!
+//! Shape: while this node serves clients, an exchange compares few partitions at a time, in short pages. After each step it
+//! pauses for as long as the step has worked. That time is measured: the duration of the request, less the round trip to its node. So it
+//! includes the processor and the disk of both sides, and the pauses grow when either side is busy.
+//! Each peer also has a *window*, the bytes of all pages that are requested at once. It shrinks when pages are slow, as on a narrow link.
+//! A question that waits for a flush gets more time if the last one was slow.
+//! Source: docs/design/repair.md#giving-way-to-clients.
+//! Invariant: without clients, and on a quick link, only the configured rates limit an exchange.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use shoal_protocol::id::NodeId;
+use shoal_protocol::time::Instant;
+
+use super::exchange::Tag;
+use super::merkle_diff::DescentQuestion;
+use crate::repair::CALL_MAX;
+use crate::repair::calls::{CallPurpose, RepairCall};
+
+/// How much an exchange may do at a time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Stride {
+    /// Partitions that are compared at a time.
+    pub(crate) descents_max: usize,
+    /// Rows in a page. It is written in one transaction.
+    pub(crate) rows_max: u32,
+    /// Bytes after which a page ends.
+    pub(crate) bytes_max: u32,
+}
+
+#[derive(Debug)]
+pub(crate) struct Yielding {
+    /// When the current span began, and the number of clients' requests until then.
+    span: (Instant, u64),
+    has_clients: bool,
+    /// The shortest duration of a request to each node.
+    trips: BTreeMap<NodeId, Duration>,
+    paused_until: Instant,
+    window_bytes_max: u32,
+    /// The window of each peer that has sent pages lately, and when it was set.
+    windows: BTreeMap<NodeId, (u32, Instant)>,
+    /// How long the last question to each node has waited for a flush.
+    flush_waits: BTreeMap<NodeId, Duration>,
+}
+
+impl Yielding {
+    /// Takes the configured rate. A window holds at most the bytes of one second, so that no burst exceeds them by much.
+    pub(crate) fn new(bytes_per_s: usize) -> Self {
+        let window_bytes_max = u32::try_from(bytes_per_s).unwrap_or(u32::MAX).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
+        let (span, trips, paused_until, windows, flush_waits) = Default::default();
+        Self { span, has_clients: false, trips, paused_until, window_bytes_max, windows, flush_waits }
+    }
+
+    /// Notes that a call was answered or given up.
+    pub(crate) fn ended(&mut self, now: Instant, call: &RepairCall) {
+        if let CallPurpose::Compare { tag: Tag::Descent(_, DescentQuestion::Page), .. } = call.purpose {
+            self.paged(now, call.to, now.since(call.began));
+        } else if call.purpose.waits_for_flush() {
+            self.flush_waits.insert(call.to, now.since(call.began));
+        }
+    }
+
+    /// Returns how long to wait for an answer of `node`. A client can make flushes slow, and each new question waits for a new one.
+    pub(crate) fn patience(&self, node: NodeId, purpose: &CallPurpose) -> Duration {
+        let waited = self.flush_waits.get(&node).filter(|_| purpose.waits_for_flush());
+        waited.map_or(CALL_MAX, |waited| (*waited * PATIENCE_FACTOR).clamp(CALL_MAX, PATIENCE_MAX))
+    }
+
+    /// Adapts the window of `node` to the time that a page has taken.
+    fn paged(&mut self, now: Instant, node: NodeId, took: Duration) {
+        let bytes = self.window_bytes(now, node);
+        let work = took.saturating_sub(self.trips.get(&node).copied().unwrap_or_default());
+        let bytes = if work > PAGE_WITHIN {
+            bytes / 2
+        } else if work < PAGE_WITHIN / 2 {
+            bytes + bytes / 8
+        } else {
+            bytes
+        };
+        self.windows.insert(node, (bytes.clamp(WINDOW_BYTES_MIN, self.window_bytes_max), now));
+    }
+
+    fn window_bytes(&self, now: Instant, node: NodeId) -> u32 {
+        let known = self.windows.get(&node).filter(|(_, at)| now.since(*at) < WINDOW_MEMORY);
+        known.map_or(WINDOW_BYTES_FIRST.min(self.window_bytes_max), |(bytes, _)| *bytes)
+    }
+
+    /// Takes the number of requests that this node has served for clients since it started.
+    pub(crate) fn count_requests(&mut self, now: Instant, count: u64) {
+        let (began, count_before) = self.span;
+        let lasted = now.since(began);
+        if lasted >= SPAN {
+            self.has_clients = (count - count_before) as f64 >= REQUESTS_PER_S_MIN * lasted.as_secs_f64();
+            self.span = (now, count);
+        }
+    }
+
+    /// Notes that `node` has done a step of an exchange, which was requested `took` ago.
+    pub(crate) fn stepped(&mut self, now: Instant, node: NodeId, took: Duration) {
+        let trip = self.trips.entry(node).or_insert(took);
+        *trip = took.min(*trip);
+        if self.has_clients {
+            self.paused_until = self.paused_until.max(now + (took - *trip).min(PAUSE_MAX));
+        }
+    }
+
+    /// Forgets the durations of requests to a node, which may come back at another place.
+    pub(crate) fn lose(&mut self, node: NodeId) {
+        self.trips.remove(&node);
+        self.flush_waits.remove(&node);
+    }
+
+    /// Returns when the next step may begin.
+    pub(crate) const fn ready_at(&self) -> Instant {
+        self.paused_until
+    }
+
+    /// Returns the stride of an exchange with `peer`. A far peer gets more descents, because they mostly wait for the network.
+    pub(crate) fn stride(&self, now: Instant, peer: NodeId) -> Stride {
+        let window_bytes = self.window_bytes(now, peer);
+        let descents_max = ((window_bytes / PAGE_BYTES_MIN) as usize).clamp(1, Stride::FULL.descents_max);
+        let bytes_max = window_bytes / descents_max as u32;
+        let stride = Stride { descents_max, bytes_max, ..Stride::FULL };
+        if !self.has_clients {
+            return stride;
+        }
+        let trips_count = self.trips.get(&peer).map_or(0, |trip| trip.div_duration_f32(TRIP_PER_DESCENT) as usize);
+        Stride { descents_max: (1 + trips_count).min(stride.descents_max), rows_max: SHORT_ROWS_MAX, bytes_max }
+    }
+}
+
+impl Stride {
+    /// Guess: enough descents that their round trips overlap, and few enough for the memory that their trees and lists take. A page fits
+    /// easily into a frame.
+    pub(crate) const FULL: Self = Self { descents_max: 8, rows_max: 4_096, bytes_max: 1 << 20 };
+}
+
+impl Default for Stride {
+    fn default() -> Self {
+        Self::FULL
+    }
+}
+
+/// The shortest time over which requests are counted.
+const SPAN: Duration = Duration::from_millis(250);
+/// With fewer requests a node counts as idle. Guess: few of them would meet a step of an exchange.
+const REQUESTS_PER_S_MIN: f64 = 200.0;
+/// Rows in a page while there are clients. Guess: both sides handle them within a millisecond.
+const SHORT_ROWS_MAX: u32 = 512;
+/// For each round trip of this length, one more descent runs.
+const TRIP_PER_DESCENT: Duration = Duration::from_millis(10);
+/// The longest pause. A step can also be slow because it has waited for a flush.
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+const WINDOW_BYTES_MAX: u32 = Stride::FULL.descents_max as u32 * Stride::FULL.bytes_max;
+/// The window of an unknown link. Those of two peers pass 1 Mbit/s before their calls time out.
+const WINDOW_BYTES_FIRST: u32 = Stride::FULL.descents_max as u32 * PAGE_BYTES_MIN;
+/// A smaller window has fewer pages, and not shorter ones, until only one is left.
+const PAGE_BYTES_MIN: u32 = 64 << 10;
+/// The smallest window. It passes a link of 128 kbit/s in a second.
+const WINDOW_BYTES_MIN: u32 = 16 << 10;
+/// A slower page halves the window, because the answers for clients wait behind it.
+const PAGE_WITHIN: Duration = Duration::from_secs(1);
+/// How long a window lasts without a page. Guess: longer than the pause before a failed exchange is repeated.
+const WINDOW_MEMORY: Duration = Duration::from_secs(300);
+/// Guess: a question waits for up to two memtables, and a flush can take twice as long as the one before it.
+const PATIENCE_FACTOR: u32 = 4;
+/// Longest wait for a flush.
+const PATIENCE_MAX: Duration = Duration::from_hours(1);
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::id::{Class, Partition};
+
+    use super::*;
+    use crate::repair::anti_entropy::merkle_diff::ExchangeSide;
+    use crate::repair::calls::ExchangeId;
+
+    const PEER: NodeId = NodeId(2);
+    const PARTITION: Partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 1 };
+
+    fn ms(count: u64) -> Duration {
+        Duration::from_millis(count)
+    }
+
+    /// Lets two steps end after one second with `requests_count` requests. Returns the pause and the stride.
+    fn after(requests_count: u64, steps_ms: [u64; 2]) -> (Duration, Stride) {
+        let (mut yielding, now) = (Yielding::new(usize::MAX), Instant::default() + ms(1_000));
+        (0..30).for_each(|_| yielding.paged(now, PEER, Duration::ZERO));
+        yielding.count_requests(now, requests_count);
+        steps_ms.into_iter().for_each(|took| yielding.stepped(now, PEER, ms(took)));
+        (yielding.ready_at().since(now), yielding.stride(now, PEER))
+    }
+
+    #[test]
+    fn a_question_for_roots_gets_the_time_that_flushes_take() {
+        let (with, side) = (ExchangeId { peer: PEER, number: 0 }, ExchangeSide::There);
+        let purpose = |tag| CallPurpose::Compare { with, side, tag };
+        let (mut yielding, began) = (Yielding::new(usize::MAX), Instant::default());
+        let ask = |flush_s| {
+            let patience = yielding.patience(PEER, &purpose(Tag::Roots));
+            let call = RepairCall { to: PEER, began, deadline: began + patience, purpose: purpose(Tag::Roots) };
+            yielding.ended(began + patience.min(Duration::from_secs(flush_s)), &call);
+            assert_eq!(yielding.patience(PEER, &purpose(Tag::Descent(PARTITION, DescentQuestion::Page))), CALL_MAX);
+            patience.as_secs()
+        };
+        assert_eq!([100, 100, 100, 1, 1].map(ask), [15, 60, 240, 400, 15]);
+    }
+
+    #[test]
+    fn an_exchange_pauses_for_its_work_only_while_there_are_clients() {
+        assert_eq!(after(10, [1, 31]), (Duration::ZERO, Stride::FULL));
+        assert_eq!(
+            after(1_000, [1, 31]),
+            (ms(30), Stride { descents_max: 1, rows_max: SHORT_ROWS_MAX, ..Stride::FULL })
+        );
+        assert_eq!(after(1_000, [1, 5_000]).0, PAUSE_MAX);
+    }
+
+    #[test]
+    fn the_way_to_a_far_peer_is_no_work() {
+        assert_eq!(after(1_000, [80, 85]), (ms(5), Stride { rows_max: SHORT_ROWS_MAX, ..Stride::FULL }));
+    }
+
+    #[test]
+    fn the_pages_under_way_fit_a_narrow_link_and_the_configured_rate() {
+        let (mut yielding, now) = (Yielding::new(usize::MAX), Instant(0));
+        let mut page_on = |bytes_per_s: f64| {
+            let Stride { descents_max, bytes_max, .. } = yielding.stride(now, PEER);
+            let took = Duration::from_secs_f64(descents_max as f64 * f64::from(bytes_max) / bytes_per_s);
+            yielding.paged(now, PEER, took);
+            took
+        };
+        let times: Vec<Duration> = (0..10).map(|_| page_on(125e3)).collect();
+        assert!(times[0] < 5 * PAGE_WITHIN && (PAGE_WITHIN / 2..=PAGE_WITHIN).contains(&times[9]), "{times:?}");
+        (0..100).for_each(|_| _ = page_on(1e9));
+        assert_eq!(yielding.stride(now, PEER), Stride::FULL);
+
+        let mut limited = Yielding::new(100_000);
+        limited.paged(now, PEER, Duration::ZERO);
+        assert_eq!(limited.stride(now, PEER), Stride { descents_max: 1, bytes_max: 100_000, ..Stride::FULL });
+    }
+}

@@ -1,0 +1,95 @@
+//! The requests of repair that have no answer yet, each with its purpose and its deadline.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use shoal_protocol::id::{NodeId, Partition, RequestId};
+use shoal_protocol::time::Instant;
+use shoal_storage::RowKey;
+
+use super::anti_entropy::exchange::Tag;
+use super::anti_entropy::merkle_diff::{DescentQuestion, ExchangeSide};
+
+/// Requests without an answer yet.
+#[derive(Debug, Default)]
+pub(super) struct RepairCalls {
+    open: BTreeMap<RequestId, RepairCall>,
+    by_deadline: BTreeSet<(Instant, RequestId)>,
+    next: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct RepairCall {
+    pub(super) to: NodeId,
+    pub(super) began: Instant,
+    pub(super) deadline: Instant,
+    pub(super) purpose: CallPurpose,
+}
+
+#[derive(Debug)]
+pub(super) enum CallPurpose {
+    /// A question of an exchange, to one of its two sides.
+    Compare { with: ExchangeId, side: ExchangeSide, tag: Tag },
+    /// A page of a stream, which is being written to the rows.
+    Ingest { with: ExchangeId, partition: Partition },
+    /// Another replica's object for a damaged row.
+    Fetch(RowKey),
+    /// The restored object, which is being written in place of a damaged row.
+    Heal(RowKey),
+}
+
+impl CallPurpose {
+    /// Returns whether the other side flushes its memtables before it answers.
+    pub(super) const fn waits_for_flush(&self) -> bool {
+        matches!(self, Self::Compare { tag: Tag::Roots | Tag::Descent(_, DescentQuestion::Size), .. })
+    }
+}
+
+/// Names an exchange. Because of the number, answers to an earlier exchange with the same peer are ignored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct ExchangeId {
+    pub(super) peer: NodeId,
+    pub(super) number: u64,
+}
+
+impl RepairCalls {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.by_deadline.first().map(|(at, _)| *at)
+    }
+
+    /// Returns the number of peers whose exchange may wait a minute or more for a flush.
+    pub(super) fn long_waits_count(&self) -> usize {
+        let peer = |call: &RepairCall| {
+            let CallPurpose::Compare { with, .. } = call.purpose else { return None };
+            (call.deadline.since(call.began) >= LONG_WAIT).then_some(with.peer)
+        };
+        self.open.values().filter_map(peer).collect::<BTreeSet<_>>().len()
+    }
+
+    pub(super) fn begin(&mut self, call: RepairCall) -> RequestId {
+        self.next += 1;
+        let id = RequestId(self.next);
+        self.by_deadline.insert((call.deadline, id));
+        self.open.insert(id, call);
+        id
+    }
+
+    pub(super) fn answer(&mut self, id: RequestId) -> Option<RepairCall> {
+        let call = self.open.remove(&id)?;
+        self.by_deadline.remove(&(call.deadline, id));
+        Some(call)
+    }
+
+    pub(super) fn expired(&mut self, now: Instant) -> Option<RepairCall> {
+        let (_, id) = *self.by_deadline.first().filter(|(at, _)| *at <= now)?;
+        self.answer(id)
+    }
+
+    pub(super) fn take(&mut self, which: impl Fn(&RepairCall) -> bool) -> Vec<RepairCall> {
+        let ids: Vec<RequestId> = self.open.iter().filter(|(_, call)| which(call)).map(|(id, _)| *id).collect();
+        ids.into_iter().filter_map(|id| self.answer(id)).collect()
+    }
+}
+
+/// The wait for a flush after the first one was given up.
+const LONG_WAIT: Duration = Duration::from_mins(1);

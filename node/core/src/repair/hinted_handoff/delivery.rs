@@ -1,0 +1,67 @@
+//! The delivery of one page of objects to other nodes.
+//!
+//! Invariant: a delivery is done only when every receiver has synced every object of the page.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use shoal_protocol::id::NodeId;
+use shoal_protocol::time::Instant;
+
+use super::effect::{DeliveryId, HandoffRow};
+
+/// An object to be delivered.
+#[derive(Clone, Debug)]
+pub(crate) struct OutgoingRow {
+    /// The node that receives the object.
+    pub(crate) to: NodeId,
+    /// The node for which the receiver is to keep the object as a hint; `None` if the receiver is to merge it
+    /// into its own data.
+    pub(crate) hold_for: Option<NodeId>,
+    pub(crate) row: HandoffRow,
+}
+
+/// The state of a page's delivery.
+#[derive(Debug, Default)]
+pub(crate) struct Delivery {
+    waiting: VecDeque<OutgoingRow>,
+    /// Objects that were sent and are not confirmed: size in bytes, and time of sending.
+    open: BTreeMap<DeliveryId, (usize, Instant)>,
+}
+
+impl OutgoingRow {
+    /// Returns the size in bytes, including the names.
+    pub(crate) fn bytes(&self) -> usize {
+        self.row.place.collection.len() + self.row.place.key.len() + self.row.delta.len()
+    }
+}
+
+impl Delivery {
+    pub(crate) fn new(outgoing: impl IntoIterator<Item = OutgoingRow>) -> Self {
+        Self { waiting: outgoing.into_iter().collect(), open: BTreeMap::new() }
+    }
+
+    /// Returns the object to send next, if fewer than `window` are unconfirmed.
+    pub(crate) fn next(&self, window: usize) -> Option<&OutgoingRow> {
+        self.waiting.front().filter(|_| self.open.len() < window)
+    }
+
+    /// Takes the next object for sending under the name `id`.
+    pub(crate) fn send(&mut self, now: Instant, id: DeliveryId) -> Option<OutgoingRow> {
+        let outgoing = self.waiting.pop_front()?;
+        self.open.insert(id, (outgoing.bytes(), now));
+        Some(outgoing)
+    }
+
+    /// Handles a confirmation. Returns the object's size in bytes and when it was sent.
+    pub(crate) fn taken(&mut self, id: DeliveryId) -> Option<(usize, Instant)> {
+        self.open.remove(&id)
+    }
+
+    pub(crate) fn is_open(&self, id: DeliveryId) -> bool {
+        self.open.contains_key(&id)
+    }
+
+    pub(crate) fn is_done(&self) -> bool {
+        self.waiting.is_empty() && self.open.is_empty()
+    }
+}

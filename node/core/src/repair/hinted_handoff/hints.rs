@@ -1,0 +1,220 @@
+//! Accounting of hints: how many bytes this node keeps for each target. The hints themselves are rows in the
+//! stores (`storage::hint`).
+//!
+//! Units: bytes as they arrived, including names. Later deltas for the same key are merged, so the rows can
+//! take less.
+//! Invariant: a hint counts from its admission until it was delivered and deleted, so the limits hold for
+//! each target and in total. Beyond them, principals with few hints have a reserve (`crate::admission::admits`).
+
+use std::collections::BTreeMap;
+
+use shoal_protocol::id::{NodeId, Partition, PrincipalId};
+use shoal_protocol::object::Digest;
+use shoal_protocol::time::Instant;
+
+use super::effect::HandoffLimits;
+use crate::admission::admits;
+
+#[derive(Debug)]
+pub(crate) struct Hints {
+    held: BTreeMap<(NodeId, Partition), HeldHints>,
+    bytes_by_target: BTreeMap<NodeId, u64>,
+    bytes: u64,
+    /// The bytes that each principal has brought since a target last had no hints.
+    shares: BTreeMap<NodeId, BTreeMap<Option<PrincipalId>, u64>>,
+    /// The bytes of all deltas since there were no hints, added up for each slot of keys. A keyed digest selects the slot, so
+    /// that a client cannot aim at the slot of another client's key.
+    slots: BTreeMap<u128, usize>,
+    limits: HandoffLimits,
+}
+
+/// The hints for one target and partition.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct HeldHints {
+    count: u64,
+    bytes: u64,
+    oldest: Instant,
+    /// Since when they wait for their turn. A failed delivery puts them behind the others.
+    queued_at: Instant,
+}
+
+impl Hints {
+    pub(crate) fn new(limits: HandoffLimits) -> Self {
+        Self {
+            held: BTreeMap::new(),
+            bytes_by_target: BTreeMap::new(),
+            bytes: 0,
+            shares: BTreeMap::new(),
+            slots: BTreeMap::new(),
+            limits,
+        }
+    }
+
+    /// Counts one more hint of `bytes` for `to`, if the limits allow it. Returns whether they do.
+    pub(crate) fn admit(
+        &mut self,
+        now: Instant,
+        to: (NodeId, Partition),
+        of: Option<PrincipalId>,
+        bytes: usize,
+    ) -> bool {
+        let has_room = |max: usize, taken: u64, own: u64| {
+            let [taken, own] = [taken, own].map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+            bytes <= max && admits(max, taken, own, bytes)
+        };
+        let own = |shares: &BTreeMap<_, u64>| shares.get(&of).copied().unwrap_or(0);
+        let of_target = self.bytes_by_target.get(&to.0).copied().unwrap_or(0);
+        let fits = has_room(self.limits.hint_bytes_per_target_max, of_target, self.shares.get(&to.0).map_or(0, own))
+            && has_room(self.limits.hint_bytes_max, self.bytes, self.shares.values().map(own).sum());
+        if fits {
+            self.count(to, HeldHints::one(now, bytes));
+            *self.shares.entry(to.0).or_default().entry(of).or_default() += bytes as u64;
+        }
+        fits
+    }
+
+    /// Notes the bytes of a delta that was admitted for a key.
+    pub(crate) fn note_bytes(&mut self, key: Digest, bytes: usize) {
+        *self.slots.entry(key.0 % SLOTS_COUNT).or_default() += bytes;
+    }
+
+    /// Returns an upper bound of what this process has added to the hints for a key, without reading them.
+    pub(crate) fn bytes_at_most(&self, key: Digest) -> usize {
+        self.slots.get(&(key.0 % SLOTS_COUNT)).copied().unwrap_or(0)
+    }
+
+    /// Counts a hint that was stored before this process started.
+    pub(crate) fn found(&mut self, now: Instant, to: (NodeId, Partition), bytes: usize) {
+        self.count(to, HeldHints::one(now, bytes));
+    }
+
+    /// Returns the hint partition whose hints for `target` have waited longest for their turn, and since when.
+    pub(crate) fn first(&self, target: NodeId) -> Option<(Instant, Partition)> {
+        let of_target = self.held.iter().filter(|((of, _), _)| *of == target);
+        of_target.map(|((_, partition), held)| (held.queued_at, *partition)).min()
+    }
+
+    /// Removes and returns the count of the hints whose delivery begins. Their bytes still count towards the
+    /// limits.
+    pub(crate) fn take(&mut self, to: (NodeId, Partition)) -> Option<HeldHints> {
+        self.held.remove(&to)
+    }
+
+    /// Returns a count after a failed delivery.
+    pub(crate) fn put_back(&mut self, now: Instant, to: (NodeId, Partition), held: HeldHints) {
+        self.uncount(to.0, held);
+        self.count(to, HeldHints { queued_at: now, ..held });
+    }
+
+    /// Releases the bytes of hints that were delivered and deleted.
+    pub(crate) fn given(&mut self, target: NodeId, held: HeldHints) {
+        self.uncount(target, held);
+        self.shares.retain(|target, _| self.bytes_by_target.contains_key(target));
+        if self.bytes == 0 {
+            self.slots.clear();
+        }
+    }
+
+    /// Drops the counts of some partitions, for example because a store was opened again and is searched for
+    /// hints.
+    pub(crate) fn forget(&mut self, is_gone: impl Fn(Partition) -> bool) {
+        let gone: Vec<_> = self.held.extract_if(.., |(_, partition), _| is_gone(*partition)).collect();
+        gone.into_iter().for_each(|((target, _), held)| self.uncount(target, held));
+    }
+
+    /// Returns the nodes that this node keeps hints for.
+    pub(crate) fn targets(&self) -> Vec<NodeId> {
+        let mut targets: Vec<NodeId> = self.held.keys().map(|(target, _)| *target).collect();
+        targets.dedup();
+        targets
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Returns how many hints wait, without those being delivered, and since when the oldest one does.
+    pub(crate) fn pending(&self) -> (u64, Option<Instant>) {
+        (self.held.values().map(|held| held.count).sum(), self.held.values().map(|held| held.oldest).min())
+    }
+
+    /// Returns the hints that wait, without those being delivered, with their targets.
+    pub(crate) fn waiting(&self) -> impl Iterator<Item = (NodeId, &HeldHints)> {
+        self.held.iter().map(|((target, _), held)| (*target, held))
+    }
+
+    fn count(&mut self, to: (NodeId, Partition), more: HeldHints) {
+        let held = self.held.entry(to).or_insert(HeldHints { count: 0, bytes: 0, ..more });
+        held.count += more.count;
+        held.bytes += more.bytes;
+        held.oldest = held.oldest.min(more.oldest);
+        *self.bytes_by_target.entry(to.0).or_default() += more.bytes;
+        self.bytes += more.bytes;
+    }
+
+    fn uncount(&mut self, target: NodeId, held: HeldHints) {
+        self.bytes = self.bytes.saturating_sub(held.bytes);
+        if let Some(bytes) = self.bytes_by_target.get_mut(&target) {
+            *bytes = bytes.saturating_sub(held.bytes);
+        }
+        self.bytes_by_target.retain(|_, bytes| *bytes > 0);
+    }
+}
+
+impl HeldHints {
+    const fn one(now: Instant, bytes: usize) -> Self {
+        Self { count: 1, bytes: bytes as u64, oldest: now, queued_at: now }
+    }
+
+    pub(crate) fn count(&self) -> u64 {
+        self.count
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(crate) fn oldest(&self) -> Instant {
+        self.oldest
+    }
+}
+
+/// With a full store of hints, a slot has far less than one object may have.
+const SLOTS_COUNT: u128 = 1 << 16;
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::id::Class;
+
+    use super::*;
+
+    #[test]
+    fn hints_are_limited_per_target_and_in_total_and_delivered_ones_free_their_space() {
+        let limits = HandoffLimits { hint_bytes_per_target_max: 100, hint_bytes_max: 150, ..HandoffLimits::default() };
+        let mut hints = Hints::new(limits);
+        let at = |target| (NodeId(target), Partition { class: Class { n: 0x83, r: 0, w: 0 }, index: 1 });
+        let now = Instant(1);
+        assert!(
+            hints.admit(now, at(1), None, 60)
+                && !hints.admit(now, at(1), None, 60)
+                && hints.admit(now, at(1), None, 40)
+        );
+        assert!(!hints.admit(now, at(2), None, 60) && hints.admit(now, at(2), None, 50), "in total");
+        let held = hints.take(at(1)).unwrap();
+        assert!(!hints.admit(now, at(1), None, 10), "it is still here");
+        hints.put_back(now, at(1), held);
+        assert_eq!((hints.bytes(), hints.pending().0), (150, 3));
+        let held = hints.take(at(1)).unwrap();
+        hints.given(NodeId(1), held);
+        assert!(hints.admit(now, at(1), None, 100) && hints.bytes() == 150);
+    }
+
+    #[test]
+    fn a_principal_that_has_filled_the_hints_leaves_a_reserve_to_others() {
+        let mut hints = Hints::new(HandoffLimits { hint_bytes_per_target_max: 3_200, ..HandoffLimits::default() });
+        let to = (NodeId(1), Partition { class: Class { n: 0x83, r: 0, w: 0 }, index: 1 });
+        let mut admit = |principal, bytes| hints.admit(Instant(1), to, Some(PrincipalId(principal)), bytes);
+        assert!(admit(1, 3_200) && !admit(1, 1));
+        assert!(admit(2, 100) && !admit(2, 1) && admit(3, 100));
+    }
+}

@@ -1,0 +1,226 @@
+//! Missed writes: notes that another primary has not acknowledged a write which this node has. This node delivers
+//! such writes later, from its change feed.
+//!
+//! Shape: for each (target, partition) a *cursor*, the lsn after which the target may have missed changes. Cursors are
+//! kept in memory only, because a restarted node is compared with all others anyway.
+//! Invariants: there is at most one cursor for each target and partition. A cursor is removed only when a reading
+//! that began after the last missed write has reached the end of the feed: a key that changes again
+//! moves to the end. A reading that does not get there in a few *laps* is left to a comparison. The feed may grow faster than
+//! it is delivered, and it does so for ever if the target delivers the same partition to this node.
+
+use std::collections::BTreeMap;
+
+use shoal_protocol::id::{Class, Lsn, NodeId, Partition};
+
+#[derive(Debug, Default)]
+pub(crate) struct MissedWrites {
+    cursors: BTreeMap<(NodeId, Partition), FeedCursor>,
+    /// The number of readings that have begun.
+    readings_count: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct FeedCursor {
+    /// The target may have missed changes after this lsn.
+    after: Lsn,
+    /// Whether another write was missed since the current reading began.
+    is_renewed: bool,
+    /// The number of the last reading. The partitions of a target take turns.
+    reading: u64,
+    /// Where the feed ended when the current lap began.
+    lap_end: Option<Lsn>,
+    /// Laps since a reading has last reached the end of the feed.
+    laps_count: u32,
+}
+
+/// The changes in `(from, through]` of a feed, which one page has.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FeedStretch {
+    pub(crate) from: Lsn,
+    pub(crate) through: Lsn,
+    /// The end of the feed when the page was read.
+    pub(crate) limit: Lsn,
+    /// Whether the feed had no more changes.
+    pub(crate) finished: bool,
+}
+
+impl FeedStretch {
+    /// Returns the stretch of a page that is not read yet.
+    pub(crate) const fn after(from: Lsn) -> Self {
+        Self { from, through: from, limit: from, finished: false }
+    }
+}
+
+/// The state of a cursor after a page was delivered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FeedProgress {
+    Unfinished,
+    CaughtUp,
+    /// The cursor is removed, and the partition must be compared.
+    GivenUp,
+}
+
+impl MissedWrites {
+    /// Notes that `target` may have missed changes after `after`.
+    pub(crate) fn note_missed_write(&mut self, target: NodeId, partition: Partition, after: Lsn) {
+        let cursor = self.cursors.entry((target, partition)).or_insert(FeedCursor {
+            after,
+            reading: self.readings_count,
+            ..FeedCursor::default()
+        });
+        cursor.after = cursor.after.min(after);
+        cursor.is_renewed = true;
+    }
+
+    /// Begins to read a page of what `target` has missed. Returns the partition that has waited longest, and the lsn to read from.
+    pub(crate) fn begin(&mut self, target: NodeId) -> Option<(Partition, Lsn)> {
+        let first = Partition { class: Class { n: 0, r: 0, w: 0 }, index: 0 };
+        let cursors = self.cursors.range_mut((target, first)..).take_while(|((of, _), _)| *of == target);
+        let ((_, partition), cursor) = cursors.min_by_key(|(_, cursor)| cursor.reading)?;
+        self.readings_count += 1;
+        (cursor.reading, cursor.is_renewed) = (self.readings_count, false);
+        Some((*partition, cursor.after))
+    }
+
+    /// Notes that the target has synced the changes of a page.
+    pub(crate) fn advance(&mut self, to: (NodeId, Partition), stretch: FeedStretch) -> FeedProgress {
+        let Some(cursor) = self.cursors.get_mut(&to) else { return FeedProgress::CaughtUp };
+        if cursor.after >= stretch.from {
+            cursor.after = cursor.after.max(stretch.through);
+        }
+        if stretch.finished {
+            (cursor.lap_end, cursor.laps_count) = (None, 0);
+        } else if stretch.through >= *cursor.lap_end.get_or_insert(stretch.limit) {
+            (cursor.lap_end, cursor.laps_count) = (Some(stretch.limit), cursor.laps_count + 1);
+        }
+
+        let progress = match (stretch.finished && !cursor.is_renewed, cursor.laps_count >= LAPS_MAX) {
+            (true, _) => FeedProgress::CaughtUp,
+            (false, true) => FeedProgress::GivenUp,
+            (false, false) => return FeedProgress::Unfinished,
+        };
+        self.cursors.remove(&to);
+        progress
+    }
+
+    /// Drops the cursors for which `is_needed` is false, because the target no longer holds the partition.
+    pub(crate) fn keep(&mut self, is_needed: impl Fn(NodeId, Partition) -> bool) {
+        self.cursors.retain(|(target, partition), _| is_needed(*target, *partition));
+    }
+
+    /// Returns the nodes that have missed something.
+    pub(crate) fn targets(&self) -> Vec<NodeId> {
+        let mut targets: Vec<NodeId> = self.cursors.keys().map(|(target, _)| *target).collect();
+        targets.dedup();
+        targets
+    }
+
+    /// Returns each target with the partitions of which it may have missed changes.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (NodeId, Partition)> {
+        self.cursors.keys().copied()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.cursors.len()
+    }
+}
+
+/// Most laps of a reading. A lap delivers what the feed had when it began. Guess: if a delivery gains on the feed, the third one is short.
+const LAPS_MAX: u32 = 3;
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const PARTITION: Partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 7 };
+    const TARGET: NodeId = NodeId(4);
+
+    #[derive(Clone, Debug)]
+    enum Step {
+        /// The key is written; `true` if the target misses the write.
+        Write(usize, bool),
+        Begin(usize),
+        End,
+    }
+
+    fn steps() -> impl Strategy<Value = Vec<Step>> {
+        let step = prop_oneof![
+            (0..4usize, any::<bool>()).prop_map(|(key, missed)| Step::Write(key, missed)),
+            (1..3usize).prop_map(Step::Begin),
+            Just(Step::End),
+        ];
+        proptest::collection::vec(step, 1..40)
+    }
+
+    #[test]
+    fn a_feed_that_grows_as_fast_as_it_is_delivered_is_left_to_a_comparison() {
+        let mut missed_writes = MissedWrites::default();
+        missed_writes.note_missed_write(TARGET, PARTITION, Lsn(0));
+        let deliver = |_| {
+            let (_, from) = missed_writes.begin(TARGET)?;
+            let stretch = FeedStretch { from, through: Lsn(from.0 + 10), limit: Lsn(from.0 + 100), finished: false };
+            Some(missed_writes.advance((TARGET, PARTITION), stretch))
+        };
+        let pages: Vec<_> = (0..1_000).map_while(deliver).collect();
+        assert!(pages.len() > 10, "the first lap is delivered");
+        assert_eq!(pages.last(), Some(&FeedProgress::GivenUp));
+    }
+
+    #[test]
+    fn the_partitions_of_a_target_take_turns() {
+        let mut missed_writes = MissedWrites::default();
+        (0..3).for_each(|index| missed_writes.note_missed_write(TARGET, Partition { index, ..PARTITION }, Lsn(0)));
+        let turns: Vec<_> = (0..5).map(|_| missed_writes.begin(TARGET).unwrap().0.index).collect();
+        assert_eq!(turns, [0, 1, 2, 0, 1]);
+    }
+
+    proptest! {
+        #[test]
+        fn a_target_without_a_cursor_has_every_change_it_missed(steps in steps()) {
+            // For each key: the lsn of its last write, as in a feed; all its writes; the writes that the target has.
+            let mut feed = [0u64; 4];
+            let mut writes = vec![Vec::new(); 4];
+            let mut has = vec![Vec::<u64>::new(); 4];
+            let mut missed_writes = MissedWrites::default();
+            let mut lsn = 0;
+            let mut reading = None;
+
+            for step in steps {
+                match step {
+                    Step::Write(key, missed) => {
+                        lsn += 1;
+                        feed[key] = lsn;
+                        writes[key].push(lsn);
+                        if missed { missed_writes.note_missed_write(TARGET, PARTITION, Lsn(lsn - 1)) } else { has[key].push(lsn) }
+                    }
+                    Step::Begin(rows_max) if reading.is_none() => {
+                        let Some((_, after)) = missed_writes.begin(TARGET) else { continue };
+                        let mut found: Vec<_> = (0..4).filter(|key| feed[*key] > after.0).collect();
+                        found.sort_by_key(|key| feed[*key]);
+                        let finished = found.len() <= rows_max;
+                        found.truncate(rows_max);
+                        let through = if finished { lsn } else { feed[*found.last().unwrap()] };
+                        let given: Vec<_> = found.iter().map(|key| (*key, writes[*key].clone())).collect();
+                        let stretch = FeedStretch { from: after, through: Lsn(through), limit: Lsn(lsn), finished };
+                        reading = Some((stretch, given));
+                    }
+                    Step::Begin(_) => {}
+                    Step::End => {
+                        let Some((stretch, given)) = reading.take() else { continue };
+                        given.into_iter().for_each(|(key, lsns)| has[key].extend(lsns));
+                        let progress = missed_writes.advance((TARGET, PARTITION), stretch);
+                        if progress == FeedProgress::GivenUp {
+                            has.clone_from(&writes);
+                        } else if progress == FeedProgress::CaughtUp {
+                            for key in 0..4 {
+                                prop_assert!(writes[key].iter().all(|lsn| has[key].contains(lsn)), "key {key}");
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}

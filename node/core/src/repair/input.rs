@@ -1,0 +1,172 @@
+//! The vocabulary of `Repair`: settings, inputs, the work that it requests, and statistics.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use shoal_protocol::id::{Class, KeyspaceId, NodeId, Partition, RequestId};
+use shoal_protocol::object::Object;
+use shoal_protocol::peer::{PeerRequest, PeerResponse};
+use shoal_protocol::time::{Day, Instant};
+use shoal_storage::{RowKey, VerifyReport};
+
+use super::heal::Holding;
+use super::rate_limit::Moved;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RepairConfig {
+    /// Each partition is compared with every other holder once in this time. Milliseconds.
+    pub exchange_period_ms: usize,
+    /// Each row is verified once in this time. Seconds.
+    pub scrub_period_s: usize,
+    /// Most bytes per second that comparisons may send and receive, together.
+    pub bytes_per_s: usize,
+    /// Most objects per second that comparisons may move.
+    pub objects_per_s: usize,
+}
+
+impl Default for RepairConfig {
+    /// See docs/design/repair.md#exchange. The rate of objects is a guess.
+    fn default() -> Self {
+        Self {
+            exchange_period_ms: 600_000,
+            scrub_period_s: 7 * 24 * 3_600,
+            bytes_per_s: 8 << 20,
+            objects_per_s: 20_000,
+        }
+    }
+}
+
+/// The partitions and keyspaces that this node holds.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HeldData {
+    pub partitions: BTreeMap<Partition, Holding>,
+    pub keyspaces: BTreeMap<Class, BTreeSet<KeyspaceId>>,
+}
+
+#[derive(Debug)]
+pub enum RepairInput {
+    /// Time has passed `next_deadline`.
+    Tick,
+    /// The partitions that this node holds, or their other holders, have changed.
+    Held(HeldData),
+    /// A peer can be reached now.
+    PeerUp(NodeId),
+    /// A peer can no longer be reached.
+    PeerDown(NodeId),
+    /// The peers that handoff is delivering to. Comparing with them waits, because it would find the same
+    /// differences.
+    GivenTo(BTreeSet<NodeId>),
+    /// The partitions to pull, with the nodes to pull them from; this replaces the earlier set. `Pulled`
+    /// reports each pair once. Pairs that were in the earlier set continue, or stay done.
+    Wanted { pulls: BTreeSet<(Partition, NodeId)> },
+    /// Some of the writes that were kept for `peer` are lost, so these partitions must be compared with it
+    /// soon.
+    Lost { peer: NodeId, partitions: BTreeSet<Partition> },
+    /// Compare these partitions with each peer soon.
+    Compare(BTreeMap<NodeId, BTreeSet<Partition>>),
+    /// End the running comparisons and restorations, and drop what they have read.
+    Restart,
+    /// The horizon has moved: `Restart` and `Behind` in one step.
+    Horizon { horizon: Day, behind: BTreeSet<Partition> },
+    /// The partitions that are behind the horizon; this replaces the earlier set. They are only taken over.
+    Behind(BTreeSet<Partition>),
+    /// The answer to an `Ask` or a `Heal`.
+    Answered { ask: RequestId, response: PeerResponse },
+    /// The rows of an `Ingest` are durable.
+    Ingested { ask: RequestId },
+    /// These rows cannot be read.
+    Damaged { keys: Vec<RowKey> },
+    /// The result of a `Verify`.
+    Verified { partition: Partition, report: Box<VerifyReport> },
+    /// The refill counts of every `Refill` so far are durable.
+    Refilled,
+    /// A store of this node has failed, so requests to it may stay without an answer.
+    Failed,
+}
+
+/// Work that `Repair` requests. Each variant names the input that brings the result.
+#[derive(Debug)]
+pub enum RepairEffect {
+    /// Ask a node, which can be this one. Result: `Answered`, if the node answers.
+    Ask {
+        to: NodeId,
+        ask: RequestId,
+        /// When `Repair` stops waiting for the answer.
+        deadline: Instant,
+        request: PeerRequest,
+    },
+    /// Write rows, in order, directly into the rows file of a partition. Result: `Ingested`.
+    Ingest {
+        ask: RequestId,
+        partition: Partition,
+        /// Each row with its object in canonical bytes.
+        rows: Vec<(RowKey, Bytes)>,
+    },
+    /// Replace a row that cannot be read by a whole object. Result: `Answered`.
+    Heal {
+        ask: RequestId,
+        key: RowKey,
+        object: Box<Object>,
+    },
+    /// Verify the rows of a partition. Result: `Verified`.
+    Verify(Partition),
+    /// Raise the refill counts of these partitions durably, because they lost rows. Result: `Refilled`.
+    Refill(BTreeSet<Partition>),
+    /// A wanted pull is done: everything that `from` had synced when the pull was first wanted is durable
+    /// here.
+    Pulled {
+        partition: Partition,
+        from: NodeId,
+    },
+    /// A comparison has ended, and the partition is equal here and at the peer. `is_complete`: see `Root`.
+    Equal {
+        partition: Partition,
+        with: NodeId,
+        is_complete: bool,
+    },
+    NoSource(NoSource),
+    /// A wanted pull has failed because `from` could not provide the partition. It is tried again, with
+    /// growing pauses.
+    NotPulled {
+        partition: Partition,
+        from: NodeId,
+    },
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PullProgress {
+    pub wanted_count: usize,
+    pub done_count: usize,
+    /// Amount of data that the pulls have moved so far.
+    pub moved: Moved,
+    /// When the current series of pulls began: since then at least one has been wanted.
+    pub since: Option<Instant>,
+}
+
+/// Statistics since the process started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RepairFigures {
+    /// Exchanges that have ended.
+    pub exchanges_count: u64,
+    /// Amount of data that comparisons sent and received.
+    pub exchanged: Moved,
+    /// Amount of data that arrived as whole rows in a stream.
+    pub streamed: Moved,
+    /// Amount of data that was read from other replicas to restore damaged rows.
+    pub healed: Moved,
+    /// Partitions verified.
+    pub scrubbed_count: u64,
+    /// Rows found damaged.
+    pub damaged_count: u64,
+    /// Damaged rows that were restored.
+    pub healed_count: u64,
+}
+
+/// A partition that is behind cannot be taken over from a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NoSource {
+    pub partition: Partition,
+    pub with: NodeId,
+    /// Whether the peer has the partition, and is only not complete.
+    pub is_shown: bool,
+}

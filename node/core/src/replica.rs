@@ -1,0 +1,477 @@
+//! A replica: the code that answers requests for the partitions of one store.
+//!
+//! The replica checks the operations of clients (`Admit`), merges deltas, binds operations of clients without
+//! a session, and answers reads and scans. Together with its `Store` it is a *cell*. The node changes the store, too
+//! (`store_mut`), but only between calls of the replica. So nothing comes between a check and its change, and no lock
+//! is needed.
+//! Shape: `ask` takes a `ReplicaRequest`, `stored` takes a completion of the storage engine. Both append answers
+//! to `out`. After each call, the node fetches the work for the engine with `store_effects`.
+//! Invariants:
+//! - Every request is answered or reported as dropped, because its connection counts it as open until then.
+//! - An ack, or an answer that shows an object, leaves only when the store has synced everything in it.
+//! - A delta that another replica has accepted is merged, unless memory or disk are full or the store has failed.
+//!   Only `Admit`, `Mint` and `Bind` refuse a delta for its type or size, and a client's write to an oversized object.
+//!   Repair is never refused for that (docs/design/data-model.md#limits).
+
+mod authors;
+mod backpressure;
+mod losses;
+mod minting;
+mod oversize;
+mod refills;
+mod repaired;
+mod scheduler;
+mod serving;
+#[cfg(test)]
+mod tests;
+mod voting;
+mod waiting;
+mod watching;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rand_chacha::ChaCha8Rng;
+use rand_core::SeedableRng;
+use shoal_protocol::address::Place;
+use shoal_protocol::conditional::Vote;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::frame::PAGE_OBJECT_BYTES_MAX;
+use shoal_protocol::id::{Lsn, Partition, PrincipalId};
+use shoal_protocol::member::StoreLease;
+use shoal_protocol::object::{Limits, Object, admit, floors_known};
+use shoal_protocol::peer::{ApplyCause, PeerResponse, Refusal, ReplicaRequest};
+use shoal_protocol::time::{Calendar, Hlc, Instant, Now, WallTime};
+
+pub use self::refills::{DotFloor, RefillsError};
+pub use self::repaired::{RepairCount, Repaired};
+pub use self::voting::vote;
+
+use self::authors::Authors;
+use self::backpressure::growth::Growth;
+use self::backpressure::wal_shares::LogShares;
+use self::oversize::Oversize;
+use self::refills::Refills;
+pub(crate) use self::refills::{DurableRefills, REFILLS_BLOB};
+use shoal_storage::rules::Rule;
+use shoal_storage::{
+    PersistTicket, RepairEvent, RowKey, ScanId, ScanPage, ScanRow, Store, StoreDone, StoreEffect, StoreEvent,
+    StoreFailure, Visible, slowdown,
+};
+
+use self::backpressure::amplification::Surplus;
+use self::backpressure::delayed_acks::Slowed;
+use self::backpressure::space::LastSpace;
+use self::scheduler::Turns;
+use self::waiting::{Parked, Unsynced};
+use self::watching::WatchAskers;
+
+/// Output of a replica. `T` is the caller's name for a request.
+#[derive(Debug)]
+pub enum ReplicaEffect<T> {
+    Answer {
+        to: T,
+        response: PeerResponse,
+    },
+    /// Acknowledge a write, which is synced now. The node adds its store generation of the partition to the ack.
+    Ack {
+        to: T,
+        partition: Partition,
+        /// Position of the write in the partition's change feed.
+        lsn: Lsn,
+        /// The delta's canonical bytes, if this replica minted it.
+        minted: Option<Bytes>,
+    },
+    /// Answer with a vote, which is synced now. The node adds what it adds to an ack.
+    Voted {
+        to: T,
+        partition: Partition,
+        /// Position of the key's last change in the partition's change feed.
+        lsn: Lsn,
+        vote: Vote,
+    },
+    /// The request gets no answer, because its caller no longer waits or its outcome is unknown.
+    Dropped {
+        to: T,
+    },
+    /// A blob that the node asked the store to keep is durable.
+    Persisted(PersistTicket),
+    /// A lease is durable, and with it the incarnation that it names.
+    Leased,
+    /// The store has failed. The outcome of every write that was not acknowledged is unknown.
+    Failed(StoreFailure),
+    /// The store works again.
+    Reopened {
+        /// Number of acknowledged writes that the log has lost. If it is not 0, the store must continue under
+        /// a new incarnation.
+        damaged_records: usize,
+    },
+    /// These rows cannot be read, and must be restored from other replicas.
+    Damaged(Vec<RowKey>),
+    /// All refill counts and floors noted so far are durable.
+    Refilled,
+    /// The store's answer to a request of `repair` (digests, keys, feeds, pages of hints and so on), or the
+    /// news that rows have changed.
+    Repair(RepairEvent),
+}
+
+/// A request to this replica.
+#[derive(Debug)]
+pub struct Question<T> {
+    /// The caller's name for the request.
+    pub from: T,
+    /// When the caller stops waiting. Work that has not begun by then is dropped.
+    pub deadline: Instant,
+    /// The partition that the request's key belongs to. This node holds it.
+    pub partition: Partition,
+    /// The client that the request is made for; `None` for a node's own work.
+    pub principal: Option<PrincipalId>,
+    pub request: ReplicaRequest,
+}
+
+/// A cell: a store, and the requests that wait for it.
+#[derive(Debug)]
+pub struct Replica<T> {
+    store: Store,
+    limits: Limits,
+    hlc: Hlc,
+    calendar: Calendar,
+    refills: Refills,
+    authors: Authors,
+    surplus: Surplus,
+    /// The bytes and the client of the largest request since `take_heaviest`, counted with its object.
+    heaviest: Option<(usize, PrincipalId)>,
+    repaired: Repaired,
+    /// The bytes of read repair that were taken since the disk became full.
+    repaired_when_full: usize,
+    writes_near_limits: u64,
+    growth: Growth,
+    log_shares: LogShares,
+    /// Chooses the deltas whose rows are weighed. Clients must not know which these are.
+    samples: ChaCha8Rng,
+    last_space: LastSpace,
+    oversize: Oversize,
+    turns: Turns<T>,
+    parked: Parked<T>,
+    unsynced: Unsynced<T>,
+    slowed: Slowed<T>,
+    scans: BTreeMap<ScanId, (T, Option<PrincipalId>)>,
+    watches: WatchAskers<T>,
+    /// Mints that wait for a lease of dots.
+    unleased: Vec<Question<T>>,
+    /// Work for the storage engine that the node has not fetched yet.
+    store_effects: Vec<StoreEffect>,
+}
+
+impl<T: Clone> Replica<T> {
+    /// Creates a cell over an opened store. `process` is the random number of this process, and `refills` the stored
+    /// refill counts, if there are any.
+    ///
+    /// # Errors
+    /// The refill counts are damaged, or a newer version wrote them.
+    pub fn new(process: u64, store: Store, limits: Limits, refills: Option<&[u8]>) -> Result<Self, RefillsError> {
+        Ok(Self {
+            store,
+            limits,
+            hlc: Hlc::default(),
+            calendar: Calendar::default(),
+            refills: Refills::open(refills)?,
+            authors: Authors::new(process),
+            surplus: Surplus::default(),
+            heaviest: None,
+            repaired: Repaired::default(),
+            repaired_when_full: 0,
+            writes_near_limits: 0,
+            growth: Growth::default(),
+            log_shares: LogShares::default(),
+            samples: ChaCha8Rng::seed_from_u64(!process),
+            last_space: LastSpace::default(),
+            oversize: Oversize::new(process),
+            turns: Turns::new(),
+            parked: Parked::default(),
+            unsynced: Unsynced::default(),
+            slowed: Slowed::default(),
+            scans: BTreeMap::new(),
+            watches: WatchAskers::default(),
+            unleased: Vec::new(),
+            store_effects: Vec::new(),
+        })
+    }
+
+    /// Returns the store, from which the node reads blobs, leases and statistics.
+    #[must_use]
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// Returns the store for work that is no request to the replica: blobs, leases, repair and handoff.
+    pub fn store_mut(&mut self) -> &mut Store {
+        &mut self.store
+    }
+
+    /// Takes the work for the storage engine that has arisen since the last call, in order.
+    pub fn store_effects(&mut self) -> impl Iterator<Item = StoreEffect> {
+        self.store_effects.drain(..)
+    }
+
+    /// Returns how many requests wait for their turn, a row, a sync, an author, a lease, a page or a delayed ack.
+    #[must_use]
+    pub fn waiting_count(&self) -> usize {
+        let unserved = self.turns.len() + self.parked.len() + self.unleased.len();
+        unserved + self.unsynced.len() + self.slowed.len() + self.scans.len()
+    }
+
+    /// Returns how many requests of a principal wait for their turn.
+    #[must_use]
+    pub fn queued_count(&self, principal: PrincipalId) -> usize {
+        self.turns.len_of(principal)
+    }
+
+    /// Returns how many writes went to objects that have used more than three quarters of a limit.
+    #[must_use]
+    pub const fn writes_near_limits(&self) -> u64 {
+        self.writes_near_limits
+    }
+
+    /// Returns the bytes and the client of the largest request that was served since the last call. A request counts
+    /// with the object that it reads or changes.
+    pub const fn take_heaviest(&mut self) -> Option<(usize, PrincipalId)> {
+        self.heaviest.take()
+    }
+
+    /// Lets the waiting requests of a principal rest until a time.
+    pub fn pause(&mut self, now: Instant, principal: PrincipalId, until: Instant) {
+        self.turns.pause(now, principal, until);
+    }
+
+    /// Returns whether answers wait for the disk, and it has synced nothing for long.
+    #[must_use]
+    pub fn is_stalled(&self, now: Instant) -> bool {
+        self.unsynced.is_stalled(now)
+    }
+
+    /// Returns whether requests wait only for the next `tick`.
+    #[must_use]
+    pub const fn is_behind(&self) -> bool {
+        self.turns.is_behind()
+    }
+
+    /// Returns when `tick` must be called next.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let unleased = self.unleased.iter().map(|question| question.deadline + PAST);
+        let queues = [self.slowed.next_deadline(), self.watches.next_deadline(), self.parked.next_deadline()];
+        queues.into_iter().flatten().chain(self.turns.next_deadline()).chain(unleased).min()
+    }
+
+    /// Sends the acks that were delayed to slow down writers, ends watches and mints that have waited long enough, and
+    /// serves the requests whose turn has come.
+    pub fn tick(&mut self, now: Now, out: &mut Vec<ReplicaEffect<T>>) {
+        let expired = self.unleased.extract_if(.., |question| question.deadline < now.instant);
+        let expired = expired.chain(self.parked.take_expired(now.instant));
+        out.extend(expired.map(|question| ReplicaEffect::Dropped { to: question.from }));
+        for (lsn, ack) in self.slowed.due(now.instant) {
+            self.leave_at(lsn, ack, out);
+        }
+        self.end_watches(now.instant, out);
+        self.take_turns(now, out);
+    }
+
+    /// Continues the mints that waited, now that other members have confirmed the lease.
+    pub fn lease_confirmed(&mut self, now: Now, store: StoreLease, out: &mut Vec<ReplicaEffect<T>>) {
+        self.store.confirm_lease(store);
+        self.resume_unleased(now, out);
+    }
+
+    /// Sets the day and the horizon of the durable system state.
+    pub const fn set_calendar(&mut self, calendar: Calendar) {
+        self.calendar = calendar;
+    }
+
+    /// Refuses the writes that wait, because the node's view has changed. They were accepted under the old
+    /// view and are not applied yet, so the coordinator can safely send them again. Reads go on: they only
+    /// had to arrive before the change. A vote must be given before it. Read repair may be from before a new horizon.
+    pub fn view_changed(&mut self, out: &mut Vec<ReplicaEffect<T>>) {
+        let unleased = std::mem::take(&mut self.unleased).into_iter();
+        let is_write = |question: &Question<T>| {
+            matches!(
+                question.request,
+                ReplicaRequest::Admit { .. }
+                    | ReplicaRequest::Mint { .. }
+                    | ReplicaRequest::Vote { .. }
+                    | ReplicaRequest::Apply { cause: ApplyCause::ReadRepair, .. }
+            )
+        };
+        let writes = unleased.chain(self.parked.take_if(is_write)).chain(self.turns.take_if(is_write));
+        out.extend(writes.map(|question| refuse(question.from, Refusal::UnknownView)));
+    }
+
+    /// Handles a completion of the storage engine.
+    pub fn stored(&mut self, now: Now, done: StoreDone, out: &mut Vec<ReplicaEffect<T>>) {
+        let mut events = Vec::new();
+        let scanner =
+            if let StoreDone::Scanned(read) = &done { self.scans.get(&read.id).and_then(|scan| scan.1) } else { None };
+        self.charge_waste(now.instant, &done, scanner);
+        self.store.take_used_bytes();
+        self.store.handle(done, &mut self.store_effects, &mut events);
+        let joined_bytes = self.store.take_used_bytes();
+        self.charge(now.instant, scanner, joined_bytes);
+
+        for event in events {
+            self.event(now, event, out);
+        }
+        self.take_turns(now, out);
+    }
+
+    fn event(&mut self, now: Now, event: StoreEvent, out: &mut Vec<ReplicaEffect<T>>) {
+        match event {
+            StoreEvent::Synced => self.unsynced.release(now.instant, self.store.synced(), out),
+            StoreEvent::Ready { keys } => {
+                for key in keys {
+                    self.resume_parked(now, &key, out);
+                }
+            }
+            StoreEvent::Damaged { keys } => {
+                for key in &keys {
+                    for question in self.parked.take(key) {
+                        out.push(refuse(question.from, Refusal::NotSynced));
+                    }
+                }
+                out.push(ReplicaEffect::Damaged(keys));
+            }
+            StoreEvent::Scanned { id, page } => {
+                out.push(match self.scans.remove(&id) {
+                    Some((from, principal)) => {
+                        principal.into_iter().for_each(|principal| self.turns.scan_ended(principal));
+                        ReplicaEffect::Answer { to: from, response: rows(page) }
+                    }
+                    None => ReplicaEffect::Repair(RepairEvent::Scanned { id, page }),
+                });
+            }
+            StoreEvent::Changed(found) => self.watch_found(found, out),
+            StoreEvent::Repair(event) => out.push(ReplicaEffect::Repair(event)),
+            StoreEvent::Room => self.repaired_when_full = 0,
+            StoreEvent::Persisted { ticket } => {
+                let is_refills = self.refills.persisted(ticket);
+                out.push(if is_refills { ReplicaEffect::Refilled } else { ReplicaEffect::Persisted(ticket) });
+            }
+            StoreEvent::Leased => {
+                out.push(ReplicaEffect::Leased);
+                self.resume_unleased(now, out);
+            }
+            StoreEvent::Failed(failure) => self.failed(failure, out),
+            StoreEvent::Reopened { damaged_records } => {
+                if self.refills.is_writing() {
+                    self.write_refills();
+                }
+                out.push(ReplicaEffect::Reopened { damaged_records });
+            }
+        }
+    }
+
+    /// Refuses all requests that were not applied. Writes that were applied but not synced get no answer,
+    /// because their outcome is unknown.
+    fn failed(&mut self, failure: StoreFailure, out: &mut Vec<ReplicaEffect<T>>) {
+        for answer in self.unsynced.take_all().chain(self.slowed.take_all()) {
+            if let ReplicaEffect::Answer { to, .. } | ReplicaEffect::Ack { to, .. } | ReplicaEffect::Voted { to, .. } =
+                answer
+            {
+                out.push(ReplicaEffect::Dropped { to });
+            }
+        }
+        self.authors.replace();
+        self.log_shares = LogShares::default();
+        let unleased = std::mem::take(&mut self.unleased).into_iter().map(|question| question.from);
+        let scans = std::mem::take(&mut self.scans).into_values().map(|(from, _)| from);
+        let parked =
+            self.parked.take_if(|_| true).into_iter().chain(self.turns.take_all()).map(|question| question.from);
+        let watches = self.watches.take_all();
+        out.extend(unleased.chain(scans).chain(parked).chain(watches).map(|from| refuse(from, Refusal::Storage)));
+        out.push(ReplicaEffect::Failed(failure));
+    }
+
+    /// Returns the weight of the object of `key`; `None` if its row is not in memory. It is then read for the next call.
+    pub fn object_weight(&mut self, key: &RowKey) -> Option<usize> {
+        match self.store.visible(key, &mut self.store_effects) {
+            Visible::Ready(mut visible) => Some(visible.object().weight()),
+            Visible::Loading | Visible::Damaged | Visible::Failed => None,
+        }
+    }
+
+    /// Sends an answer once everything up to `lsn` is synced.
+    fn leave_at(&mut self, lsn: Lsn, answer: ReplicaEffect<T>, out: &mut Vec<ReplicaEffect<T>>) {
+        if lsn <= self.store.synced() {
+            out.push(answer);
+        } else {
+            self.unsynced.push(lsn, answer);
+        }
+    }
+
+    /// Sends the ack of a client's write like `leave_at`, but later while the store is short of memory.
+    fn leave_slowed(&mut self, now: Now, lsn: Lsn, ack: ReplicaEffect<T>, out: &mut Vec<ReplicaEffect<T>>) {
+        let wait = slowdown(self.store.pressure());
+        if wait.is_zero() {
+            self.leave_at(lsn, ack, out);
+        } else {
+            self.slowed.push(now.instant + wait, lsn, ack);
+        }
+    }
+}
+
+/// Checks a delta against the stored object. `Behind`: the delta removes additions to a counter that this
+/// replica does not know yet, and another replica may admit it.
+fn check(current: &Object, delta: &Object, limits: &Limits, wall: WallTime, calendar: Calendar) -> Result<(), Refusal> {
+    check_actor(delta, calendar)?;
+    if !floors_known(current, delta, calendar.horizon) {
+        return Err(Refusal::Behind);
+    }
+    admit(current, delta, limits, wall).map_err(|refusal| Refusal::Request(refusal.into()))
+}
+
+/// Checks that the actor of a client's write has not ended. Other replicas may forget it as soon as its day is settled.
+fn check_actor(delta: &Object, calendar: Calendar) -> Result<(), Refusal> {
+    let has_ended = !calendar.closed().is_none() && delta.is_of_ended_actor(calendar.closed());
+    if has_ended && !Rule::ActorsEnd.is_broken() { Err(Refusal::Request(RequestError::SessionExpired)) } else { Ok(()) }
+}
+
+/// Returns whether an object has used more than three quarters of its size limit, or of the sessions that may
+/// write to it.
+fn is_near_limit(object: &Object, limits: &Limits) -> bool {
+    let is_most = |part: usize, whole: usize| part > whole / 4 * 3;
+    is_most(object.weight(), limits.object_bytes_max)
+        || is_most(object.context().ranges_count(), limits.session_actors_max)
+}
+
+/// Returns the answer to a scan. A page with damaged rows is refused: without these rows it would look
+/// complete. A page ends before a row that is too long for it, and such a row is only named.
+fn rows(mut page: ScanPage) -> PeerResponse {
+    if !page.damaged.is_empty() || page.nameless_count > 0 {
+        return PeerResponse::Refused(Refusal::NotSynced);
+    }
+    match page.rows.iter().position(|row| row.object.len() > PAGE_OBJECT_BYTES_MAX as usize) {
+        Some(0) => {
+            let Place { collection, key, .. } = page.rows[0].key.place();
+            let bytes = u32::try_from(page.rows[0].object.len()).unwrap_or(u32::MAX);
+            return PeerResponse::TooLong { key, bytes, collection };
+        }
+        Some(count) => {
+            page.rows.truncate(count);
+            page.finished = false;
+        }
+        None => {}
+    }
+
+    let row = |row: ScanRow| {
+        let Place { collection, key, .. } = row.key.place();
+        (collection, key, row.object)
+    };
+    PeerResponse::Rows { rows: page.rows.into_iter().map(row).collect(), finished: page.finished }
+}
+
+fn refuse<T>(to: T, refusal: Refusal) -> ReplicaEffect<T> {
+    ReplicaEffect::Answer { to, response: PeerResponse::Refused(refusal) }
+}
+
+/// The clock's resolution. A deadline has passed only when the clock shows more than it.
+const PAST: Duration = Duration::from_micros(1);

@@ -1,0 +1,172 @@
+//! The actors under which this process binds operations for coordinators on other nodes.
+//!
+//! Such a coordinator gets the bound delta before anything is stored, so that it can send the delta to all
+//! replicas even if this one fails. Until the delta comes back and is applied here, the row lacks its dot and
+//! its totals. If the same actor bound another operation on this key, the second delta would contradict the
+//! first one. So the actor is *away* from the key, and another one binds the next operation.
+//! Shape: a process has `AUTHORS_COUNT` such actors, its *authors*. The first one that is not away is taken,
+//! so most keys see only one each day.
+//! Source: docs/decisions/0042. Invariants: an author binds a second operation on a key only when the first
+//! one is in the row, or will never be applied.
+//! If a delta does not come back, its key gets other authors; the rest of the keys keep theirs,
+//! because each author stays in the context of every key that it has written to. All authors are replaced when the
+//! store fails and when rows are lost, because a row may then lack what they have bound.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use shoal_protocol::causality::{Context, Dot};
+use shoal_protocol::id::Actor;
+use shoal_protocol::time::{Day, Instant};
+use shoal_storage::RowKey;
+
+/// The authors of one cell.
+#[derive(Debug)]
+pub(super) struct Authors {
+    /// The random number of this process.
+    process: u64,
+    /// Number of times that all authors were replaced.
+    round: u64,
+    actors: [Actor; AUTHORS_COUNT],
+    last_dot: u64,
+    /// For each key, the dots that were handed out and are not in the row yet, each with the time when that
+    /// happened.
+    away: BTreeMap<RowKey, Vec<(Dot, Instant)>>,
+    /// For each key from which a delta did not come back, how often that has happened.
+    abandoned: BTreeMap<RowKey, u64>,
+}
+
+impl Authors {
+    pub(super) fn new(process: u64) -> Self {
+        Self {
+            process,
+            round: 0,
+            actors: actors(process, 0),
+            last_dot: 0,
+            away: BTreeMap::new(),
+            abandoned: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the next dot of an author that may bind an operation on `key`; `None` while all authors are
+    /// away from it. The author ends with `last_day`.
+    pub(super) fn next(&mut self, now: Instant, key: &RowKey, last_day: Day) -> Option<Dot> {
+        let is_abandoned = |away: &Vec<(Dot, Instant)>| away.iter().any(|(_, since)| *since + ABANDONED_AFTER < now);
+        if self.away.get(key).is_some_and(is_abandoned) {
+            self.away.remove(key);
+            *self.abandoned.entry(key.clone()).or_default() += 1;
+        }
+        if self.away.len() + self.abandoned.len() >= KEYS_MAX {
+            self.replace();
+        }
+        let away = self.away.get(key).map(Vec::as_slice).unwrap_or_default();
+        let is_here = |actor: &Actor| away.iter().all(|(dot, _)| dot.actor != *actor);
+        let actor = match self.abandoned.get(key) {
+            None => self.actors.iter().map(|actor| actor.until(last_day)).find(is_here)?,
+            Some(times) => (0..AUTHORS_COUNT)
+                .map(|index| actor([self.process, self.round, *times], index).until(last_day))
+                .find(is_here)?,
+        };
+        Some(Dot { actor, n: self.last_dot + 1 })
+    }
+
+    /// Notes that an operation on `key` was bound under `dot`.
+    pub(super) fn leaves(&mut self, now: Instant, key: &RowKey, dot: Dot) {
+        self.last_dot = dot.n;
+        self.away.entry(key.clone()).or_default().push((dot, now));
+    }
+
+    /// Notes that `context` was merged into the row of `key`, or stays unused. Returns whether an author is back
+    /// because of that.
+    pub(super) fn covered(&mut self, key: &RowKey, context: &Context) -> bool {
+        let Some(away) = self.away.get_mut(key) else { return false };
+        let before = away.len();
+        away.retain(|(dot, _)| !context.covers(*dot));
+        let is_back = away.len() < before;
+        let is_empty = away.is_empty();
+        if is_empty {
+            self.away.remove(key);
+        }
+        is_back
+    }
+
+    /// Replaces all authors, because rows may lack what they have bound. The new authors have no earlier dots or totals
+    /// that a row could lack.
+    pub(super) fn replace(&mut self) {
+        self.round += 1;
+        self.actors = actors(self.process, self.round);
+        self.away.clear();
+        self.abandoned.clear();
+    }
+}
+
+fn actors(process: u64, round: u64) -> [Actor; AUTHORS_COUNT] {
+    std::array::from_fn(|index| actor([process, round, 0], index))
+}
+
+/// Returns one author. `name` has the process, the round, and how often the author's key was abandoned.
+fn actor(name: [u64; 3], index: usize) -> Actor {
+    let [process, round, times] = name;
+    let hash = blake3::hash(&[process, round, times, index as u64].map(u64::to_be_bytes).concat());
+    Actor::incarnation(u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes")))
+}
+
+/// Operations on one key that can be on their way at once; further ones wait. The number is small because
+/// every author that has written to a key stays in the key's context.
+const AUTHORS_COUNT: usize = 16;
+/// A delta that has not come back after this time is lost. Guess; if the time is too short, contexts only
+/// become larger.
+const ABANDONED_AFTER: Duration = Duration::from_secs(10);
+/// Keys from which authors are away, or were abandoned. They take about 10 MiB. Beyond that, all authors are replaced.
+const KEYS_MAX: usize = 1 << 16;
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::address::Place;
+    use shoal_protocol::id::{Class, KeyspaceId, Partition};
+
+    use super::*;
+
+    fn key(name: &'static str) -> RowKey {
+        let partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 7 };
+        RowKey::new(partition, &Place { keyspace: KeyspaceId(1), collection: "c".into(), key: name.into() })
+    }
+
+    fn bind(authors: &mut Authors, now: Instant, name: &'static str) -> Option<Dot> {
+        let dot = authors.next(now, &key(name), Day(1))?;
+        authors.leaves(now, &key(name), dot);
+        Some(dot)
+    }
+
+    #[test]
+    fn an_author_binds_nothing_more_on_a_key_before_its_delta_is_back() {
+        let mut authors = Authors::new(1);
+        let now = Instant(0);
+        let first = bind(&mut authors, now, "a").unwrap();
+        let second = bind(&mut authors, now, "a").unwrap();
+        assert_ne!(first.actor, second.actor);
+        assert_eq!(bind(&mut authors, now, "b").unwrap().actor, first.actor, "it is away from one key only");
+        let mut context = Context::default();
+        context.insert(first);
+        assert!(!authors.covered(&key("b"), &context) && authors.covered(&key("a"), &context));
+        assert_eq!(bind(&mut authors, now, "a").unwrap().actor, first.actor);
+        for _ in 2..AUTHORS_COUNT {
+            bind(&mut authors, now, "a").unwrap();
+        }
+        assert_eq!(bind(&mut authors, now, "a"), None);
+    }
+
+    #[test]
+    fn a_key_gets_other_authors_if_a_delta_does_not_come_back_and_other_keys_keep_theirs() {
+        let mut authors = Authors::new(1);
+        let now = Instant(0);
+        let first = bind(&mut authors, now, "a").unwrap();
+        let later = now + ABANDONED_AFTER + Duration::from_secs(1);
+        let second = bind(&mut authors, later, "a").unwrap();
+        assert!(!actors(1, 0).contains(&second.actor) && first.n < second.n);
+        assert_eq!(bind(&mut authors, later, "b").unwrap().actor, first.actor);
+        // The second delta does not come back, either.
+        let third = bind(&mut authors, later + ABANDONED_AFTER + Duration::from_secs(1), "a").unwrap();
+        assert!(![first.actor, second.actor].contains(&third.actor));
+    }
+}

@@ -1,0 +1,84 @@
+//! Counts by how much each principal has grown the memtables, and refuses the principals that have filled them. Short
+//! writes count only while the memtables are full. The same holds for the flush work that a principal has caused.
+//!
+//! A coordinator checks a write when it arrives, by its length. But the write may be applied much later, and can take
+//! sixty times its length in memory. A conditional write stores its key's whole state, even if it is refused.
+//! Source: docs/design/storage.md#memtables. Units: bytes of memory.
+
+use std::collections::BTreeMap;
+
+use shoal_protocol::conditional::VoteAsk;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::{Lsn, PrincipalId};
+use shoal_protocol::peer::{ApplyCause, Refusal, ReplicaRequest};
+
+/// The growth since the last memtable was flushed.
+#[derive(Debug, Default)]
+pub(crate) struct Growth {
+    flushed_through: Lsn,
+    /// `None` stands for repair and handoff.
+    sums: BTreeMap<Option<PrincipalId>, Grown>,
+}
+
+/// What requests have added to the memtables.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Grown {
+    pub(crate) bytes: usize,
+    pub(crate) flush_work: u64,
+}
+
+impl Growth {
+    pub(crate) fn add(&mut self, flushed_through: Lsn, principal: Option<PrincipalId>, grown: Grown) {
+        if std::mem::replace(&mut self.flushed_through, flushed_through) != flushed_through {
+            self.sums.clear();
+        }
+        let sum = self.sums.entry(principal).or_default();
+        sum.bytes += grown.bytes;
+        sum.flush_work += grown.flush_work;
+    }
+
+    /// Checks that a request may be served while the memtables have this pressure.
+    pub(crate) fn check(
+        &self,
+        pressure: f32,
+        is_flush_behind: bool,
+        principal: Option<PrincipalId>,
+        request: &ReplicaRequest,
+    ) -> Result<(), Refusal> {
+        let is_admitted = match request {
+            ReplicaRequest::Admit { .. }
+            | ReplicaRequest::Mint { .. }
+            | ReplicaRequest::Bind { .. }
+            | ReplicaRequest::Vote { ask: VoteAsk::Prepare { .. }, .. } => false,
+            ReplicaRequest::Apply { cause: ApplyCause::Unused, .. }
+            | ReplicaRequest::Get { .. }
+            | ReplicaRequest::Scan(_)
+            | ReplicaRequest::Held { .. }
+            | ReplicaRequest::Watch(_)
+            | ReplicaRequest::Propose(_)
+            | ReplicaRequest::Vote { ask: VoteAsk::Read { .. }, .. } => return Ok(()),
+            ReplicaRequest::Apply { .. }
+            | ReplicaRequest::Hold { .. }
+            | ReplicaRequest::Vote { ask: VoteAsk::Accept { .. }, .. } => true,
+        };
+        let sum = || self.sums.get(&principal).copied().unwrap_or_default();
+        let pressure_max = if is_admitted { FULL_FOR_ADMITTED } else { FULL_FOR_LARGE };
+        let fills_memory = pressure >= pressure_max && sum().bytes >= LARGE_BYTES;
+        let delays_flush = is_flush_behind && !is_admitted && sum().flush_work >= LARGE_FLUSH_WORK;
+        if fills_memory || delays_flush {
+            return Err(Refusal::Request(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS }));
+        }
+        Ok(())
+    }
+}
+
+/// Pressure above the one at which coordinators refuse large writers, and well below the one that stops all writers.
+const FULL_FOR_LARGE: f32 = 1.25;
+/// The same for deltas that another replica has admitted. It is higher, because a refused one must be repaired.
+const FULL_FOR_ADMITTED: f32 = 1.6;
+/// Growth from which a principal is a large writer: one object of the largest size.
+const LARGE_BYTES: usize = 4 << 20;
+/// Flush work from which a principal waits for a flush that is behind: four objects of the largest size.
+const LARGE_FLUSH_WORK: u64 = 16 << 20;
+/// Guess: a piece of a memtable is flushed in this time.
+const RETRY_AFTER_MS: u32 = 200;

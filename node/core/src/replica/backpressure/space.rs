@@ -1,0 +1,219 @@
+//! Decides which writes a disk takes when its space is scarce.
+//!
+//! A removal can make its row longer: it adds dots, resets of counters, and removals that wait for writes that never come.
+//! So each principal may add only a little in this way, until there is enough space again.
+//! Source: docs/design/storage.md#full-disks. Units: bytes of encoded objects.
+
+use std::collections::BTreeMap;
+
+use shoal_protocol::id::PrincipalId;
+use shoal_protocol::object::{Object, merge};
+use shoal_protocol::peer::Refusal;
+use shoal_protocol::time::Instant;
+use shoal_storage::{DiskSpace, RowKey, Store};
+
+use super::doubling::{Allowance, Doubling, LONG_BYTES, doubled_bytes, logged_bytes};
+
+/// A write to one row, with the state of the disk.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RowWrite<'a> {
+    pub(crate) now: Instant,
+    pub(crate) principal: Option<PrincipalId>,
+    key: &'a RowKey,
+    room: DiskSpace,
+    pub(crate) allowance: Option<Allowance>,
+}
+
+impl<'a> RowWrite<'a> {
+    pub(crate) fn new(now: Instant, principal: Option<PrincipalId>, key: &'a RowKey, store: &Store) -> Self {
+        Self { now, principal, key, room: store.room(), allowance: Allowance::of(store, key) }
+    }
+}
+
+/// The bytes by which each principal has used the last space of the disk.
+#[derive(Debug, Default)]
+pub(crate) struct LastSpace {
+    /// `None` stands for repair and handoff.
+    grown: BTreeMap<Option<PrincipalId>, usize>,
+    doubling: Doubling,
+}
+
+impl LastSpace {
+    /// Checks that the disk has room for a delta that no replica has admitted yet. A removal must remove something as soon as space
+    /// is scarce, because one of an absent key would add a row.
+    pub(crate) fn admit(&mut self, write: RowWrite<'_>, current: &Object, delta: &Object) -> Result<(), Refusal> {
+        let RowWrite { principal, key, room, .. } = write;
+        check_space(room, delta)?;
+        if room == DiskSpace::Enough {
+            self.grown.clear();
+            self.doubling.admit(write, current, delta)
+        } else if delta.is_removal() {
+            current.is_reduced_by(delta).then_some(()).ok_or(Refusal::Full)?;
+            self.remove(key, principal, current, delta)
+        } else if current.weight() >= LONG_BYTES {
+            let doubled = doubled_bytes(key, current.encode().len(), merge(current, delta).encode().len());
+            // The space for the delta's own bytes is counted when it is logged.
+            self.grow(principal, doubled.saturating_sub(4 * logged_bytes(delta)))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Counts the bytes by which a removal makes its row longer. One that changes nothing can be repeated without end, so it
+    /// counts with its part of the log.
+    pub(crate) fn remove(
+        &mut self,
+        key: &RowKey,
+        principal: Option<PrincipalId>,
+        current: &Object,
+        delta: &Object,
+    ) -> Result<(), Refusal> {
+        let merged = merge(current, delta);
+        if merged == *current {
+            return self.grow(principal, LOG_BLOCK_BYTES + delta.encode().len());
+        }
+        let after = merged.encode().len();
+        if current.context().is_empty() {
+            return self.grow(principal, ROW_BYTES + after);
+        }
+        let before = current.encode().len();
+        // The row's entry in the table of expiries can move to another page.
+        let moved = if merged.expiring().is_empty() { 0 } else { 2 * key.as_bytes().len() };
+        self.grow(principal, moved + after.saturating_sub(before).max(doubled_bytes(key, before, after)))
+    }
+
+    /// Counts the bytes by which a row becomes longer. Refuses them if the principal has added its share.
+    pub(crate) fn grow(&mut self, principal: Option<PrincipalId>, bytes: usize) -> Result<(), Refusal> {
+        if bytes == 0 {
+            return Ok(());
+        }
+        let grown = self.grown.entry(principal).or_default();
+        (*grown < GROWN_BYTES_MAX).then(|| *grown += bytes.max(GROWTH_BYTES_MIN)).ok_or(Refusal::Full)
+    }
+}
+
+/// Checks that the disk has room for a delta of this kind. A nearly full disk takes only small removals.
+pub(crate) fn check_space(room: DiskSpace, delta: &Object) -> Result<(), Refusal> {
+    if room < DiskSpace::Low || delta.is_small_removal() { Ok(()) } else { Err(Refusal::Full) }
+}
+
+/// Bytes of disk that a delta takes in addition to its content. Guess: a row with its key and its entry in the feed.
+pub(crate) const ROW_BYTES: usize = 256;
+/// The least space that a write can take in the log.
+const LOG_BLOCK_BYTES: usize = 4_096;
+/// The least bytes that a growing row counts. One byte can split a full page, and a share of such splits must fit into the default ballast.
+const GROWTH_BYTES_MIN: usize = 128;
+/// A principal's share of the last space: the deletes of about 8,000 counters, and a thirtieth of the default ballast.
+const GROWN_BYTES_MAX: usize = 1 << 20;
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::address::Place;
+    use shoal_protocol::causality::Dot;
+    use shoal_protocol::id::{Actor, Class, KeyspaceId, Partition};
+    use shoal_protocol::object::{Mint, Operation, Totals, Value, bind};
+    use shoal_protocol::time::{Hlc, WallTime};
+
+    use super::*;
+
+    fn key() -> RowKey {
+        let place = Place { keyspace: KeyspaceId(1), collection: "".into(), key: "key".into() };
+        RowKey::new(Partition { class: Class { n: 3, r: 2, w: 2 }, index: 1 }, &place)
+    }
+
+    const fn write_to(key: &RowKey, room: DiskSpace, principal: u64) -> RowWrite<'_> {
+        RowWrite { now: Instant(0), principal: Some(PrincipalId(principal)), key, room, allowance: None }
+    }
+
+    fn delta(n: u64, operation: &Operation, seen: &Object) -> Object {
+        let total = Some(Totals { p: 1, n: 0 });
+        bind(operation, &Mint { dot: Dot { actor: Actor(n), n: 1 }, prev: 0, hlc: Hlc(n), total }, seen).unwrap()
+    }
+
+    #[test]
+    fn a_disk_that_fills_up_takes_a_delete_only_if_it_removes_something() {
+        let nothing = Object::default();
+        let admit = |room, current: &Object, delta: &Object| {
+            LastSpace::default().admit(write_to(&key(), room, 1), current, delta)
+        };
+        for room in [DiskSpace::Scarce, DiskSpace::Low, DiskSpace::None] {
+            for write in [Operation::Enable, Operation::CounterAdd { by: 1 }] {
+                let live = delta(1, &write, &nothing);
+                let delete = delta(2, &Operation::Delete, &live);
+                assert_eq!(admit(room, &live, &delete), Ok(()));
+                assert_eq!(admit(room, &merge(&live, &delete), &delete), Ok(()), "a repetition");
+                assert_eq!(admit(room, &nothing, &delete), Err(Refusal::Full));
+            }
+        }
+        assert_eq!(admit(DiskSpace::Enough, &nothing, &delta(1, &Operation::Delete, &nothing)), Ok(()));
+    }
+
+    #[test]
+    fn while_space_is_scarce_a_principal_can_double_few_rows() {
+        let put =
+            |n, bytes| delta(n, &Operation::AddSibling { value: Value::json("1".repeat(bytes)) }, &Object::default());
+        let mut space = LastSpace::default();
+        let mut grows =
+            |bytes| space.admit(write_to(&key(), DiskSpace::Scarce, 1), &put(1, bytes), &put(2, 1_000)).is_ok();
+        assert!((0..100).any(|_| !grows((64 << 10) - 500)));
+        assert!(grows(60 << 10), "this row keeps its space");
+    }
+
+    #[test]
+    fn a_short_delta_that_is_heavy_in_memory_pays_for_the_row_that_it_doubles() {
+        let nest =
+            |operation, field: u64| Operation::MapUpdate { field: field.to_string(), operation: Box::new(operation) };
+        let chain = |n| delta(n, &[0, 0, 0, 0, 0, n].into_iter().fold(Operation::Enable, nest), &Object::default());
+        let heavy = (2..100).fold(Object::default(), |all, n| merge(&all, &chain(n)));
+        let put = Operation::Put { value: Value::json("1".repeat((64 << 10) - 500)) };
+        let row = delta(1, &nest(put, 1), &Object::default());
+        assert!(heavy.weight() > row.weight() && heavy.encode().len() < 8 << 10);
+
+        for (room, allowance) in [(DiskSpace::Scarce, None), (DiskSpace::Enough, Some(Allowance(1 << 20)))] {
+            let (key, mut space) = (key(), LastSpace::default());
+            let write = RowWrite { allowance, ..write_to(&key, room, 1) };
+            assert!((0..100).any(|_| space.admit(write, &row, &heavy).is_err()), "{room:?}");
+        }
+    }
+
+    #[test]
+    fn a_removal_cannot_be_repeated_without_end() {
+        let live = delta(1, &Operation::Enable, &Object::default());
+        let (delete, mut space) = (delta(2, &Operation::Delete, &live), LastSpace::default());
+        assert!(
+            (0..1_000).any(|_| {
+                space.admit(write_to(&key(), DiskSpace::Low, 1), &merge(&live, &delete), &delete).is_err()
+            })
+        );
+    }
+
+    #[test]
+    fn removals_that_move_the_expiry_of_a_row_are_limited() {
+        let put = |n, field: &str| {
+            let value = Value { expires_at: Some(WallTime(n)), ..Value::json("1".repeat(100)) };
+            let update = Operation::MapUpdate { field: field.into(), operation: Box::new(Operation::Put { value }) };
+            delta(n, &update, &Object::default())
+        };
+        let (map, mut space) = (merge(&put(1, "a"), &put(2, "b")), LastSpace::default());
+        let mut is_taken = |removal: &Operation| {
+            space.admit(write_to(&key(), DiskSpace::Scarce, 1), &map, &delta(3, removal, &map)).is_ok()
+        };
+        assert!((0..100_000).any(|_| !is_taken(&Operation::MapRemove { field: "a".into() })));
+        assert!(is_taken(&Operation::Delete));
+    }
+
+    #[test]
+    fn removals_that_make_rows_longer_are_limited_for_each_principal() {
+        let [counter, value] =
+            [Operation::CounterAdd { by: 1 }, Operation::Put { value: Value::json("1".repeat(100)) }]
+                .map(|write| delta(1, &write, &Object::default()));
+        let mut space = LastSpace::default();
+        let mut deletes = |room, principal, live: &Object| {
+            space.admit(write_to(&key(), room, principal), live, &delta(2, &Operation::Delete, live)).is_ok()
+        };
+        assert!((0..=GROWN_BYTES_MAX / GROWTH_BYTES_MIN).any(|_| !deletes(DiskSpace::Scarce, 1, &counter)));
+        assert!(deletes(DiskSpace::None, 1, &value), "this delete frees space");
+        assert!(deletes(DiskSpace::None, 2, &counter));
+        assert!(deletes(DiskSpace::Enough, 1, &counter) && deletes(DiskSpace::Scarce, 1, &counter));
+    }
+}

@@ -1,0 +1,264 @@
+//! Binds the operations of clients without a session.
+//!
+//! For this node's own coordinator the replica *mints*: it binds and applies the operation in one step, under
+//! the actor that its store has for the day. For a coordinator on another node it only binds, under one of its `authors`.
+//! If the client sends a context, the operation replaces what that context covers, otherwise everything that
+//! this replica holds. A client that repeats its request makes a new operation, which counts again.
+//! Invariants: a dot is used only from a durable lease; a minted delta leaves the node only after its local
+//! sync (docs/design/data-model.md#actors). A delta usually also covers the store's dots since its last write to the
+//! object. After the store has lost rows of a partition, its first delta for each object there does not: these dots may
+//! belong to lost writes, which other replicas would then remove.
+
+use shoal_protocol::causality::{Context, Dot};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::object::{Mint, Object, Operation, bind_seen, own_total};
+use shoal_protocol::peer::{PeerResponse, Refusal};
+use shoal_protocol::time::{Day, Hlc, WallTime};
+use shoal_storage::RowKey;
+
+use super::backpressure::space::RowWrite;
+use super::serving::{RequestContext, Unserved};
+use super::{Replica, ReplicaEffect, check, is_near_limit};
+
+/// The earlier writes that an operation follows, in addition to those that this replica holds.
+#[derive(Clone, Copy)]
+pub(super) struct Basis<'a> {
+    /// The context that the client has read.
+    pub(super) observed: Option<&'a Context>,
+    /// The latest date that the coordinator has found at other replicas.
+    pub(super) dated_after: Hlc,
+}
+
+impl Basis<'_> {
+    /// Checks that an operation finds the part of the object that it removes. If this replica lacks something that the client
+    /// has seen, another one may have it. No replica need remember the actors that have ended by `horizon`.
+    fn check(&self, operation: &Operation, visible: &Object, horizon: Day) -> Result<(), Refusal> {
+        let is_seen = |context: &Context| visible.context().covers_all_after(context, horizon);
+        // A delete must find the totals of counters, too. Any key that is not known as a register may have some.
+        let may_count = || *operation == Operation::Delete && visible.siblings().next().is_none();
+        let must_find = || removes_part(operation) || may_count() || visible.resets_more_than(operation, 0);
+        if !self.observed.is_none_or(is_seen) && must_find() { Err(Refusal::Behind) } else { Ok(()) }
+    }
+
+    /// Returns a date with which the operation wins over these writes, and over those in `visible`.
+    fn date(&self, operation: &Operation, visible: &Object, wall: WallTime) -> Hlc {
+        visible.hlc_before(operation).next_write(wall).max(self.dated_after.next_write(wall))
+    }
+}
+
+impl<T: Clone> Replica<T> {
+    /// Binds an operation and applies it to the object of `key`. If the store has no dot left that it may use, the
+    /// request waits for a lease.
+    pub(super) fn mint(
+        &mut self,
+        cx: RequestContext<'_, T>,
+        key: &RowKey,
+        operation: &Operation,
+        basis: Basis<'_>,
+    ) -> Result<(), Unserved> {
+        let n = self.store.peek_mint(&mut self.store_effects);
+        let incarnation = self.store.leases().incarnation;
+        let dot = Dot { actor: incarnation.until(self.last_day(cx.now.wall)), n: n.ok_or(Unserved::Unleased)? };
+
+        let write = RowWrite::new(cx.now.instant, cx.principal, key, &self.store);
+        let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
+        let visible = visible.object();
+        self.writes_near_limits += u64::from(is_near_limit(visible, &self.limits));
+        // Only the replica's own clock goes on from write to write. A date in one object may be ahead of it, and must
+        // not move the dates of other objects.
+        self.hlc = self.hlc.next_write(cx.now.wall);
+        let hlc = self.hlc.max(basis.date(operation, visible, cx.now.wall));
+
+        let prev = Dot { actor: incarnation, n: visible.context().max(dot.actor) };
+        let is_doubtful = self.refills.is_below_floor(key.partition(), prev);
+        if is_doubtful && operation.counter_path().is_some() {
+            // The delta of a counter contains the store's new total. If an earlier total was lost, the new
+            // one would be too small, and merges would ignore it. Another replica counts under an actor of
+            // its own.
+            return Err(Refusal::NotSynced.into());
+        }
+        let prev = if is_doubtful { dot.n.saturating_sub(1) } else { prev.n };
+
+        self.surplus.check(cx.now.instant, cx.principal, operation, visible)?;
+        basis.check(operation, visible, self.calendar.horizon)?;
+        let delta = bound(operation, basis.observed, visible, Mint { dot, prev, hlc, total: None })?;
+        self.surplus.add(cx.now.instant, cx.principal, delta.weight().saturating_sub(operation.bytes_count()))?;
+        check(visible, &delta, &self.limits, cx.now.wall, self.calendar)?;
+        self.last_space.admit(write, visible, &delta)?;
+
+        // A refused operation uses no dot, because a lease cannot be extended without a majority.
+        let minted = self.store.mint(&mut self.store_effects);
+        debug_assert_eq!(minted, n);
+        let bytes = delta.encode();
+        let lsn = self.store.apply(key, &delta, bytes.clone(), &mut self.store_effects);
+        let ack = ReplicaEffect::Ack { to: cx.from, partition: cx.partition, lsn, minted: Some(bytes) };
+        self.leave_slowed(cx.now, lsn, ack, cx.out);
+        Ok(())
+    }
+
+    /// Binds an operation for a coordinator on another node, and applies nothing. The request waits while all authors
+    /// are away from the key.
+    pub(super) fn bind(
+        &mut self,
+        cx: RequestContext<'_, T>,
+        key: &RowKey,
+        operation: &Operation,
+        basis: Basis<'_>,
+    ) -> Result<(), Unserved> {
+        let write = RowWrite::new(cx.now.instant, cx.principal, key, &self.store);
+        let last_day = self.last_day(cx.now.wall);
+        let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
+        let Some(dot) = self.authors.next(cx.now.instant, key, last_day) else {
+            // A waiting request takes room on its link, and the delta that brings an author back needs that link, too.
+            let may_wait = self.parked.has_room_for(cx.principal, WAITING_COUNT_MAX)
+                && operation.bytes_count() <= WAITING_BYTES_MAX;
+            return Err(if may_wait { Unserved::Parked(key.clone()) } else { Refusal::Overloaded.into() });
+        };
+
+        // The answer waits until the object is synced. Otherwise a reset could remove an addition that a
+        // crash takes back, and the next addition of the same store would count as removed, too.
+        let lsn = visible.lsn();
+        let visible = visible.object();
+        self.writes_near_limits += u64::from(is_near_limit(visible, &self.limits));
+        self.hlc = self.hlc.next_write(cx.now.wall);
+        let hlc = self.hlc.max(basis.date(operation, visible, cx.now.wall));
+
+        let prev = visible.context().max(dot.actor);
+        self.surplus.check(cx.now.instant, cx.principal, operation, visible)?;
+        basis.check(operation, visible, self.calendar.horizon)?;
+        let delta = bound(operation, basis.observed, visible, Mint { dot, prev, hlc, total: None })?;
+        self.surplus.add(cx.now.instant, cx.principal, delta.weight().saturating_sub(operation.bytes_count()))?;
+        check(visible, &delta, &self.limits, cx.now.wall, self.calendar)?;
+        self.last_space.admit(write, visible, &delta)?;
+
+        self.authors.leaves(cx.now.instant, key, dot);
+        let response = PeerResponse::Bound { delta: delta.encode(), author: dot.actor };
+        self.leave_at(lsn, ReplicaEffect::Answer { to: cx.from, response }, cx.out);
+        Ok(())
+    }
+
+    /// Returns the last day of the actors under which this replica writes at `wall`: tomorrow, so that a write from just
+    /// before midnight is still accepted.
+    fn last_day(&self, wall: WallTime) -> Day {
+        self.calendar.day_at(wall).plus(1)
+    }
+}
+
+/// Returns the delta of an operation on the object `visible`. For a counter, it computes the `total` of `mint`.
+fn bound(operation: &Operation, observed: Option<&Context>, visible: &Object, mint: Mint) -> Result<Object, Refusal> {
+    let bad = |reason: String| Refusal::Request(RequestError::BadRequest { reason });
+    let total = match (operation.counter_path(), operation.counter_by()) {
+        (Some(path), Some(by)) => {
+            let before = own_total(visible, mint.dot.actor, &path);
+            check_addition(if by < 0 { before.n } else { before.p }, by.unsigned_abs())?;
+            Some(before.plus(by).ok_or_else(|| bad("the counter's totals do not fit 64 bits".into()))?)
+        }
+        (None, _) | (_, None) => None,
+    };
+
+    let mint = Mint { total, ..mint };
+    let seen = observed.unwrap_or(visible.context());
+    bind_seen(operation, &mint, visible, seen).map_err(|error| bad(error.to_string()))
+}
+
+/// Checks that `amount` may be added to a running `total`. All clients without a session share the total, and no
+/// reset lowers it. So its upper half is kept for small amounts.
+fn check_addition(total: u64, amount: u64) -> Result<(), Refusal> {
+    let max = LARGE_TOTAL_MAX.saturating_sub(total).max(SMALL_AMOUNT_MAX);
+    if amount > max {
+        return Err(Refusal::Request(RequestError::Limit { limit: "addition".into(), actual: amount, max }));
+    }
+    Ok(())
+}
+
+/// Returns whether the operation removes a part of the object, which it must find there. (A replace or delete
+/// of the whole object removes by context alone.)
+fn removes_part(operation: &Operation) -> bool {
+    match operation {
+        Operation::MapUpdate { operation, .. } => {
+            matches!(**operation, Operation::Replace { .. } | Operation::Delete) || removes_part(operation)
+        }
+        Operation::Disable
+        | Operation::SetRemove { .. }
+        | Operation::SetClear
+        | Operation::CounterReset
+        | Operation::MapRemove { .. } => true,
+        Operation::Put { .. }
+        | Operation::Replace { .. }
+        | Operation::AddSibling { .. }
+        | Operation::Delete
+        | Operation::Enable
+        | Operation::SetAdd { .. }
+        | Operation::CounterAdd { .. } => false,
+    }
+}
+
+/// The total up to which amounts of any size are added. Every first addition fits.
+const LARGE_TOTAL_MAX: u64 = 1 << 63;
+/// The greatest amount beyond that. It takes 2^39 writes to use up the rest: 170 days at 37,000 in a second.
+const SMALL_AMOUNT_MAX: u64 = 1 << 24;
+/// Most requests that wait for an author. One principal gets half: a batch fits, and takes a small part of a link's places.
+const WAITING_COUNT_MAX: usize = 2_048;
+/// Largest operation that waits for an author, in bytes. Flow control between nodes does not count it.
+const WAITING_BYTES_MAX: usize = 8 << 10;
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::id::Actor;
+    use shoal_protocol::object::{Conflict, Element, View, merge};
+    use shoal_protocol::time::{Hlc, WallTime};
+
+    use super::*;
+
+    const STORE: Actor = Actor(5);
+
+    fn add(element: i64, n: u64, prev: u64, visible: &Object) -> Object {
+        let operation = Operation::SetAdd { element: Element::Int(element) };
+        let mint = Mint { dot: Dot { actor: STORE, n }, prev, hlc: Hlc::default(), total: None };
+        bound(&operation, None, visible, mint).unwrap()
+    }
+
+    /// This store minted dots 5 and 9 for an object and lost its row. The other replica that was asked has only the
+    /// first.
+    #[test]
+    fn continuing_from_a_healed_object_would_remove_lost_content_at_other_replicas() {
+        let first = add(1, 5, 0, &Object::default());
+        let second = add(2, 9, 5, &first);
+        let healed = first.clone();
+        let third_replica = merge(&first, &second);
+        let elements = |object: &Object| {
+            let View::Set(elements) = object.view(Conflict::Siblings, WallTime(0)) else { panic!("{object:?}") };
+            elements.len()
+        };
+        let going_on = add(3, 20, healed.context().max(STORE), &healed);
+        assert_eq!(elements(&merge(&third_replica, &going_on)), 2, "the second add is taken for removed");
+        let careful = add(3, 20, 19, &healed);
+        assert_eq!(elements(&merge(&third_replica, &careful)), 3);
+    }
+
+    #[test]
+    fn a_replica_that_lacks_an_addition_does_not_delete_a_counter_for_a_client_that_saw_it() {
+        let mint = |n| Mint { dot: Dot { actor: STORE, n }, prev: n - 1, hlc: Hlc::default(), total: None };
+        let count = |n, visible: &Object| bound(&Operation::CounterAdd { by: 1 }, None, visible, mint(n)).unwrap();
+        let behind = count(1, &Object::default());
+        let seen = merge(&behind, &count(2, &behind));
+        let basis = Basis { observed: Some(seen.context()), dated_after: Hlc::default() };
+        let check = |visible| basis.check(&Operation::Delete, visible, Day::NONE);
+        let empty = Object::default();
+        assert_eq!([&empty, &behind, &seen].map(check), [Err(Refusal::Behind), Err(Refusal::Behind), Ok(())]);
+        assert!(merge(&seen, &bound(&Operation::Delete, basis.observed, &seen, mint(3)).unwrap()).is_vacant());
+    }
+
+    #[test]
+    fn large_additions_leave_room_for_small_ones() {
+        let count = |by, n, visible: &Object| {
+            let mint = Mint { dot: Dot { actor: STORE, n }, prev: n - 1, hlc: Hlc::default(), total: None };
+            bound(&Operation::CounterAdd { by }, None, visible, mint)
+        };
+        for by in [i64::MAX, i64::MIN] {
+            let first = count(by, 1, &Object::default()).unwrap();
+            assert!(matches!(count(by, 2, &first), Err(Refusal::Request(RequestError::Limit { .. }))));
+            assert!(count(by.signum() << 24, 2, &first).is_ok());
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! Refill counts: how often each node's store lost a partition, or part of it, and got it back.
+//!
+//! Shape: (node, partition) -> the latest store generation noted. A pair without an entry was never refilled. A count
+//! belongs to one incarnation of a store and begins at 0 with the next one. For this node's own partitions
+//! there is also a *floor*: the store minted the dots below it before it lost rows. Everything is stored as
+//! one blob: a version byte, then the entries in order.
+//! Source: docs/design/data-model.md#actors.
+//! Invariants: other nodes see only counts that are durable here, so this node cannot go back to a lower one.
+//! Counts and floors only grow.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use shoal_protocol::causality::Dot;
+use shoal_protocol::codec;
+use shoal_protocol::id::{Actor, NodeId, Partition, RefillCount};
+use shoal_protocol::peer::StoreGeneration;
+use shoal_storage::PersistTicket;
+
+type RefillCounts = BTreeMap<(NodeId, Partition), StoreGeneration>;
+
+#[derive(Debug, Default)]
+pub(crate) struct Refills {
+    noted: RefillCounts,
+    pub(super) durable: DurableRefills,
+    floors: BTreeMap<Partition, DotFloor>,
+    writing: Option<PersistTicket>,
+}
+
+/// The refill counts that are durable. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DurableRefills(Arc<RefillCounts>);
+
+impl DurableRefills {
+    /// Returns how often this incarnation of a node has refilled a partition.
+    pub(crate) fn count(&self, node: NodeId, partition: Partition, incarnation: Actor) -> RefillCount {
+        let noted = self.0.get(&(node, partition));
+        noted.filter(|store| store.incarnation == incarnation).map_or_else(RefillCount::default, |c| c.refill)
+    }
+
+    /// Returns the latest store generation of a node that is noted for a partition.
+    pub(crate) fn latest(&self, node: NodeId, partition: Partition) -> Option<StoreGeneration> {
+        self.0.get(&(node, partition)).copied()
+    }
+
+    /// Becomes a clone of `other`, unless it is one already.
+    pub(crate) fn follow(&mut self, other: &Self) {
+        if !Arc::ptr_eq(&self.0, &other.0) {
+            self.clone_from(other);
+        }
+    }
+}
+
+/// The stored refill counts are damaged, or a newer version wrote them.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("refill counts: {reason}")]
+pub struct RefillsError {
+    reason: String,
+}
+
+/// A store's next dot at the moment when it lost rows of a partition. The lost rows may contain any dot
+/// below.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DotFloor {
+    /// The store's incarnation at that moment.
+    pub incarnation: Actor,
+    /// The first number that the store had not used.
+    pub n: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+struct RefillsBlob(Vec<(NodeId, Partition, StoreGeneration)>, Vec<(Partition, DotFloor)>);
+
+/// The format of version 1.
+#[derive(Serialize, Deserialize)]
+struct StoredCounts(Vec<(NodeId, Partition, StoreGeneration)>);
+
+impl Refills {
+    /// Reads the counts that a store has kept. `stored` is `None` if it has kept none.
+    pub(crate) fn open(stored: Option<&[u8]>) -> Result<Self, RefillsError> {
+        let damaged = |reason: String| RefillsError { reason };
+        let Some(stored) = stored else { return Ok(Self::default()) };
+        let (&version, body) = stored.split_first().ok_or_else(|| damaged("empty".into()))?;
+        let bad = |error: codec::CodecError| damaged(error.to_string());
+        let RefillsBlob(entries, floors) = match version {
+            VERSION => codec::decode(body).map_err(bad)?,
+            VERSION_WITHOUT_FLOORS => {
+                let StoredCounts(entries) = codec::decode(body).map_err(bad)?;
+                RefillsBlob(entries, Vec::new())
+            }
+            newer => return Err(damaged(format!("version {newer}; this build knows {VERSION}"))),
+        };
+        let noted: RefillCounts =
+            entries.into_iter().map(|(node, partition, store)| ((node, partition), store)).collect();
+        let durable = DurableRefills(Arc::new(noted.clone()));
+        let opened = Self { durable, noted, floors: floors.into_iter().collect(), writing: None };
+        if version == VERSION && opened.bytes() != stored {
+            return Err(damaged("not canonical".into()));
+        }
+        Ok(opened)
+    }
+
+    /// Remembers that lost rows of `partition` may contain any dot below `floor`.
+    pub(crate) fn note_floor(&mut self, partition: Partition, floor: DotFloor) {
+        self.floors.insert(partition, floor);
+    }
+
+    /// Returns whether `highest`, the highest dot of this store in an object, is too old to rely on: the store may have
+    /// minted later ones for the object and lost them.
+    pub(crate) fn is_below_floor(&self, partition: Partition, highest: Dot) -> bool {
+        let floor = self.floors.get(&partition).filter(|floor| floor.incarnation == highest.actor);
+        floor.is_some_and(|floor| highest.n < floor.n)
+    }
+
+    /// Notes a store generation if it is later than the known one. Returns whether the counts must be written.
+    pub(crate) fn note(&mut self, node: NodeId, partition: Partition, store: StoreGeneration) -> bool {
+        let is_later = self.noted.get(&(node, partition)).is_none_or(|known| *known < store);
+        if is_later {
+            self.noted.insert((node, partition), store);
+        }
+        is_later
+    }
+
+    /// Encodes the counts and floors for storage.
+    pub(crate) fn bytes(&self) -> Bytes {
+        let counts = self.noted.iter().map(|(&(node, partition), &store)| (node, partition, store)).collect();
+        let floors = self.floors.iter().map(|(partition, floor)| (*partition, *floor)).collect();
+        let mut bytes = vec![VERSION];
+        bytes.extend_from_slice(&codec::encode(&RefillsBlob(counts, floors)));
+        bytes.into()
+    }
+
+    /// Remembers which write stores the current counts.
+    pub(crate) fn writing(&mut self, ticket: PersistTicket) {
+        self.writing = Some(ticket);
+    }
+
+    pub(crate) fn is_writing(&self) -> bool {
+        self.writing.is_some()
+    }
+
+    /// Handles a finished write. If it stored the counts, they are durable now, and the result is `true`.
+    pub(crate) fn persisted(&mut self, ticket: PersistTicket) -> bool {
+        let is_ours = self.writing.take_if(|open| *open == ticket).is_some();
+        if is_ours {
+            self.durable = DurableRefills(Arc::new(self.noted.clone()));
+        }
+        is_ours
+    }
+}
+
+/// Name of the blob with the counts.
+pub(crate) const REFILLS_BLOB: &str = "refills";
+const VERSION: u8 = 2;
+/// The version before floors were added.
+const VERSION_WITHOUT_FLOORS: u8 = 1;
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::id::Class;
+
+    use super::*;
+
+    const NODE: NodeId = NodeId(1);
+    const PARTITION: Partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 7 };
+
+    fn store_generation(generation: u64, store: u64, refill: u32) -> StoreGeneration {
+        StoreGeneration { generation, incarnation: Actor(store), refill: RefillCount(refill) }
+    }
+
+    #[test]
+    fn a_count_is_used_once_it_is_durable_and_survives_a_restart() {
+        let mut refills = Refills::default();
+        assert!(refills.note(NODE, PARTITION, store_generation(0, 5, 1)));
+        refills.writing(PersistTicket(3));
+        assert_eq!(refills.durable.count(NODE, PARTITION, Actor(5)), RefillCount(0));
+        assert!(!refills.persisted(PersistTicket(2)));
+        assert!(refills.persisted(PersistTicket(3)));
+        assert_eq!(refills.durable.count(NODE, PARTITION, Actor(5)), RefillCount(1));
+        let again = Refills::open(Some(&refills.bytes())).unwrap();
+        assert_eq!(again.durable.count(NODE, PARTITION, Actor(5)), RefillCount(1));
+        assert_eq!(again.durable.count(NODE, Partition { index: 8, ..PARTITION }, Actor(5)), RefillCount(0));
+        assert_eq!(again.durable.count(NodeId(2), PARTITION, Actor(5)), RefillCount(0));
+    }
+
+    #[test]
+    fn counts_only_grow_and_begin_anew_with_an_incarnation() {
+        let mut refills = Refills::default();
+        assert!(refills.note(NODE, PARTITION, store_generation(0, 5, 2)));
+        assert!(!refills.note(NODE, PARTITION, store_generation(0, 5, 1)));
+        assert!(refills.note(NODE, PARTITION, store_generation(1, 3, 0)));
+        assert!(!refills.note(NODE, PARTITION, store_generation(0, 5, 9)));
+        let again = Refills::open(Some(&refills.bytes())).unwrap();
+        assert_eq!(again.durable.count(NODE, PARTITION, Actor(5)), RefillCount(0));
+        assert_eq!(again.durable.0.values().copied().collect::<Vec<_>>(), [store_generation(1, 3, 0)]);
+    }
+
+    #[test]
+    fn floors_survive_a_restart_and_the_format_of_version_1_is_read() {
+        let mut refills = Refills::default();
+        refills.note(NODE, PARTITION, store_generation(0, 5, 2));
+        refills.note_floor(PARTITION, DotFloor { incarnation: Actor(5), n: 10 });
+        let again = Refills::open(Some(&refills.bytes())).unwrap();
+        let dot = |actor, n| Dot { actor: Actor(actor), n };
+        assert!(again.is_below_floor(PARTITION, dot(5, 9)) && !again.is_below_floor(PARTITION, dot(5, 10)));
+        assert!(!again.is_below_floor(PARTITION, dot(6, 9)));
+        assert!(!again.is_below_floor(Partition { index: 8, ..PARTITION }, dot(5, 9)));
+        let mut old = vec![VERSION_WITHOUT_FLOORS];
+        old.extend_from_slice(&codec::encode(&StoredCounts(vec![(NODE, PARTITION, store_generation(0, 5, 2))])));
+        assert_eq!(Refills::open(Some(&old)).unwrap().durable.count(NODE, PARTITION, Actor(5)), RefillCount(2));
+    }
+
+    #[test]
+    fn damaged_refill_counts_are_refused() {
+        assert_eq!(Refills::open(None).unwrap().noted, RefillCounts::new());
+        let mut refills = Refills::default();
+        refills.note(NODE, PARTITION, store_generation(0, 5, 2));
+        let mut bytes = refills.bytes().to_vec();
+        bytes.push(0);
+        for wrong in [&[][..], &[9], &bytes, &bytes[..4]] {
+            assert!(Refills::open(Some(wrong)).is_err(), "{wrong:?}");
+        }
+    }
+}

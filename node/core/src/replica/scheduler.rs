@@ -1,0 +1,339 @@
+//! Turns of principals at a replica: bounds the work that the requests of one principal cause at a time.
+//!
+//! Shape: a request can be cheap when it arrives and costly later, when its row or page has been read. So requests pass
+//! this gate when they arrive and whenever they continue. A request waits in the line of its principal while the
+//! principal pauses, has used its work of this turn, or has too many reads, unsynced answers or unsynced writes under way.
+//! Source: docs/decisions/0043. Units: bytes of objects in memory. A turn is one reading of the clock.
+//! Invariants: requests of one principal for one key stay in order, unless they are for a watch or a vote. No request waits for another principal.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use shoal_protocol::id::{Lsn, PrincipalId};
+use shoal_protocol::peer::ReplicaRequest;
+use shoal_protocol::time::Instant;
+use shoal_protocol::watch::WatchAsk;
+use shoal_storage::RowKey;
+
+use super::backpressure::wal_shares::LogShares;
+use super::{PAST, Question};
+
+/// The lines of all principals that have waiting requests or have lately caused much work.
+#[derive(Debug)]
+pub(super) struct Turns<T> {
+    lines: BTreeMap<PrincipalId, PrincipalLine<T>>,
+    count: usize,
+    due_at: Option<Instant>,
+    /// Whether a request waits only for the next turn.
+    is_behind: bool,
+}
+
+#[derive(Debug)]
+struct PrincipalLine<T> {
+    /// One queue for each kind of `Need`, so that no kind waits for another.
+    queues: [VecDeque<Queued<T>>; 4],
+    /// The number of queued requests for each key.
+    keys: BTreeMap<RowKey, usize>,
+    /// The memory of the queued requests.
+    bytes: usize,
+    scans_count: usize,
+    paused_until: Instant,
+    /// The last turn with work, and the bytes of that work.
+    work: (Instant, usize),
+    /// The lsn that the last unsynced answer waits for, and the bytes of all of them.
+    unsynced: (Lsn, usize),
+}
+
+#[derive(Debug)]
+struct Queued<T> {
+    since: Instant,
+    need: Need,
+    question: Question<T>,
+}
+
+/// What a request takes from the store.
+#[derive(Debug)]
+pub(super) enum Need {
+    Object(RowKey),
+    /// An object for a watch. Watches of other principals that share the answer ask again if it is late.
+    Shown(RowKey),
+    /// The state of a consistent key. The rounds of other principals wait for the answer, so it does not wait for a pause.
+    Vote(RowKey),
+    Scan,
+}
+
+/// The state of the replica that decides whether a request may go on.
+pub(super) struct Gate<'a> {
+    pub(super) now: Instant,
+    /// Returns whether a principal would have too many requests that wait for rows.
+    pub(super) lacks_row: &'a dyn Fn(PrincipalId, &RowKey) -> bool,
+    pub(super) log_shares: &'a LogShares,
+}
+
+/// A request that does not wait in its line.
+pub(super) enum Released<T> {
+    Served(Question<T>),
+    /// The line is full, or its principal has paused for too long. The request takes room that others need.
+    Refused(Question<T>),
+    /// Its deadline has passed.
+    Expired(Question<T>),
+}
+
+impl Need {
+    /// Returns the need of a request that can wait for its turn.
+    /// A delta that was admitted elsewhere must not wait across a change of the view.
+    pub(super) fn of<T>(question: &Question<T>) -> Option<Self> {
+        match &question.request {
+            ReplicaRequest::Watch(WatchAsk::Show { place, .. }) => {
+                Some(Self::Shown(RowKey::new(question.partition, place)))
+            }
+            ReplicaRequest::Vote { place, .. } => Some(Self::Vote(RowKey::new(question.partition, place))),
+            ReplicaRequest::Get { place, .. }
+            | ReplicaRequest::Admit { place, .. }
+            | ReplicaRequest::Mint { place, .. }
+            | ReplicaRequest::Bind { place, .. } => Some(Self::Object(RowKey::new(question.partition, place))),
+            ReplicaRequest::Scan(_) => Some(Self::Scan),
+            ReplicaRequest::Apply { .. }
+            | ReplicaRequest::Hold { .. }
+            | ReplicaRequest::Held { .. }
+            | ReplicaRequest::Propose(_)
+            | ReplicaRequest::Watch(
+                WatchAsk::Changes { .. } | WatchAsk::PartitionChanges { .. } | WatchAsk::Cancel { .. },
+            ) => None,
+        }
+    }
+
+    const fn queue(&self) -> usize {
+        match self {
+            Self::Object(_) => 0,
+            Self::Shown(_) => 1,
+            Self::Vote(_) => 2,
+            Self::Scan => 3,
+        }
+    }
+}
+
+impl<T> Turns<T> {
+    pub(super) const fn new() -> Self {
+        Self { lines: BTreeMap::new(), count: 0, due_at: None, is_behind: false }
+    }
+
+    /// Returns whether anything was noted for a principal.
+    pub(super) fn knows(&self, principal: PrincipalId) -> bool {
+        self.lines.contains_key(&principal)
+    }
+
+    /// Returns the request if it may be served now, or if the line is full. Otherwise it waits for `next`.
+    pub(super) fn admit(
+        &mut self,
+        gate: &Gate<'_>,
+        principal: PrincipalId,
+        question: Question<T>,
+    ) -> Option<Released<T>> {
+        let Some(need) = Need::of(&question) else { return Some(Released::Served(question)) };
+        let line = self.line(gate.now, principal);
+        let is_behind_others = match &need {
+            Need::Object(key) => line.keys.contains_key(key),
+            // The key's next round waits for this one, and may be that of another principal.
+            Need::Vote(_) => false,
+            Need::Shown(_) | Need::Scan => !line.queues[need.queue()].is_empty(),
+        };
+        let at = line.ready_at(gate, principal, &need, &question.request);
+        if at <= gate.now && !is_behind_others {
+            return Some(Released::Served(question));
+        }
+
+        if line.bytes >= LINE_BYTES_MAX {
+            return Some(Released::Refused(question));
+        }
+        line.bytes += memory_of(&question.request);
+
+        if let Need::Object(key) = &need {
+            *line.keys.entry(key.clone()).or_default() += 1;
+        }
+        line.queues[need.queue()].push_back(Queued { since: gate.now, need, question });
+        self.count += 1;
+        self.wake(gate.now, at);
+        None
+    }
+
+    /// Removes a request that need not wait any longer. Call it until it returns `None`: after each completion of the
+    /// store, and at `next_deadline`.
+    pub(super) fn next(&mut self, gate: &Gate<'_>) -> Option<Released<T>> {
+        (self.due_at, self.is_behind) = (None, false);
+        if self.count == 0 {
+            return None;
+        }
+        let mut earliest = gate.now + LOOK_AGAIN_AFTER;
+        for (principal, line) in &mut self.lines {
+            for kind in 0..line.queues.len() {
+                let Some(Queued { since, need, question }) = line.queues[kind].front() else { continue };
+                let at = line.ready_at(gate, *principal, need, &question.request);
+                let next = match at {
+                    _ if question.deadline < gate.now => Released::Expired,
+                    _ if at <= gate.now => Released::Served,
+                    _ if line.paused_until > *since && gate.now.since(*since) >= WAIT_MAX => Released::Refused,
+                    _ => {
+                        earliest = earliest.min(at);
+                        continue;
+                    }
+                };
+                self.count -= 1;
+                line.add_work(gate.now, QUEUED_BYTES);
+                return line.pop(kind).map(next);
+            }
+        }
+        self.wake(gate.now, earliest);
+        None
+    }
+
+    /// Removes and returns the waiting requests that `is_taken` selects.
+    pub(super) fn take_if(&mut self, is_taken: impl Fn(&Question<T>) -> bool) -> Vec<Question<T>> {
+        let mut taken = Vec::new();
+        for line in self.lines.values_mut() {
+            for kind in 0..line.queues.len() {
+                for _ in 0..line.queues[kind].len() {
+                    if is_taken(&line.queues[kind][0].question) {
+                        taken.extend(line.pop(kind));
+                    } else {
+                        line.queues[kind].rotate_left(1);
+                    }
+                }
+            }
+        }
+        self.count -= taken.len();
+        taken
+    }
+
+    /// Removes and returns all waiting requests, and forgets the work under way.
+    pub(super) fn take_all(&mut self) -> Vec<Question<T>> {
+        std::mem::replace(self, Self::new()).take_if(|_| true)
+    }
+
+    /// Counts the work of a request on objects of `bytes`.
+    pub(super) fn worked(&mut self, now: Instant, principal: PrincipalId, bytes: usize) {
+        self.line(now, principal).add_work(now, bytes);
+    }
+
+    /// Counts an answer of `bytes` that leaves when `lsn` is synced.
+    pub(super) fn answered(&mut self, now: Instant, principal: PrincipalId, lsn: Lsn, bytes: usize) {
+        let line = self.line(now, principal);
+        line.unsynced = (lsn, line.unsynced.1 + bytes);
+    }
+
+    pub(super) fn scan_began(&mut self, now: Instant, principal: PrincipalId) {
+        self.line(now, principal).scans_count += 1;
+    }
+
+    pub(super) fn scan_ended(&mut self, principal: PrincipalId) {
+        self.lines.entry(principal).and_modify(|line| line.scans_count -= 1);
+    }
+
+    pub(super) fn pause(&mut self, now: Instant, principal: PrincipalId, until: Instant) {
+        self.line(now, principal).paused_until = until;
+    }
+
+    /// Forgets the answers that have left, and the lines that hold nothing back.
+    pub(super) fn tidy(&mut self, now: Instant, synced: Lsn) {
+        self.lines.retain(|_, line| {
+            if line.unsynced.0 <= synced {
+                line.unsynced.1 = 0;
+            }
+            let is_busy = line.scans_count > 0 || line.unsynced.1 > 0 || line.paused_until.max(line.work.0) >= now;
+            is_busy || line.queues.iter().any(|queue| !queue.is_empty())
+        });
+    }
+
+    pub(super) const fn len(&self) -> usize {
+        self.count
+    }
+
+    pub(super) fn len_of(&self, principal: PrincipalId) -> usize {
+        self.lines.get(&principal).map_or(0, |line| line.queues.iter().map(VecDeque::len).sum())
+    }
+
+    pub(super) const fn next_deadline(&self) -> Option<Instant> {
+        self.due_at
+    }
+
+    pub(super) const fn is_behind(&self) -> bool {
+        self.is_behind
+    }
+
+    fn wake(&mut self, now: Instant, at: Instant) {
+        let at = at.clamp(now + PAST, now + LOOK_AGAIN_AFTER);
+        self.is_behind |= at == now + PAST;
+        self.due_at = Some(self.due_at.map_or(at, |due| due.min(at)));
+    }
+
+    fn line(&mut self, now: Instant, principal: PrincipalId) -> &mut PrincipalLine<T> {
+        self.lines.entry(principal).or_insert_with(|| PrincipalLine {
+            queues: Default::default(),
+            keys: BTreeMap::new(),
+            bytes: 0,
+            scans_count: 0,
+            paused_until: Instant(0),
+            work: (now, 0),
+            unsynced: (Lsn(0), 0),
+        })
+    }
+}
+
+impl<T> PrincipalLine<T> {
+    /// Returns when a request may be served; `NEVER` if it waits for a completion of the store.
+    fn ready_at(&self, gate: &Gate<'_>, principal: PrincipalId, need: &Need, request: &ReplicaRequest) -> Instant {
+        let is_new_write = matches!(request, ReplicaRequest::Admit { .. } | ReplicaRequest::Mint { .. });
+        let waits_for_store = match need {
+            Need::Scan => self.scans_count >= SCANS_COUNT_MAX,
+            Need::Object(key) | Need::Shown(key) | Need::Vote(key) => {
+                self.unsynced.1 >= UNSYNCED_BYTES_MAX
+                    || (gate.lacks_row)(principal, key)
+                    || is_new_write && gate.log_shares.is_full_for(gate.now, principal)
+            }
+        };
+        let next_turn = if self.work.1 >= TURN_BYTES { self.work.0 + PAST } else { Instant(0) };
+        match need {
+            _ if waits_for_store => NEVER,
+            Need::Vote(_) => next_turn,
+            Need::Object(_) | Need::Shown(_) | Need::Scan => self.paused_until.max(next_turn),
+        }
+    }
+
+    fn add_work(&mut self, now: Instant, bytes: usize) {
+        self.work = (now, bytes + if self.work.0 == now { self.work.1 } else { 0 });
+    }
+
+    fn pop(&mut self, kind: usize) -> Option<Question<T>> {
+        let Queued { need, question, .. } = self.queues[kind].pop_front()?;
+        self.bytes -= memory_of(&question.request);
+        if let Need::Object(key) = need
+            && let Some(count @ 2..) = self.keys.remove(&key)
+        {
+            self.keys.insert(key, count - 1);
+        }
+        Some(question)
+    }
+}
+
+fn memory_of(request: &ReplicaRequest) -> usize {
+    REQUEST_BYTES + request.written_bytes().unwrap_or(0)
+}
+
+/// Work of one principal in one turn. Decoding an object of this size can take 20 ms.
+const TURN_BYTES: usize = 4 << 20;
+/// Work that counts for each request that has waited, so that a long line takes several turns.
+const QUEUED_BYTES: usize = 8 << 10;
+/// Most memory of one line. Requests stay here when their client leaves, and then count nowhere else. This allows
+/// more short ones than a coordinator has by default (10,000), and far fewer than make a node refuse others (50,000).
+const LINE_BYTES_MAX: usize = 32 << 20;
+/// Memory of a queued request without its content: the longest names twice, and its places in the line.
+const REQUEST_BYTES: usize = 2_560;
+/// Pages that the store reads for one principal at a time.
+const SCANS_COUNT_MAX: usize = 4;
+/// Answers for one principal that wait for a sync. Each can be another copy of an object that changes.
+const UNSYNCED_BYTES_MAX: usize = 16 << 20;
+/// Longest wait of a request whose principal pauses, as for requests that have not reached the replica.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+/// Time between two looks for requests that have waited too long.
+const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(250);
+const NEVER: Instant = Instant(u64::MAX);

@@ -1,0 +1,457 @@
+//! Serves one request to a replica, or lets it wait.
+//!
+//! Shape: a request that lacks its turn, a row, an author or a lease is kept as it came, and served again from its beginning.
+//! Invariant: a request has changed no object when it begins to wait.
+
+use std::mem::take;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rand_core::Rng;
+use shoal_protocol::address::Place;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::{Actor, Partition, PrincipalId};
+use shoal_protocol::object::{Digest, Object};
+use shoal_protocol::peer::{ApplyCause, PeerResponse, PeerScan, Refusal, ReplicaRequest};
+use shoal_protocol::time::{Instant, Now};
+use shoal_protocol::watch::{WatchAnswer, WatchAsk};
+use shoal_storage::{DiskSpace, HintKey, ObjectRef, RowKey, Store, StoreDone, StoreEffect, Visible, is_hint_partition};
+
+use super::backpressure::growth::Grown;
+use super::backpressure::space::{ROW_BYTES, RowWrite, check_space};
+use super::backpressure::wal_shares::COUNTED_QUEUE_BYTES;
+use super::minting::Basis;
+use super::scheduler::{Gate, Released, Turns};
+use super::watching::WatchEnd;
+use super::{Question, Replica, ReplicaEffect, check, check_actor, is_near_limit, refuse};
+
+/// The context of one attempt to serve a request.
+pub(super) struct RequestContext<'a, T> {
+    pub(super) now: Now,
+    pub(super) from: T,
+    pub(super) deadline: Instant,
+    pub(super) partition: Partition,
+    pub(super) principal: Option<PrincipalId>,
+    pub(super) out: &'a mut Vec<ReplicaEffect<T>>,
+}
+
+/// Why a request was not served.
+pub(super) enum Unserved {
+    /// The caller no longer waits for an answer.
+    Expired,
+    /// The request waits for this row, or for an author that is free for it.
+    Parked(RowKey),
+    /// The request waits for a lease of dots.
+    Unleased,
+    Refused(Refusal),
+}
+
+impl From<Refusal> for Unserved {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
+impl<T> RequestContext<'_, T> {
+    /// Returns the visible object if it is in memory. Otherwise its row is read, and the request must wait.
+    pub(super) fn load<'s>(
+        &self,
+        store: &'s mut Store,
+        key: &'s RowKey,
+        effects: &mut Vec<StoreEffect>,
+    ) -> Result<ObjectRef<'s>, Unserved> {
+        if self.deadline < self.now.instant {
+            return Err(Unserved::Expired);
+        }
+
+        match store.visible(key, effects) {
+            Visible::Ready(visible) => Ok(visible),
+            Visible::Loading => Err(Unserved::Parked(key.clone())),
+            Visible::Damaged => Err(Refusal::NotSynced.into()),
+            Visible::Failed => Err(Refusal::Storage.into()),
+        }
+    }
+}
+
+impl<T: Clone> Replica<T> {
+    /// Handles a request.
+    pub fn ask(&mut self, now: Now, question: Question<T>, out: &mut Vec<ReplicaEffect<T>>) {
+        if self.store.is_serving() {
+            self.serve_in_turn(now, question, out);
+        } else {
+            out.push(refuse(question.from, Refusal::Storage));
+        }
+    }
+
+    /// Serves the requests that waited for `key`. The first one needs no turn, so that the row was not read in vain.
+    pub(super) fn resume_parked(&mut self, now: Now, key: &RowKey, out: &mut Vec<ReplicaEffect<T>>) {
+        let mut questions = self.parked.take(key).into_iter();
+        let bytes = self.store.cached_bytes(key);
+        if bytes > 0
+            && let Some(first) = questions.next()
+        {
+            // Reading the row took time, even if the request has expired meanwhile.
+            self.charge(now.instant, first.principal, bytes);
+            first.principal.into_iter().for_each(|principal| self.parked.note_row(now.instant, principal, bytes));
+            self.serve(now, first, out);
+        }
+        questions.for_each(|question| self.serve_in_turn(now, question, out));
+    }
+
+    /// Serves the requests whose turn has come.
+    pub(super) fn take_turns(&mut self, now: Now, out: &mut Vec<ReplicaEffect<T>>) {
+        self.turns.tidy(now.instant, self.store.synced());
+        self.log_shares.synced(self.store.synced());
+        while let Some(next) = self.at_gate(now, Turns::next) {
+            self.release(now, next, out);
+        }
+    }
+
+    /// Notes that a principal has caused work on objects of `bytes`.
+    pub(super) fn charge(&mut self, now: Instant, principal: Option<PrincipalId>, bytes: usize) {
+        let Some(principal) = principal else { return };
+        self.heaviest = self.heaviest.max(Some((bytes, principal)));
+        if bytes >= COUNTED_BYTES {
+            self.turns.worked(now, principal, bytes);
+        }
+    }
+
+    /// Charges the long pages that were fetched in vain to the principal of the read.
+    pub(super) fn charge_waste(&mut self, now: Instant, done: &StoreDone, scanner: Option<PrincipalId>) {
+        if let StoreDone::Scanned(read) = done {
+            self.charge(now, scanner, read.wasted_bytes / WASTE_DISCOUNT);
+        } else if let StoreDone::Loaded { rows, .. } = done {
+            for loaded in rows.iter().filter(|loaded| loaded.wasted_bytes > 0) {
+                let Some(principal) = self.parked.first_principal(&loaded.key) else { continue };
+                self.charge(now, Some(principal), loaded.wasted_bytes / WASTE_DISCOUNT);
+                self.parked.note_row(now, principal, loaded.wasted_bytes / WASTE_DISCOUNT);
+            }
+        }
+    }
+
+    fn serve_in_turn(&mut self, now: Now, question: Question<T>, out: &mut Vec<ReplicaEffect<T>>) {
+        let may_wait = |principal| {
+            self.turns.knows(principal)
+                || self.parked.is_full_for(now.instant, principal)
+                || self.log_shares.is_full_for(now.instant, principal)
+        };
+        match question.principal {
+            Some(principal) if may_wait(principal) => {
+                let released = self.at_gate(now, |turns, gate| turns.admit(gate, principal, question));
+                released.into_iter().for_each(|released| self.release(now, released, out));
+            }
+            Some(_) | None => self.serve(now, question, out),
+        }
+    }
+
+    fn release(&mut self, now: Now, released: Released<T>, out: &mut Vec<ReplicaEffect<T>>) {
+        match released {
+            Released::Served(question) => self.serve(now, question, out),
+            Released::Refused(question) => out.push(refuse(question.from, Refusal::Overloaded)),
+            Released::Expired(question) => out.push(ReplicaEffect::Dropped { to: question.from }),
+        }
+    }
+
+    fn at_gate<R>(&mut self, now: Now, run: impl FnOnce(&mut Turns<T>, &Gate<'_>) -> R) -> R {
+        let lacks_row = |principal, key: &RowKey| {
+            self.parked.is_full_for(now.instant, principal) && self.store.cached_bytes(key) == 0
+        };
+        run(&mut self.turns, &Gate { now: now.instant, lacks_row: &lacks_row, log_shares: &self.log_shares })
+    }
+
+    /// Serves the mints that waited for a lease.
+    pub(super) fn resume_unleased(&mut self, now: Now, out: &mut Vec<ReplicaEffect<T>>) {
+        for question in take(&mut self.unleased) {
+            self.serve_in_turn(now, question, out);
+        }
+    }
+
+    fn serve(&mut self, now: Now, mut question: Question<T>, out: &mut Vec<ReplicaEffect<T>>) {
+        let written_bytes = question.request.written_bytes().unwrap_or(0);
+        let (memtables_bytes, unsynced_count) = (self.store.memtables_bytes(), self.unsynced.len());
+        let unsynced_bytes = self.store.unsynced_bytes();
+        self.store.take_used_bytes();
+        self.unsynced.look(now.instant);
+        let (pressure, flush_work) = (self.store.pressure(), self.store.flush_work());
+        let is_flush_behind = self.store.is_flush_behind();
+        let served = match self.growth.check(pressure, is_flush_behind, question.principal, &question.request) {
+            Ok(()) => self.attempt(now, &mut question, out),
+            Err(why) => Err(why.into()),
+        };
+
+        // A short delta can make the store decode a long entry of a memtable.
+        let grown = self.store.memtables_bytes().saturating_sub(memtables_bytes);
+        let bytes = grown.max(written_bytes + self.store.take_used_bytes());
+        self.charge(now.instant, question.principal, bytes);
+        let flush_work = self.store.flush_work() - flush_work;
+        // A repeated write grows only the log, and a short removal can log a long delta.
+        let logged = self.store.unsynced_bytes().saturating_sub(unsynced_bytes);
+        if let Some(principal) = question.principal.filter(|_| logged > 0) {
+            self.log_shares.wrote(now.instant, principal);
+            if unsynced_bytes + logged >= COUNTED_QUEUE_BYTES {
+                self.log_shares.count(principal, self.store.last_appended(), logged);
+            }
+        }
+        if served.is_ok() && (bytes >= COUNTED_BYTES || pressure >= 1.0 || flush_work > 0) {
+            let grown = Grown { bytes: grown.max(written_bytes).max(logged), flush_work };
+            self.growth.add(self.store.flushed_through(), question.principal, grown);
+        }
+        if let Some(principal) = question.principal.filter(|_| bytes >= COUNTED_BYTES) {
+            let shows = matches!(question.request, ReplicaRequest::Get { .. } | ReplicaRequest::Watch(_));
+            if shows && self.unsynced.len() > unsynced_count {
+                self.turns.answered(now.instant, principal, self.unsynced.last_lsn(), bytes);
+            }
+        }
+        self.store.evict();
+
+        match served {
+            Ok(()) => {}
+            Err(Unserved::Expired) => out.push(ReplicaEffect::Dropped { to: question.from }),
+            Err(Unserved::Parked(key)) => self.parked.push(now.instant, key, question),
+            Err(Unserved::Unleased) => self.unleased.push(question),
+            Err(Unserved::Refused(refusal)) => out.push(refuse(question.from, refusal)),
+        }
+    }
+
+    fn attempt(
+        &mut self,
+        now: Now,
+        question: &mut Question<T>,
+        out: &mut Vec<ReplicaEffect<T>>,
+    ) -> Result<(), Unserved> {
+        let Question { deadline, partition, principal, .. } = *question;
+        let cx = RequestContext { now, from: question.from.clone(), deadline, partition, principal, out };
+        let key = |place: &Place| RowKey::new(partition, place);
+
+        match &mut question.request {
+            ReplicaRequest::Get { place, have, bytes_max } => self.read(cx, &key(place), *have, *bytes_max),
+            ReplicaRequest::Admit { place, delta, visitor } => self.admit(cx, &key(place), delta, *visitor),
+            ReplicaRequest::Apply { place, delta, cause: ApplyCause::Unused } => {
+                self.free_author(cx, &key(place), delta)
+            }
+            ReplicaRequest::Apply { place, delta, cause } => self.join(cx, &key(place), delta, *cause),
+            ReplicaRequest::Mint { place, operation, expires_at, observed, dated_after } => {
+                operation.expire_by_default(*expires_at);
+                self.mint(cx, &key(place), operation, Basis { observed: observed.as_ref(), dated_after: *dated_after })
+            }
+            ReplicaRequest::Bind { place, operation, expires_at, observed, dated_after } => {
+                operation.expire_by_default(*expires_at);
+                self.bind(cx, &key(place), operation, Basis { observed: observed.as_ref(), dated_after: *dated_after })
+            }
+            ReplicaRequest::Hold { target, place, delta } => {
+                self.join(cx, &HintKey { target: *target, place }.row_key(partition), delta, ApplyCause::Handoff)
+            }
+            ReplicaRequest::Held { target, place } => {
+                self.read(cx, &HintKey { target: *target, place }.row_key(partition), None, None)
+            }
+            ReplicaRequest::Watch(WatchAsk::Show { place, bytes_max }) => self.show(cx, &key(place), *bytes_max),
+            ReplicaRequest::Watch(
+                WatchAsk::Changes { place, after, wait_ms, ticket }
+                | WatchAsk::PartitionChanges { place, after, wait_ms, ticket, .. },
+            ) => {
+                let wait = WatchEnd { until: now.instant + Duration::from_millis((*wait_ms).into()), ticket: *ticket };
+                self.watch(cx, place, *after, wait);
+                Ok(())
+            }
+            ReplicaRequest::Watch(WatchAsk::Cancel { ticket, .. }) => {
+                self.cancel_watch(cx, *ticket);
+                Ok(())
+            }
+            ReplicaRequest::Vote { place, ask } => self.vote(cx, &key(place), ask),
+            // The node gives these to its proposer.
+            ReplicaRequest::Propose(_) => Err(Refusal::Malformed.into()),
+            ReplicaRequest::Scan(scan) => {
+                self.scan(cx, scan);
+                Ok(())
+            }
+        }
+    }
+
+    /// Answers with the object, or with `Same` if the caller has its digest.
+    fn read(
+        &mut self,
+        cx: RequestContext<'_, T>,
+        key: &RowKey,
+        have: Option<Digest>,
+        bytes_max: Option<u32>,
+    ) -> Result<(), Unserved> {
+        let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
+        let response = match visible.digest() {
+            None => PeerResponse::Refused(Refusal::NotSynced),
+            Some(digest) if have == Some(digest) => PeerResponse::Same,
+            Some(digest) => {
+                let object = visible.bytes();
+                too_long(key, &object, bytes_max).unwrap_or(PeerResponse::State { object, digest })
+            }
+        };
+        let lsn = visible.lsn();
+        self.leave_at(lsn, ReplicaEffect::Answer { to: cx.from, response }, cx.out);
+        Ok(())
+    }
+
+    /// Answers a watch with the object and its position in the change feed.
+    fn show(&mut self, cx: RequestContext<'_, T>, key: &RowKey, bytes_max: Option<u32>) -> Result<(), Unserved> {
+        // A row that was removed has no lsn any more. Its watch still needs an answer that is newer than its last change.
+        let place = key.place();
+        let limit = self.store.watch_limit(key.partition(), &place);
+        let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
+        let lsn = visible.lsn();
+        let object = visible.bytes();
+        let response = too_long(key, &object, bytes_max).unwrap_or_else(|| {
+            let Place { collection, key, .. } = place;
+            PeerResponse::Watch(WatchAnswer::Shown { key, object, at: self.mark(lsn.max(limit)), collection })
+        });
+        self.leave_at(lsn, ReplicaEffect::Answer { to: cx.from, response }, cx.out);
+        Ok(())
+    }
+
+    /// Checks a client's delta against the stored object. If it passes, takes its `bytes` and applies it.
+    fn admit(
+        &mut self,
+        cx: RequestContext<'_, T>,
+        key: &RowKey,
+        bytes: &mut Bytes,
+        visitor: Option<Actor>,
+    ) -> Result<(), Unserved> {
+        if self.store.awaits_flush(key) {
+            return Err(Refusal::Overloaded.into());
+        }
+        let write = RowWrite::new(cx.now.instant, cx.principal, key, &self.store);
+        let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
+        let object = visible.object();
+        self.writes_near_limits += u64::from(is_near_limit(object, &self.limits));
+        if visitor.is_some_and(|session| self.limits.crowds_out(object, session)) {
+            return Err(Refusal::Request(RequestError::Crowded).into());
+        }
+
+        // The delta stays encoded while it waits, because a decoded one can take many times the memory.
+        let delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
+        match check(object, &delta, &self.limits, cx.now.wall, self.calendar) {
+            Err(Refusal::Request(error)) if visitor.is_some() && error.is_crowding_by_gaps() => {
+                return Err(Refusal::Request(RequestError::Crowded).into());
+            }
+            verdict => verdict?,
+        }
+        self.last_space.admit(write, object, &delta)?;
+
+        let lsn = self.store.apply(key, &delta, take(bytes), &mut self.store_effects);
+        cx.out.push(ReplicaEffect::Answer { to: cx.from.clone(), response: PeerResponse::Admitted });
+        let ack = ReplicaEffect::Ack { to: cx.from, partition: cx.partition, lsn, minted: None };
+        self.leave_slowed(cx.now, lsn, ack, cx.out);
+        Ok(())
+    }
+
+    /// Merges a delta into the stored object, and takes its `bytes`. The row is read only for a removal on a nearly full disk,
+    /// or if the object may be oversized.
+    fn join(
+        &mut self,
+        cx: RequestContext<'_, T>,
+        key: &RowKey,
+        bytes: &mut Bytes,
+        cause: ApplyCause,
+    ) -> Result<(), Unserved> {
+        if self.store.awaits_flush(key) {
+            return Err(Refusal::Overloaded.into());
+        }
+        let RequestContext { now, partition, principal, .. } = cx;
+        let delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
+        let is_write = cause == ApplyCause::Write;
+        // A hint without a principal was accepted earlier, and is handed on by a node that departs.
+        let is_new_hint = is_hint_partition(partition) && principal.is_some();
+        if is_new_hint && self.store.room() >= DiskSpace::Scarce && delta.is_removal() {
+            // A hint takes space whether or not it will remove anything.
+            self.last_space.grow(principal, ROW_BYTES + 2 * key.as_bytes().len() + bytes.len())?;
+        }
+        if is_write || is_new_hint {
+            check_actor(&delta, self.calendar)?;
+            if self.oversize.suspects(key, &delta, &self.limits) {
+                let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
+                if self.oversize.confirms(key, visible.object(), &self.limits) {
+                    check(visible.object(), &delta, &self.limits, now.wall, self.calendar)?;
+                }
+            }
+        }
+        if is_write || !self.takes_repair(cause, bytes.len()) {
+            let room = self.store.room();
+            check_space(room, &delta)?;
+            if room >= DiskSpace::Low {
+                let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
+                self.last_space.remove(key, principal, visible.object(), &delta)?;
+            }
+        }
+        // A hint is kept for another node, so it repairs nothing here.
+        if !is_hint_partition(partition) {
+            self.repaired.count(cause, bytes.len());
+        }
+
+        if (self.samples.next_u32() as usize).is_multiple_of(WEIGHED_ONE_OF) {
+            self.store.sample_flush_work(key, bytes.len(), WEIGHED_ONE_OF, &mut self.store_effects);
+        }
+
+        let RequestContext { from, out, .. } = cx;
+        let lsn = self.store.apply(key, &delta, take(bytes), &mut self.store_effects);
+        let ack = ReplicaEffect::Ack { to: from, partition, lsn, minted: None };
+        if is_write {
+            self.leave_slowed(now, lsn, ack, out);
+        } else {
+            self.leave_at(lsn, ack, out);
+        }
+
+        // Requests to bind an operation on this key may have waited for this delta; see `authors`.
+        if self.authors.covered(key, delta.context()) {
+            self.resume_parked(now, key, out);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the disk has room for a repair. Repair may use the reserve, but not the space that the store needs
+    /// to go on. A little read repair is always taken: without it, a value that one read has shown can be missing in the next.
+    fn takes_repair(&mut self, cause: ApplyCause, bytes: usize) -> bool {
+        if self.store.room() < DiskSpace::None {
+            return true;
+        }
+        let taken = self.repaired_when_full + ROW_BYTES + bytes;
+        let fits = cause == ApplyCause::ReadRepair && taken <= FULL_DISK_REPAIR_BYTES;
+        if fits {
+            self.repaired_when_full = taken;
+        }
+        fits
+    }
+
+    /// Frees the author of an unused delta. Its dots are not stored: the other replicas would lack them, and they may
+    /// cover values that the delta was to replace. The author's next delta on the key covers the unused dot.
+    fn free_author(&mut self, cx: RequestContext<'_, T>, key: &RowKey, dots: &Bytes) -> Result<(), Unserved> {
+        let dots = Object::decode_shared(dots).map_err(|_| Refusal::Malformed)?;
+        cx.out.push(ReplicaEffect::Answer { to: cx.from, response: PeerResponse::Same });
+        if self.authors.covered(key, dots.context()) {
+            self.resume_parked(cx.now, key, cx.out);
+        }
+        Ok(())
+    }
+
+    fn scan(&mut self, cx: RequestContext<'_, T>, scan: &PeerScan) {
+        let id = self.store.scan(scan, &mut self.store_effects);
+        self.scans.insert(id, (cx.from, cx.principal));
+        cx.principal.into_iter().for_each(|principal| self.turns.scan_began(cx.now.instant, principal));
+    }
+}
+
+/// Returns the answer for a caller that has no room for `object`; `None` if the object fits.
+fn too_long(key: &RowKey, object: &Bytes, bytes_max: Option<u32>) -> Option<PeerResponse> {
+    let bytes = u32::try_from(object.len()).unwrap_or(u32::MAX);
+    (bytes > bytes_max?).then(|| {
+        let Place { collection, key, .. } = key.place();
+        PeerResponse::TooLong { key, bytes, collection }
+    })
+}
+
+/// Size of a request with its object from which its work is counted. Smaller ones are limited by their number.
+const COUNTED_BYTES: usize = 8 << 10;
+/// Of this many deltas that are merged without their row, one tells the flush work of all.
+const WEIGHED_ONE_OF: usize = 16;
+/// The read repair that a full disk takes. Guess: more than the writes that are under way when disks fill up, and an eighth
+/// of the default ballast.
+const FULL_DISK_REPAIR_BYTES: usize = 4 << 20;
+
+/// How many bytes can be fetched in the time that one byte of an object is worked on. Guess.
+const WASTE_DISCOUNT: usize = 8;

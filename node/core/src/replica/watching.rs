@@ -1,0 +1,172 @@
+//! The replica's side of a watch: reports which keys have changed after a given mark.
+//!
+//! Shape: a question waits in the store until there is a change, or until its time is over. After the answer,
+//! nothing about it is kept.
+//! Bound: at most `WATCHES_MAX` questions wait, and some more of principals that have few.
+//! Invariant: a mark counts only in the store that made it. A question with another store's mark is answered
+//! at once with the current mark and a gap. The coordinator decides whether the client must start again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_protocol::address::Place;
+use shoal_protocol::id::{Lsn, PrincipalId};
+use shoal_protocol::peer::{PeerResponse, Refusal};
+use shoal_protocol::time::Instant;
+use shoal_protocol::watch::{Mark, WatchAnswer};
+use shoal_storage::{Changed, RowKey, WatchId, WatchRequest};
+
+use super::serving::RequestContext;
+use super::{Replica, ReplicaEffect, refuse};
+use crate::admission::admits;
+
+/// Questions that wait for a change.
+#[derive(Debug)]
+pub(super) struct WatchAskers<T> {
+    askers: BTreeMap<WatchId, (T, WatchEnd, Option<PrincipalId>)>,
+    /// The number of questions of each principal that has any.
+    counts: BTreeMap<Option<PrincipalId>, usize>,
+    ends: BTreeSet<(Instant, WatchId)>,
+    tickets: BTreeMap<u64, WatchId>,
+}
+
+/// What ends the wait of a question if nothing changes: a time, or a cancellation with its ticket.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct WatchEnd {
+    pub(super) until: Instant,
+    pub(super) ticket: u64,
+}
+
+impl<T> Default for WatchAskers<T> {
+    fn default() -> Self {
+        Self { askers: BTreeMap::new(), counts: BTreeMap::new(), ends: BTreeSet::new(), tickets: BTreeMap::new() }
+    }
+}
+
+impl<T> WatchAskers<T> {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.ends.first().map(|(at, _)| *at)
+    }
+
+    fn take(&mut self, id: WatchId) -> Option<T> {
+        let (asker, wait, principal) = self.askers.remove(&id)?;
+        if let Some(count @ 2..) = self.counts.remove(&principal) {
+            self.counts.insert(principal, count - 1);
+        }
+        self.ends.remove(&(wait.until, id));
+        self.tickets.remove(&wait.ticket);
+        Some(asker)
+    }
+
+    /// Removes and returns all questions, after the store has failed.
+    pub(super) fn take_all(&mut self) -> Vec<T> {
+        std::mem::take(self).askers.into_values().map(|(asker, ..)| asker).collect()
+    }
+}
+
+impl<T: Clone> Replica<T> {
+    /// Answers when a key of `place` has changed after the mark `after`, or when the wait is over.
+    pub(super) fn watch(&mut self, cx: RequestContext<'_, T>, place: &Place, after: Option<Mark>, wait: WatchEnd) {
+        let RequestContext { from, partition, principal, out, .. } = cx;
+        if !self.store.is_serving() {
+            return out.push(refuse(from, Refusal::Storage));
+        }
+        // A watch with a forged mark beyond the feed would wake for each change, and never end.
+        let is_own = |mark: &Mark| mark.store == self.store.leases().incarnation && mark.lsn <= self.store.feed_end();
+        let Some(after) = after.filter(is_own) else {
+            let through = self.store.watch_limit(partition, place);
+            return out.push(self.changed(from, Vec::new(), through, true));
+        };
+        let own_count = self.watches.counts.get(&principal).copied().unwrap_or(0);
+        if !admits(WATCHES_MAX, self.watches.askers.len(), own_count, 1) {
+            return out.push(refuse(from, Refusal::Overloaded));
+        }
+        let id =
+            self.store.watch(WatchRequest { partition, place, after: after.lsn, principal }, &mut self.store_effects);
+        self.watches.askers.insert(id, (from, wait, principal));
+        self.watches.counts.insert(principal, own_count + 1);
+        self.watches.ends.insert((wait.until, id));
+        self.watches.tickets.insert(wait.ticket, id);
+    }
+
+    /// Drops the question with this ticket, if it still waits.
+    pub(super) fn cancel_watch(&mut self, cx: RequestContext<'_, T>, ticket: u64) {
+        if let Some(&id) = self.watches.tickets.get(&ticket) {
+            self.store.unwatch(id);
+            cx.out.extend(self.watches.take(id).map(|to| ReplicaEffect::Dropped { to }));
+        }
+        cx.out.push(ReplicaEffect::Dropped { to: cx.from });
+    }
+
+    /// Answers a question for which the store has found changes.
+    pub(super) fn watch_found(&mut self, found: Changed, out: &mut Vec<ReplicaEffect<T>>) {
+        let Changed { id, mut keys, through, is_gap } = found;
+        if let Some(from) = self.watches.take(id) {
+            let through = shorten(&mut keys).unwrap_or(through);
+            let keys = keys.into_iter().map(|(key, lsn)| (key.place(), lsn)).collect();
+            out.push(self.changed(from, keys, through, is_gap));
+        }
+    }
+
+    /// Answers the questions whose time is over and for which nothing has changed.
+    pub(super) fn end_watches(&mut self, now: Instant, out: &mut Vec<ReplicaEffect<T>>) {
+        while let Some((_, id)) = self.watches.ends.first().copied().filter(|(at, _)| *at <= now) {
+            let through = self.store.unwatch(id);
+            let Some(from) = self.watches.take(id) else { return };
+            let answer = match through {
+                Some(through) => self.changed(from, Vec::new(), through, false),
+                None => refuse(from, Refusal::Storage),
+            };
+            out.push(answer);
+        }
+    }
+
+    /// Returns the mark of a position in this store's change feed.
+    pub(super) fn mark(&self, lsn: Lsn) -> Mark {
+        Mark { store: self.store.leases().incarnation, lsn }
+    }
+
+    fn changed(&self, to: T, keys: Vec<(Place, Lsn)>, through: Lsn, is_gap: bool) -> ReplicaEffect<T> {
+        let (collections, keys) = keys.into_iter().map(|(place, lsn)| (place.collection, (place.key, lsn))).unzip();
+        let answer = WatchAnswer::Changed { keys, through: self.mark(through), is_gap, collections };
+        ReplicaEffect::Answer { to, response: PeerResponse::Watch(answer) }
+    }
+}
+
+/// Drops the latest changes if the names of all are too long for one report. Returns the lsn up to which the rest is complete.
+fn shorten(keys: &mut Vec<(RowKey, Lsn)>) -> Option<Lsn> {
+    keys.sort_by_key(|(_, lsn)| *lsn);
+    let mut bytes = 0;
+    let (_, through) = *keys.iter().find(|(key, _)| {
+        bytes += key.as_bytes().len();
+        bytes > REPORT_BYTES_MAX
+    })?;
+    keys.retain(|(_, lsn)| *lsn <= through);
+    Some(through)
+}
+
+/// Bytes of names after which a report ends. Dozens of reports must fit into a principal's share of a link
+/// (`host::watch_shares`).
+const REPORT_BYTES_MAX: usize = 16 << 10;
+/// Most questions that wait at once. Each takes about 300 bytes, and is compared with every delta of its
+/// partition.
+const WATCHES_MAX: usize = 20_000;
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::id::{Class, KeyspaceId, Partition};
+
+    use super::*;
+
+    #[test]
+    fn a_report_of_long_names_ends_early_and_its_mark_stays_before_the_rest() {
+        let change = |lsn: u64| {
+            let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: format!("{lsn:0500}").into() };
+            (RowKey::new(Partition { class: Class { n: 3, r: 0, w: 0 }, index: 0 }, &place), Lsn(lsn))
+        };
+        let mut keys: Vec<_> = (1..=256).rev().map(change).collect();
+        let through = shorten(&mut keys).unwrap();
+        assert!(keys.len() <= REPORT_BYTES_MAX / 500 + 1);
+        assert_eq!(keys, (1..=through.0).map(change).collect::<Vec<_>>());
+        assert_eq!(shorten(&mut keys[..10].to_vec()), None);
+    }
+}

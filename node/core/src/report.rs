@@ -1,0 +1,180 @@
+//! Reports for operators: the status and figures of this node, and the answers of all nodes side by side.
+//!
+//! Shape: `Gatherings` turns a client's request into a question to every node that can be reached, this one
+//! included. The client gets the answers when all have arrived, or after half the time to its deadline. All other
+//! reports are pure functions of an `OperatorView` or a `ReportView`.
+//! Invariant: a node that did not answer is listed without an answer, never left out.
+
+mod explain;
+mod key_reads;
+mod layouts;
+mod members;
+mod metrics;
+mod removal;
+mod status;
+mod topic;
+mod view;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use shoal_protocol::client::ClientResponse;
+use shoal_protocol::id::{NodeId, PrincipalId};
+use shoal_protocol::peer::PeerResponse;
+use shoal_protocol::time::Instant;
+
+use self::key_reads::KeyReads;
+pub use self::metrics::Measures;
+pub(crate) use self::status::formation_progress;
+use self::topic::{Answers, Respondent};
+pub(crate) use self::topic::{NodeQuery, Topic};
+pub(crate) use self::view::{NodeHealth, OperatorView, OwnSettings, OwnState, ReportView, StoreFigures};
+use crate::admission::{Hold, LeakyBuckets};
+
+/// Requests that wait for the answers of nodes. `T` is the caller's name for a request.
+#[derive(Debug)]
+pub(crate) struct Gatherings<T> {
+    open: Vec<Gathering<T>>,
+    key_reads: KeyReads,
+    confirmations: LeakyBuckets,
+    /// The number of the last question to a node.
+    asks_count: u64,
+}
+
+#[derive(Debug)]
+pub(crate) enum Input<T> {
+    /// The time of `Gatherings::next_deadline` has come, or the questions of a new request were sent.
+    Tick,
+    Gather(GatherRequest<T>),
+    Answered {
+        from: NodeId,
+        number: u64,
+        response: PeerResponse,
+    },
+    /// A node cannot be reached any more.
+    PeerDown(NodeId),
+}
+
+#[derive(Debug)]
+pub(crate) enum Effect<T> {
+    /// Ask a node, which can be this one. `Input::Answered` follows with this number.
+    Ask { to: NodeId, number: u64, deadline: Instant, principal: Option<PrincipalId>, query: NodeQuery },
+    /// Answer a client.
+    Answer { to: T, response: ClientResponse, held: Option<Hold> },
+}
+
+/// A client's request to ask all nodes about a topic.
+#[derive(Debug)]
+pub(crate) struct GatherRequest<T> {
+    pub(crate) tag: T,
+    pub(crate) deadline: Instant,
+    pub(crate) topic: Topic,
+    /// The memory that the objects in the answers take of the client's share; `None` if they contain no objects.
+    pub(crate) held: Option<Hold>,
+}
+
+#[derive(Debug)]
+struct Gathering<T> {
+    request: GatherRequest<T>,
+    until: Instant,
+    waiting: BTreeMap<u64, Respondent>,
+    answers: Answers,
+}
+
+impl<T> Gatherings<T> {
+    pub(crate) const fn new() -> Self {
+        Self {
+            open: Vec::new(),
+            key_reads: KeyReads::new(),
+            confirmations: LeakyBuckets::new(CONFIRMATIONS_BURST),
+            asks_count: 0,
+        }
+    }
+
+    /// Handles one input, and appends the effects to `out` in order.
+    pub(crate) fn handle(&mut self, now: Instant, view: &OperatorView<'_>, input: Input<T>, out: &mut Vec<Effect<T>>) {
+        match input {
+            Input::Tick => {}
+            Input::Gather(request) => return self.gather(now, view, request, out),
+            Input::Answered { from, number, response } => self.answered(from, number, response),
+            Input::PeerDown(node) => self.lose(node),
+        }
+
+        // Answer the requests that have all answers, or have waited long enough.
+        for done in self.open.extract_if(.., |open| open.waiting.is_empty() || open.until <= now) {
+            let GatherRequest { tag, topic, held, .. } = done.request;
+            out.push(Effect::Answer { to: tag, response: view.combine(&topic, &done.answers), held });
+        }
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.open.iter().map(|gathering| gathering.until).min()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.open.len()
+    }
+
+    /// Returns whether a principal may have another key explained now.
+    pub(crate) fn admits_key(&self, now: Instant, principal: &str) -> bool {
+        self.key_reads.admits(now, principal)
+    }
+
+    /// Counts a status that all members are to confirm, unless its principal asks for that too often. The number of open
+    /// requests does not limit this, because a client can hang up.
+    pub(crate) fn admit_status(&mut self, now: Instant, principal: PrincipalId) -> bool {
+        self.confirmations.add(now, Some(principal), CONFIRMATION_INTERVAL).is_ok()
+    }
+
+    /// Drops the requests of clients that have gone.
+    pub(crate) fn forget(&mut self, is_gone: impl Fn(&T) -> bool) {
+        self.open.retain(|gathering| !is_gone(&gathering.request.tag));
+    }
+
+    fn gather(&mut self, now: Instant, view: &OperatorView<'_>, request: GatherRequest<T>, out: &mut Vec<Effect<T>>) {
+        // The answer must reach the client before the deadline.
+        let until = now + request.deadline.since(now) / 2;
+        let principal = request.held.as_ref().map(|held| held.account().id());
+        let mut waiting = BTreeMap::new();
+        for respondent in view.respondents(&request.topic) {
+            let to = respondent.node;
+            if to == view.own.node || view.alive.contains(&to) {
+                self.asks_count += 1;
+                let number = self.asks_count;
+                out.push(Effect::Ask {
+                    to,
+                    number,
+                    deadline: until,
+                    principal,
+                    query: request.topic.query(respondent),
+                });
+                waiting.insert(number, respondent);
+            }
+        }
+        if let Some(held) = &request.held {
+            self.key_reads.began(now, until, held.account(), waiting.keys().copied().collect());
+        }
+        self.open.push(Gathering { request, until, waiting, answers: Answers::new() });
+    }
+
+    /// Notes an answer, if it belongs to one of these questions.
+    fn answered(&mut self, from: NodeId, number: u64, response: PeerResponse) {
+        self.key_reads.answered(number);
+        let is_asked = |open: &&mut Gathering<T>| open.waiting.get(&number).is_some_and(|asked| asked.node == from);
+        let Some(open) = self.open.iter_mut().find(is_asked) else { return };
+        let respondent = open.waiting.remove(&number);
+        open.answers.extend(respondent.map(|respondent| (respondent, response)));
+    }
+
+    /// Gives up the questions to a node that cannot be reached any more.
+    fn lose(&mut self, node: NodeId) {
+        for gathering in &mut self.open {
+            gathering.waiting.retain(|_, asked| asked.node != node);
+        }
+    }
+}
+
+/// Time between two confirmed statuses for one principal. Guess: enough for the consoles and monitors of a team.
+const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(10);
+/// A principal gets the confirmations of this time at once.
+const CONFIRMATIONS_BURST: Duration = Duration::from_secs(2);

@@ -1,0 +1,71 @@
+//! Limits the keys that are explained for one principal at a time.
+//!
+//! The questions of `explain` do not pass the coordinator's flow control, and each answer can be a long object.
+//! Invariant: a key counts until all nodes have answered, even if its client has left or has a short deadline.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use shoal_protocol::time::Instant;
+
+use crate::admission::Account;
+
+/// The explained keys for which answers of nodes are missing.
+#[derive(Debug)]
+pub(super) struct KeyReads(Vec<OpenKeyRead>);
+
+#[derive(Debug)]
+struct OpenKeyRead {
+    account: Account,
+    /// When the missing answers count as lost.
+    until: Instant,
+    /// The numbers of the open questions.
+    questions: BTreeSet<u64>,
+}
+
+impl KeyReads {
+    pub(super) const fn new() -> Self {
+        Self(Vec::new())
+    }
+
+    pub(super) fn admits(&self, now: Instant, principal: &str) -> bool {
+        self.0.iter().filter(|read| read.until > now && &**read.account.name() == principal).count() < KEYS_MAX
+    }
+
+    pub(super) fn began(&mut self, now: Instant, deadline: Instant, account: &Account, questions: BTreeSet<u64>) {
+        self.0.retain(|read| read.until > now);
+        self.0.push(OpenKeyRead { account: account.clone(), until: deadline.max(now + ANSWERS_WITHIN), questions });
+    }
+
+    pub(super) fn answered(&mut self, question: u64) {
+        self.0.retain_mut(|read| {
+            read.questions.remove(&question);
+            !read.questions.is_empty()
+        });
+    }
+}
+
+/// Keys of one principal at a time. Objects of the largest default size then fill an eighth of a connection's buffer.
+const KEYS_MAX: usize = 2;
+/// The least time for which a missing answer counts. Guess: a slow link carries the largest object in this time.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admission::Budget;
+
+    #[test]
+    fn explained_keys_count_for_their_principal_until_all_nodes_have_answered_whatever_the_deadline() {
+        let mut reads = KeyReads::new();
+        let ada = Budget::new(1).account("ada");
+        reads.began(Instant(0), Instant(1), &ada, [1, 2].into());
+        reads.began(Instant(0), Instant(1), &ada, [3, 4].into());
+
+        reads.answered(1);
+        assert!(!reads.admits(Instant(2), "ada") && reads.admits(Instant(2), "bob"));
+        assert!(reads.admits(Instant(0) + ANSWERS_WITHIN, "ada"), "answers can get lost");
+        reads.answered(2);
+        assert!(reads.admits(Instant(2), "ada"));
+    }
+}

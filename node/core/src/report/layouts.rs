@@ -1,0 +1,121 @@
+//! Reports on layouts: each node's share, the partitions that move, and the nodes that a transition waits for.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_protocol::cluster::{ClassMoves, LayoutNode, LayoutWait, Layouts};
+use shoal_protocol::id::{Class, NodeId, PARTITIONS_COUNT, Partition};
+use shoal_protocol::layout::{Intent, Layout};
+
+use super::OperatorView;
+use crate::cluster::ring::{Ring, TransitionStep};
+use crate::cluster::{decommission, rebalancing};
+
+impl OperatorView<'_> {
+    /// Returns this node's report on the layouts. If `sizes` is given, it includes the bytes that each node
+    /// holds and that move.
+    pub(crate) fn layouts(&self, sizes: Option<&Sizes>) -> Layouts {
+        let Some(rings) = self.rings else {
+            return Layouts {
+                active: Vec::new(),
+                nodes: Vec::new(),
+                moves: Vec::new(),
+                waits: Vec::new(),
+                pulls: (0, 0),
+                parting: Vec::new(),
+            };
+        };
+
+        let target = rings.target();
+        let staged = self.system.state().staged();
+        let planned = target.layout().intent().join(&Intent { nodes: staged.clone() });
+        let after = Ring::new(Layout::new(planned, target.layout().stores().clone()));
+        let before = rings.older().last().unwrap_or(target);
+
+        let classes = self.system.state().classes();
+        let shares = |ring: &Ring| {
+            let mut shares: BTreeMap<NodeId, DataShare> = BTreeMap::new();
+            for partition in classes.iter().flat_map(|class| partitions(*class)) {
+                for node in &ring.preference(partition).primaries {
+                    let share = shares.entry(*node).or_default();
+                    share.partitions += 1;
+                    share.bytes += size(sizes, partition);
+                }
+            }
+            shares
+        };
+        let (now, then) = (shares(before), shares(&after));
+
+        let intent = target.layout().intent();
+        let nodes: BTreeSet<NodeId> = intent.nodes.keys().chain(staged.keys()).copied().collect();
+        let unusable = |node: NodeId| -> u32 {
+            classes.iter().map(|class| after.placement(*class).unusable().get(&node).copied().unwrap_or(0)).sum()
+        };
+        let node = |node: NodeId| {
+            let share = |shares: &BTreeMap<NodeId, DataShare>| shares.get(&node).copied().unwrap_or_default();
+            let (now, then) = (share(&now), share(&then));
+            LayoutNode {
+                node,
+                name: self.name_of(node),
+                role: intent.nodes.get(&node).cloned(),
+                staged: staged.get(&node).cloned(),
+                partitions: (now.partitions, then.partitions),
+                bytes: sizes.map(|_| (now.bytes, then.bytes)),
+                unusable: unusable(node),
+            }
+        };
+
+        Layouts {
+            active: rings.ids().collect(),
+            nodes: nodes.into_iter().map(node).collect(),
+            moves: classes.iter().map(|&class| moves(class, before, &after, sizes)).collect(),
+            waits: rings.older().iter().map(|from| self.wait(TransitionStep { from, to: target })).collect(),
+            pulls: self.transition.counts(),
+            parting: decommission::parting(rings, self.gossip, self.state.presence),
+        }
+    }
+
+    /// Returns the nodes that still prevent the end of an older layout.
+    fn wait(&self, step: TransitionStep<'_>) -> LayoutWait {
+        let evidence = rebalancing::evidence(self.system.state(), step);
+        let has_all = |node: &NodeId| {
+            self.system.state().classes().into_iter().all(|class| evidence.synced.contains(&(*node, class)))
+        };
+        let lacking = |nodes: &[NodeId], has: &dyn Fn(&NodeId) -> bool| {
+            nodes.iter().copied().filter(|node| !has(node) && !evidence.gone.contains(node)).collect()
+        };
+        LayoutWait {
+            layout: step.from.layout().id(),
+            unfenced: lacking(step.from.layout().members(), &|node| evidence.fenced.contains(node)),
+            unsynced: lacking(step.to.layout().members(), &has_all),
+        }
+    }
+}
+
+/// A node's share of the data under a layout.
+#[derive(Clone, Copy, Debug, Default)]
+struct DataShare {
+    partitions: u32,
+    bytes: u64,
+}
+
+/// The size of each partition in bytes.
+type Sizes = BTreeMap<Partition, u64>;
+
+fn size(sizes: Option<&Sizes>, partition: Partition) -> u64 {
+    sizes.and_then(|sizes| sizes.get(&partition)).copied().unwrap_or(0)
+}
+
+pub(super) fn partitions(class: Class) -> impl Iterator<Item = Partition> {
+    (0..PARTITIONS_COUNT).map(move |index| Partition { class, index })
+}
+
+fn moves(class: Class, before: &Ring, after: &Ring, sizes: Option<&Sizes>) -> ClassMoves {
+    let mut moves = ClassMoves { class, partitions: 0, bytes: sizes.map(|_| 0) };
+    for partition in partitions(class) {
+        let (old, new) = (before.preference(partition), after.preference(partition));
+        let gained = new.primaries.iter().filter(|node| !old.is_primary(**node)).count();
+        moves.partitions += u32::try_from(gained).unwrap_or(u32::MAX);
+        moves.bytes = moves.bytes.map(|bytes| bytes + gained as u64 * size(sizes, partition));
+    }
+    moves
+}

@@ -1,0 +1,108 @@
+//! Decides whether an operator may remove a node.
+//!
+//! Shape: this file checks what the system state cannot know: that the node is really down, and that enough
+//! replicas of its partitions are left.
+//! Source: docs/design/layouts.md#publishing-a-layout. Invariant: a node that can be reached is never removed.
+
+use shoal_protocol::cluster::RoleChange;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::{NodeId, Partition};
+use shoal_protocol::member::Liveness;
+
+use super::OperatorView;
+use super::layouts::partitions;
+use crate::cluster::metadata::IntentCommand;
+use crate::cluster::ring::Ring;
+
+impl OperatorView<'_> {
+    /// Returns the command that removes a node. Unless the operator accepts the loss of data, enough nodes must be
+    /// left, and the node is treated like one that leaves.
+    pub(crate) fn removal(&self, node: NodeId, accept_data_loss: bool) -> Result<IntentCommand, RequestError> {
+        let refused = |reason: String| Err(RequestError::LayoutRefused { reason });
+        if self.is_there(node) {
+            return refused(format!("node {node} can be reached: let it leave instead"));
+        }
+        if accept_data_loss {
+            return Ok(IntentCommand::GiveUp { nodes: vec![node] });
+        }
+
+        let way_out = "start the nodes that are down, or accept the loss of data that only lost disks have";
+        let short = self.short_of_replicas();
+        if !short.is_empty() {
+            let (count, names) = (short.len(), names(&short));
+            return refused(format!(
+                "{count} partitions have fewer complete replicas than a read or a write needs; {way_out} ({names})"
+            ));
+        }
+        if !self.has_majority() {
+            return refused(format!("most members are down or catching up; {way_out}"));
+        }
+        let change = RoleChange { leaving: Some(true), ..RoleChange::default() };
+        Ok(IntentCommand::Set { node, change, staged: false })
+    }
+
+    /// Returns whether a node runs and has all its data.
+    fn is_complete(&self, node: NodeId) -> bool {
+        self.is_there(node) && !self.replaced.contains_key(&node)
+    }
+
+    /// Returns whether each active layout has enough complete members to store a change.
+    fn has_majority(&self) -> bool {
+        let state = self.system.state();
+        self.system.layouts().iter().all(|layout| {
+            let left = || layout.members().iter().filter(|node| !state.is_given_up(**node));
+            left().filter(|node| self.is_complete(**node)).count() >= layout.majority().min(left().count())
+        })
+    }
+
+    fn is_there(&self, node: NodeId) -> bool {
+        node == self.own.node
+            || self.alive.contains(&node)
+            || matches!(self.gossip.liveness(node), Liveness::Alive | Liveness::Suspect)
+                && self.gossip.member(node).is_some()
+    }
+
+    /// Returns the partitions that have too few complete replicas.
+    fn short_of_replicas(&self) -> Vec<Partition> {
+        let is_left = |holder: &&NodeId| self.is_complete(**holder);
+        let is_short = |ring: &Ring, partition: Partition| {
+            let numbers = ring.numbers(partition.class);
+            let left = ring.preference(partition).primaries.iter().filter(is_left).count();
+            left < numbers.fences()
+        };
+        let rings = || self.rings.iter().flat_map(|rings| rings.iter());
+        let classes = self.system.state().classes();
+        let all = classes.into_iter().flat_map(partitions);
+        all.filter(|partition| rings().any(|ring| is_short(ring, *partition))).collect()
+    }
+}
+
+/// Lists partitions by class, with ranges for neighbours: `n=3 r=majority w=majority: 0-7, 12`.
+fn names(partitions: &[Partition]) -> String {
+    let of_class = |partitions: &[Partition]| {
+        let runs = partitions.chunk_by(|one, next| one.index + 1 == next.index);
+        let named = runs.map(|run| match run {
+            [first, .., last] => format!("{}-{}", first.index, last.index),
+            run => run.iter().map(|partition| partition.index.to_string()).collect(),
+        });
+        let class = partitions.first().map(|partition| partition.class.to_string()).unwrap_or_default();
+        format!("{class}: {}", named.collect::<Vec<_>>().join(", "))
+    };
+    let classes = partitions.chunk_by(|one, next| one.class == next.class);
+    classes.map(of_class).collect::<Vec<_>>().join("; ")
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::id::Class;
+
+    use super::*;
+
+    #[test]
+    fn partitions_are_named_by_class_and_as_ranges() {
+        let [one, two] = [1, 2].map(|n| Class { n, r: 0, w: 1 });
+        let all = [(one, 0), (one, 1), (one, 2), (one, 7), (two, 8), (two, 255)];
+        let all = all.map(|(class, index)| Partition { class, index });
+        assert_eq!(names(&all), "n=1 r=majority w=1: 0-2, 7; n=2 r=majority w=1: 8, 255");
+    }
+}

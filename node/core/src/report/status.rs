@@ -1,0 +1,134 @@
+//! The status of this node: whether it serves, and its warnings.
+
+use std::collections::BTreeMap;
+
+use shoal_protocol::client::Status;
+use shoal_protocol::member::Presence;
+use shoal_protocol::time::Instant;
+use shoal_storage::DiskSpace;
+
+use super::{OwnSettings, ReportView, StoreFigures};
+use crate::cluster::decommission::DRAINING;
+use crate::cluster::metadata::System;
+use crate::coordinator::clock_dispute;
+
+impl<T: Copy> ReportView<'_, T> {
+    /// Returns this node's state, and what it knows of the other nodes.
+    pub(crate) fn status(&self, now: Instant) -> Status {
+        Status {
+            node: self.view.own.node,
+            name: self.view.own.name.to_owned(),
+            cluster: self.view.own.cluster,
+            version: self.view.own.version.to_owned(),
+            incarnation: self.view.state.incarnation,
+            layout: self.view.system.target().map(|layout| layout.id()),
+            serving: self.serving(),
+            members: self.view.members_status(),
+            warnings: self.warnings(),
+            figures: self.figures(now),
+            forgetting: self.forgetting.clone(),
+        }
+    }
+
+    fn serving(&self) -> Result<(), String> {
+        let StoreFigures { failed_count, stalled_count, count, .. } = self.stores;
+        if failed_count > 0 {
+            return Err(format!("storage failed and is being reopened ({failed_count} of {count} stores)"));
+        }
+        if stalled_count > 0 {
+            return Err(format!("the disk hangs: writes are not synced ({stalled_count} of {count} stores)"));
+        }
+        if self.health.waits_for_double {
+            return Err("another process runs as this node: this one waits until that one has ended".into());
+        }
+        if self.view.rings.is_none() {
+            return Err(formation_progress(self.view.system, self.health.failed_seeds));
+        }
+        if self.health.is_draining {
+            return Err(DRAINING.into());
+        }
+        if self.view.system.is_superseded() {
+            return Err("another store goes on as this node".into());
+        }
+        if !self.health.is_proven {
+            return Err("a majority of the members must confirm that they have seen no later state of its data".into());
+        }
+        Ok(())
+    }
+
+    /// Returns warnings about limits that are near, and about work that does not go on.
+    fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if self.forgetting.behind_partitions > 0 {
+            let count = self.forgetting.behind_partitions;
+            warnings.push(format!(
+                "this node has missed the removal of tombstones: it shows no row of {count} partitions before it has \
+                 taken them over from other nodes"
+            ));
+        }
+        if self.stores.pressure > 0.0 {
+            warnings.push("memtables are more than half full: writers are slowed".into());
+        }
+        match self.stores.disk_space {
+            DiskSpace::Enough => {}
+            DiskSpace::Scarce => {
+                warnings.push(
+                    "the disk fills up: clients that have written much are refused, so that others can go on".into(),
+                );
+            }
+            DiskSpace::Low => {
+                warnings.push("the disk is nearly full: writes are refused, reads and deletes go on".into())
+            }
+            DiskSpace::None => warnings.push("the disk is full: the ballast file was deleted; free some space".into()),
+        }
+        if self.handoff.is_half_full() {
+            warnings.push(
+                "hints use more than half of their space: when that is full, sloppy writes will be refused".into(),
+            );
+        }
+
+        if self.view.state.presence == Presence::Parting {
+            warnings.push("this node is departing and still passes hints on: do not stop it yet".into());
+        }
+        if self.view.transition.is_lossy() {
+            warnings.push(
+                "this node lost its data when too few other replicas were complete: writes that \
+                 only lost disks had acknowledged are gone"
+                    .into(),
+            );
+        }
+
+        if let Some(ahead_ms) = self.health.clock_ahead_ms {
+            let seconds = ahead_ms.unsigned_abs() / 1_000;
+            let side = if ahead_ms > 0 { "ahead of" } else { "behind" };
+            warnings.push(format!(
+                "this node's clock is {seconds} s {side} those of most nodes: it uses their time; correct the clock"
+            ));
+        }
+        warnings.extend(self.health.clock_dispute_ms.map(clock_dispute));
+        if self.health.has_double {
+            warnings.push(
+                "another process runs under this node's id: stop one, and give each a data directory of its own".into(),
+            );
+        }
+        warnings.extend(self.ignored_zone());
+        warnings.extend(self.health.failed_seeds.iter().map(|(seed, reason)| format!("seed {seed}: {reason}")));
+        warnings
+    }
+
+    /// Returns a warning if the setting `zone` has changed since this node joined. An operator would think it applied.
+    fn ignored_zone(&self) -> Option<String> {
+        let OwnSettings { node, name, zone, .. } = self.view.own;
+        let placed = &self.view.role_of(node).filter(|role| role.zone != zone)?.zone;
+        Some(format!(
+            "the setting `zone` is `{zone}`, but data is placed as if this node were in `{placed}`: \
+             change the setting, or run `shoal cluster set {name} --zone {zone}`"
+        ))
+    }
+}
+
+/// Returns what the formation of the cluster waits for.
+pub(crate) fn formation_progress(system: &System, failed_seeds: &BTreeMap<String, String>) -> String {
+    let failed = failed_seeds.iter().map(|(seed, reason)| format!("; seed {seed}: {reason}"));
+    std::iter::once(system.standing().to_string()).chain(failed).collect()
+}

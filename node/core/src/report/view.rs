@@ -1,0 +1,123 @@
+//! The parts of the node that reports are made from.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_gossip::Gossip;
+use shoal_protocol::healing::{Amount, ForgettingReport};
+use shoal_protocol::id::{Actor, ClusterId, KeyspaceId, NodeId};
+use shoal_protocol::member::{Presence, StoreLease};
+use shoal_protocol::peer::StoreGeneration;
+use shoal_storage::{DiskSpace, Memory, RowTally, WriteVolume};
+
+use crate::admission::Budget;
+use crate::cluster::metadata::System;
+use crate::cluster::rebalancing::Transition;
+use crate::cluster::ring::Rings;
+use crate::coordinator::Coordinator;
+use crate::paxos::ProposerFigures;
+use crate::repair::{Handoff, Repair};
+use crate::replica::Repaired;
+
+/// The cluster as this node sees it.
+pub(crate) struct OperatorView<'a> {
+    pub(crate) own: OwnSettings<'a>,
+    pub(crate) state: OwnState,
+    pub(crate) system: &'a System,
+    /// The rings of the active layouts; `None` until there is a layout.
+    pub(crate) rings: Option<&'a Rings>,
+    /// The newest store generation of each holder that is catching up.
+    pub(crate) replaced: &'a BTreeMap<NodeId, StoreGeneration>,
+    pub(crate) gossip: &'a Gossip,
+    /// Connected nodes, each with the random number of its process.
+    pub(crate) linked: &'a BTreeMap<NodeId, u64>,
+    /// Nodes that can be reached.
+    pub(crate) alive: &'a BTreeSet<NodeId>,
+    pub(crate) transition: &'a Transition,
+}
+
+/// The settings that describe this node. They are not taken from gossip, which may have shortened them.
+pub(crate) struct OwnSettings<'a> {
+    pub(crate) cluster: ClusterId,
+    pub(crate) node: NodeId,
+    pub(crate) name: &'a str,
+    pub(crate) zone: &'a str,
+    pub(crate) weight: u32,
+    pub(crate) advertise_client: &'a [String],
+    pub(crate) version: &'a str,
+}
+
+/// The state of this node as a member.
+pub(crate) struct OwnState {
+    /// The durable incarnation of the home store.
+    pub(crate) incarnation: Actor,
+    pub(crate) stores: Vec<StoreLease>,
+    /// Whether at least one store serves.
+    pub(crate) any_serves: bool,
+    /// Whether this node has all its data.
+    pub(crate) is_synced: bool,
+    pub(crate) presence: Presence,
+}
+
+/// The sources of this node's status and figures. `T` is the coordinator's name for a request.
+pub(crate) struct ReportView<'a, T> {
+    pub(crate) view: OperatorView<'a>,
+    pub(crate) health: NodeHealth<'a>,
+    pub(crate) stores: StoreFigures,
+    /// One for each worker.
+    pub(crate) coordinators: Vec<&'a Coordinator<T>>,
+    pub(crate) proposer: ProposerFigures,
+    pub(crate) budget: &'a Budget,
+    pub(crate) repair: &'a Repair,
+    pub(crate) handoff: &'a Handoff,
+    /// Notices of missed writes that other nodes have not confirmed.
+    pub(crate) unconfirmed_notices_count: usize,
+    pub(crate) forgetting: ForgettingReport,
+    /// Returns the number of allocations of this process, if the host counts them.
+    pub(crate) allocations: Option<fn() -> u64>,
+}
+
+/// The conditions that keep this node from serving, or cause a warning.
+pub(crate) struct NodeHealth<'a> {
+    /// Whether other nodes have confirmed that the data directory is not an outdated copy.
+    pub(crate) is_proven: bool,
+    /// Whether another process runs under this node's id.
+    pub(crate) has_double: bool,
+    /// Whether other nodes refuse this process until another one has ended.
+    pub(crate) waits_for_double: bool,
+    pub(crate) is_draining: bool,
+    /// How far this node's clock is ahead of the majority's; `None` if the difference is small.
+    pub(crate) clock_ahead_ms: Option<i64>,
+    /// The largest difference between the clocks of nodes, if no majority decides which one is right.
+    pub(crate) clock_dispute_ms: Option<u64>,
+    /// Configured seeds that could not be reached, each with the last error.
+    pub(crate) failed_seeds: &'a BTreeMap<String, String>,
+}
+
+/// The figures of all stores and their replicas together.
+pub(crate) struct StoreFigures {
+    pub(crate) count: u8,
+    /// Stores that have failed, and are being reopened.
+    pub(crate) failed_count: usize,
+    /// Stores whose disk has synced nothing for long.
+    pub(crate) stalled_count: usize,
+    /// Requests that wait in replicas.
+    pub(crate) waiting_count: usize,
+    /// The highest pressure of any store.
+    pub(crate) pressure: f32,
+    /// The space on the fullest disk.
+    pub(crate) disk_space: DiskSpace,
+    /// Writes to objects that are close to a limit.
+    pub(crate) writes_near_limits: u64,
+    /// Bytes written to the rows.
+    pub(crate) written: WriteVolume,
+    /// Bytes written to the logs since each was opened.
+    pub(crate) log_bytes: u64,
+    pub(crate) memory: Memory,
+    pub(crate) repaired: Repaired,
+    /// The rows of each keyspace, also of dropped ones that are not removed yet.
+    pub(crate) keyspaces: BTreeMap<KeyspaceId, RowTally>,
+    /// By how many bytes the rows have shrunk since their files were last compacted.
+    pub(crate) reclaimable_bytes: u64,
+    /// The rows that were forgotten since the process began, and the bytes that this has freed.
+    pub(crate) forgotten: Amount,
+}

@@ -1,0 +1,276 @@
+//! The limits of a node and their settings.
+//!
+//! Shape: `ServerLimits` contains the limits in use. `LimitSettings` is one layer of settings (the table
+//! `[limits]` of a file, environment variables, or flags). Each limit has the same name everywhere:
+//! `limits.requests_max`, `SHOAL_REQUESTS_MAX`, `--requests-max`.
+//! Units: part of the names; bytes, milliseconds or counts.
+//! Source: docs/design/data-model.md#limits, docs/design/requests.md#overload.
+//! Invariant: a limit is at least 1, and small enough that what it admits fits into a frame and the codec.
+
+use serde::{Deserialize, Serialize};
+use shoal_core::node::NodeLimits;
+use shoal_protocol::frame::{CLIENT_FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
+use shoal_protocol::object::DEPTH_MAX;
+
+use super::ConfigError;
+pub use crate::limits::rates::RateLimits;
+
+/// All limits of a server.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ServerLimits {
+    /// Limits of each connection.
+    pub link: LinkLimits,
+    /// Limits of all connections together.
+    pub load: LoadLimits,
+    /// Limits that the `Node` and its rooms enforce.
+    pub node: NodeLimits,
+    /// Limits of its files.
+    pub disk: DiskLimits,
+    /// Limits of each token.
+    pub rate: RateLimits,
+}
+
+/// Limits of one connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LinkLimits {
+    /// Most open requests. Further ones fail with `overloaded`.
+    pub in_flight_count_max: usize,
+    /// Most bytes of the open requests of a client.
+    pub in_flight_bytes_max: usize,
+    /// Most bytes that wait for a slow reader. Beyond that, its connection ends.
+    pub outbox_bytes_max: usize,
+    /// How long a client or node can read nothing of what waits for it, in ms, before its connection ends.
+    pub stalled_ms_max: usize,
+}
+
+impl ServerLimits {
+    /// Returns the defaults for a process that can use `bytes` of memory. Below 6 GiB, some parts get less.
+    #[must_use]
+    pub fn for_memory(bytes: u64) -> Self {
+        let part = |most: usize, of: u64| most.min(usize::try_from(bytes / of).unwrap_or(usize::MAX)).max(1 << 20);
+        let mut limits = Self::default();
+        limits.node.storage.bytes = part(limits.node.storage.bytes, 4);
+        limits.node.client_bytes_max = part(limits.node.client_bytes_max, 8);
+        limits.load.replica_request_bytes_max = part(limits.load.replica_request_bytes_max, 8);
+        let connections = usize::try_from(bytes / MEMORY_PER_CONNECTION).unwrap_or(usize::MAX);
+        limits.load.connections_max = connections.clamp(64, limits.load.connections_max);
+        limits.disk.page_cache_bytes = part(limits.disk.page_cache_bytes, 16);
+        limits
+    }
+}
+
+impl Default for LinkLimits {
+    /// Guesses. A client that sends without waiting has a few hundred open requests, and the largest answers
+    /// (64 MiB between nodes) must fit. A reader that takes nothing for half a minute has stopped.
+    fn default() -> Self {
+        Self {
+            in_flight_count_max: 4_096,
+            in_flight_bytes_max: 32 << 20,
+            outbox_bytes_max: 64 << 20,
+            stalled_ms_max: 30_000,
+        }
+    }
+}
+
+/// Limits of all connections together. The budget for clients is in `NodeLimits`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LoadLimits {
+    /// Most bytes of other nodes' open requests. Further ones are refused as overloaded.
+    pub replica_request_bytes_max: usize,
+    /// Most connections of clients of each kind: QUIC, HTTP and WebSockets.
+    pub connections_max: usize,
+}
+
+impl Default for LoadLimits {
+    /// Guesses. The bytes equal those for clients, so that a node with many clients still answers requests that
+    /// other nodes coordinate.
+    fn default() -> Self {
+        Self { replica_request_bytes_max: 256 << 20, connections_max: 10_000 }
+    }
+}
+
+/// Limits of a node's files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskLimits {
+    /// Memory for pages of the rows file.
+    pub page_cache_bytes: usize,
+    /// Length of one log file. It is rounded up to whole blocks.
+    pub log_segment_bytes: usize,
+    /// Free disk space below which clients' writes fail with `disk_full`. An eighth of it is occupied by the
+    /// ballast file.
+    pub reserve_bytes: usize,
+}
+
+impl Default for DiskLimits {
+    /// Guesses. A log file contains some hundred thousand small writes, and the reserve is enough to finish a
+    /// flush and a repair.
+    fn default() -> Self {
+        Self { page_cache_bytes: 64 << 20, log_segment_bytes: 32 << 20, reserve_bytes: 256 << 20 }
+    }
+}
+
+/// Declares the settings for limits. Each has a name, the field of `ServerLimits` that it sets, a unit and a
+/// largest value. A flag that was renamed is also accepted under its former name.
+macro_rules! limits {
+    ($($(#[doc = $doc:literal])+ $name:ident: $($field:ident).+, $unit:literal, $max:expr $(, formerly $old:literal)?;)+) => {
+        /// One layer of limits. A lower layer provides those that this one does not set.
+        #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::Args)]
+        #[command(next_help_heading = "Limits (`shoal config show` prints them)")]
+        #[serde(default, deny_unknown_fields)]
+        pub struct LimitSettings {
+            $(
+                $(#[doc = $doc])+
+                #[arg(long, value_name = $unit $(, alias = $old)?)]
+                pub $name: Option<usize>,
+            )+
+        }
+
+        impl LimitSettings {
+            /// Returns `limits` with the values that these settings contain.
+            pub(crate) fn resolve(self, mut limits: ServerLimits) -> ServerLimits {
+                $(limits.$($field).+ = self.$name.unwrap_or(limits.$($field).+);)+
+                limits
+            }
+
+            /// Returns the settings that result in `limits`.
+            #[must_use]
+            pub(crate) fn of(limits: &ServerLimits) -> Self {
+                Self { $($name: Some(limits.$($field).+),)+ }
+            }
+        }
+
+        impl ServerLimits {
+            /// Checks that every limit has an allowed value.
+            pub(crate) fn check(&self) -> Result<(), ConfigError> {
+                $(
+                    if !(1..=$max).contains(&self.$($field).+) {
+                        return Err(ConfigError::BadLimit { setting: stringify!($name), max: $max });
+                    }
+                )+
+                Ok(())
+            }
+        }
+    };
+}
+
+limits! {
+    /// Most open requests of clients. Items of a batch count one by one; further requests fail with
+    /// `overloaded`.
+    requests_max: node.requests_max, "COUNT", usize::MAX;
+    /// Memory for clients: their requests, and answers until they are read. One client can use all of it
+    /// while no other needs any. Beyond it, scans wait and other requests fail with `overloaded`.
+    client_bytes_max: node.client_bytes_max, "BYTES", usize::MAX / 2, formerly "request-bytes-max";
+    /// Most requests of other nodes that wait for this node's replica.
+    replica_requests_max: node.replica_requests_max, "COUNT", usize::MAX;
+    /// Most bytes of other nodes' open requests.
+    replica_request_bytes_max: load.replica_request_bytes_max, "BYTES", usize::MAX;
+    /// Most connections of clients of each kind: QUIC, HTTP and WebSockets. Beyond that, the client with the most
+    /// connections loses one.
+    connections_max: load.connections_max, "COUNT", usize::MAX;
+    /// Most open requests of one client connection; a node gets four times as many. Further ones fail with
+    /// `overloaded`.
+    link_requests_max: link.in_flight_count_max, "COUNT", usize::MAX;
+    /// Most bytes of the open requests of one client connection. Further ones fail with `overloaded`.
+    link_request_bytes_max: link.in_flight_bytes_max, "BYTES", usize::MAX;
+    /// Most bytes that wait for one slow reader. Beyond that, its connection ends.
+    link_outbox_bytes_max: link.outbox_bytes_max, "BYTES", usize::MAX;
+    /// How long a client or node can read nothing of what waits for it before its connection ends.
+    link_stalled_ms_max: link.stalled_ms_max, "MS", DAY_MS;
+    /// Operations per second that one token can send to this node. Items of a batch count one by one; further
+    /// requests fail with `rate_limited`.
+    token_operations_per_s: rate.operations_per_s, "COUNT", RATE_MAX;
+    /// Most operations of one token at once, if this is more than the operations of a second.
+    token_burst: rate.burst, "COUNT", RATE_MAX;
+    /// Memory for objects: those that are not in the rows file yet, and the cache.
+    memory_bytes_max: node.storage.bytes, "BYTES", usize::MAX;
+    /// Largest size of the log. From half of it on, its objects are moved to the rows file; beyond that,
+    /// writes are slowed down.
+    log_bytes_max: node.storage.log_bytes, "BYTES", usize::MAX;
+    /// Most bytes of hints for one unreachable node. Beyond that, this node accepts no more hints for it.
+    hint_bytes_per_node_max: node.handoff.hint_bytes_per_target_max, "BYTES", usize::MAX;
+    /// Most bytes of hints for all unreachable nodes.
+    hint_bytes_max: node.handoff.hint_bytes_max, "BYTES", usize::MAX;
+    /// Bytes per second delivered to nodes that had missed them.
+    handoff_bytes_per_s: node.handoff.bytes_per_s, "BYTES", usize::MAX;
+    /// Size of one log file.
+    log_segment_bytes: disk.log_segment_bytes, "BYTES", 1 << 40;
+    /// Memory for pages of the rows file.
+    page_cache_bytes_max: disk.page_cache_bytes, "BYTES", usize::MAX;
+    /// Free disk space below which clients' writes fail with `disk_full`.
+    disk_reserve_bytes: disk.reserve_bytes, "BYTES", usize::MAX;
+    /// Largest size of a value, set element or field name.
+    value_bytes_max: node.objects.value_bytes_max, "BYTES", CLIENT_FRAME_BYTES_MAX as usize / 2;
+    /// Most siblings of a register.
+    siblings_max: node.objects.siblings_max, "COUNT", usize::MAX;
+    /// Most levels of maps inside maps.
+    map_depth_max: node.objects.map_depth_max, "COUNT", DEPTH_MAX;
+    /// Largest size of an object.
+    object_bytes_max: node.objects.object_bytes_max, "BYTES", PEER_FRAME_BYTES_MAX as usize / 2;
+    /// Most sessions that can write to an object.
+    session_actors_max: node.objects.session_actors_max, "COUNT", usize::MAX;
+    /// Sessions of an object from which further clients write without a session, at least once.
+    crowd_sessions_max: node.objects.crowd_sessions_max, "COUNT", usize::MAX;
+    /// Time in which each partition is compared once with every other node that holds it.
+    exchange_period_ms: node.repair.exchange_period_ms, "MS", 7 * DAY_MS;
+    /// Time in which every row is verified once.
+    scrub_period_s: node.repair.scrub_period_s, "S", 1 << 30;
+    /// Bytes per second for comparisons and transfers.
+    repair_bytes_per_s: node.repair.bytes_per_s, "BYTES", 1 << 40;
+    /// Objects per second for comparisons and transfers.
+    repair_objects_per_s: node.repair.objects_per_s, "COUNT", 1 << 40;
+    /// Days for which the removal of tombstones waits for a node that does not run.
+    away_days: node.forgetting.away_days, "COUNT", 10_000;
+    /// Length of a day for the removal of tombstones, and for sessions. Only tests should make it shorter.
+    day_ms: node.forgetting.day_ms, "MS", 365 * DAY_MS;
+    /// Most gaps in an object's context, which are earlier operations that have not arrived yet.
+    gaps_max: node.objects.gaps_max, "COUNT", usize::MAX;
+}
+
+/// Memory of the machine for each connection that is allowed, in bytes. The limit holds for each of three kinds, and
+/// the buffers of a WebSocket alone can take a quarter of this. They count in no share.
+const MEMORY_PER_CONNECTION: u64 = 2 << 20;
+/// One operation per nanosecond.
+const RATE_MAX: usize = 1_000_000_000;
+/// A day in ms: the largest `link_stalled_ms_max`, and a seventh of the largest `exchange_period_ms`.
+const DAY_MS: usize = 24 * 60 * 60 * 1_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Settings;
+
+    #[test]
+    fn a_layer_hides_what_lies_below_and_the_rest_is_the_default() {
+        let upper = LimitSettings { requests_max: Some(1), ..LimitSettings::default() };
+        let lower = LimitSettings { requests_max: Some(2), siblings_max: Some(3), ..LimitSettings::default() };
+        let layers = [lower, upper].map(|limits| Settings { limits, ..Settings::default() });
+        let limits = Settings::merge(layers).unwrap().limits.resolve(ServerLimits::default());
+        let mut expected = ServerLimits::default();
+        (expected.node.requests_max, expected.node.objects.siblings_max) = (1, 3);
+        assert_eq!(limits, expected);
+        assert_eq!(LimitSettings::of(&limits).resolve(ServerLimits::default()), limits);
+    }
+
+    #[test]
+    fn a_small_machine_gives_each_part_less_and_a_large_one_no_more() {
+        assert_eq!(ServerLimits::for_memory(64 << 30), ServerLimits::default());
+        let small = ServerLimits::for_memory(256 << 20);
+        let parts = [small.node.storage.bytes, small.node.client_bytes_max, small.disk.page_cache_bytes];
+        assert_eq!(parts, [64 << 20, 32 << 20, 16 << 20]);
+        assert!(small.load.connections_max < 500);
+        assert!(ServerLimits::for_memory(0).check().is_ok());
+    }
+
+    #[test]
+    fn the_defaults_are_within_bounds_and_nothing_may_be_zero_or_beyond_the_codec() {
+        assert!(ServerLimits::default().check().is_ok());
+        for (name, value, is_good) in
+            [("requests_max", 0, false), ("map_depth_max", DEPTH_MAX, true), ("map_depth_max", DEPTH_MAX + 1, false)]
+        {
+            let variable = (format!("SHOAL_{}", name.to_uppercase()), value.to_string());
+            let settings = Settings::from_env([variable]).unwrap().limits;
+            let checked = settings.resolve(ServerLimits::default()).check();
+            assert_eq!(checked.is_ok(), is_good, "{name} = {value}: {checked:?}");
+        }
+    }
+}

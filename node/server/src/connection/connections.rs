@@ -1,0 +1,332 @@
+//! The connections of an event loop, except those for gossip, and the delivery of answers and requests to them.
+//!
+//! Shape: there is an outbox for each client connection, each incoming link of a node and each dialed peer. A
+//! message to a connection that has ended is dropped; the node learns of the end by `ClientsGone` or
+//! `PeerDown`.
+//! Invariant: a request no longer counts as open once its answer is queued, even if the answer cannot be
+//! sent.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use shoal_core::admission::Hold;
+use shoal_core::node::{ConnectionId, LinkId, WorkerId};
+use shoal_protocol::client::ClientResponse;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::frame::{FrameKind, PEER_FRAME_BYTES_MAX};
+use shoal_protocol::id::{NodeId, RequestId};
+use shoal_protocol::peer::{PeerCall, PeerRequest, PeerResponse, Refusal, ReplicaRequest};
+use shoal_protocol::trace::TraceParent;
+use shoal_protocol::watch::{WatchAnswer, WatchAsk};
+use tokio::sync::oneshot;
+use tracing::warn;
+
+use super::event::Answered;
+use super::links::frame_limit;
+use super::outbox::{FrameTooLong, Outbox};
+
+/// The connections on which both ends have sent their hello.
+pub(crate) struct Connections {
+    worker: WorkerId,
+    clients: BTreeMap<ConnectionId, Rc<Outbox>>,
+    links: BTreeMap<LinkId, IncomingLink>,
+    peers: BTreeMap<NodeId, OutgoingLink>,
+    /// HTTP requests that wait for an answer. Each has a connection id of its own.
+    http_requests: BTreeMap<ConnectionId, oneshot::Sender<Answered>>,
+    http_requests_count: u64,
+    /// The questions for changes that `call` has refused lately. Their watches may have ended before they learn this, and
+    /// the cancellations must not fill the link instead.
+    unsent_tickets: BTreeSet<u64>,
+}
+
+struct IncomingLink {
+    from: NodeId,
+    boot_nonce: u64,
+    outbox: Rc<Outbox>,
+}
+
+struct OutgoingLink {
+    boot_nonce: u64,
+    outbox: Rc<Outbox>,
+}
+
+impl Connections {
+    pub(crate) fn new(worker: WorkerId) -> Self {
+        let (clients, links, peers, http_requests, unsent_tickets) = Default::default();
+        Self { worker, clients, links, peers, http_requests, http_requests_count: 0, unsent_tickets }
+    }
+
+    pub(crate) fn add_client(&mut self, connection: ConnectionId, outbox: Rc<Outbox>) {
+        self.clients.insert(connection, outbox);
+    }
+
+    /// Removes a client. Returns whether it was connected.
+    pub(crate) fn remove_client(&mut self, connection: ConnectionId) -> bool {
+        self.clients.remove(&connection).is_some()
+    }
+
+    /// Closes all connections to earlier processes of a node. They are dead even if no error has shown it yet.
+    pub(crate) fn supersede(&self, from: NodeId, boot_nonce: u64) {
+        let earlier = self.links.values().filter(|asker| asker.from == from && asker.boot_nonce != boot_nonce);
+        earlier.for_each(|asker| asker.outbox.kill());
+        if let Some(peer) = self.peers.get(&from)
+            && peer.boot_nonce != boot_nonce
+        {
+            peer.outbox.kill();
+        }
+    }
+
+    /// Adds a link on which a node sends requests.
+    pub(crate) fn add_link(&mut self, link: LinkId, from: NodeId, boot_nonce: u64, outbox: Rc<Outbox>) {
+        self.links.insert(link, IncomingLink { from, boot_nonce, outbox });
+    }
+
+    pub(crate) fn remove_link(&mut self, link: LinkId) {
+        self.links.remove(&link);
+    }
+
+    pub(crate) fn add_peer(&mut self, node: NodeId, boot_nonce: u64, outbox: Rc<Outbox>) {
+        self.peers.insert(node, OutgoingLink { boot_nonce, outbox });
+    }
+
+    /// Removes a peer. Returns whether it was connected.
+    pub(crate) fn remove_peer(&mut self, node: NodeId) -> bool {
+        self.peers.remove(&node).is_some()
+    }
+
+    /// Adds an HTTP request that waits for an answer. Returns the ids under which the node will answer it.
+    pub(crate) fn expect(&mut self, waiting: oneshot::Sender<Answered>) -> (ConnectionId, RequestId) {
+        self.http_requests_count += 1;
+        let connection = ConnectionId(HTTP_CONNECTION_BIT | self.worker.connection_id(self.http_requests_count));
+        self.http_requests.insert(connection, waiting);
+        (connection, RequestId(0))
+    }
+
+    /// Whether HTTP requests wait for an answer.
+    pub(crate) fn has_http_requests(&self) -> bool {
+        !self.http_requests.is_empty()
+    }
+
+    /// Removes and returns the HTTP requests of clients that have disconnected.
+    pub(crate) fn take_abandoned(&mut self) -> BTreeSet<ConnectionId> {
+        self.http_requests.extract_if(.., |_, waiting| waiting.is_closed()).map(|(connection, _)| connection).collect()
+    }
+
+    /// Sends a client the answer to its request.
+    pub(crate) fn answer_client(
+        &mut self,
+        connection: ConnectionId,
+        request: RequestId,
+        result: &Result<ClientResponse, RequestError>,
+        held: Option<Hold>,
+    ) {
+        if let Some(waiting) = self.http_requests.remove(&connection) {
+            // The client may have disconnected.
+            let _ = waiting.send((result.clone(), held));
+            return;
+        }
+        let Some(outbox) = self.clients.get(&connection) else { return };
+        outbox.settle(request);
+        outbox.make_room(held.as_ref().map_or(0, Hold::bytes));
+        if let Err(FrameTooLong { bytes }) = outbox.queue(FrameKind::Response, request, result) {
+            let error = Err::<ClientResponse, _>(frame_limit(bytes, PEER_FRAME_BYTES_MAX));
+            let _ = outbox.queue(FrameKind::Response, request, &error);
+        }
+    }
+
+    /// Sends another node the answer to its request.
+    pub(crate) fn answer_peer(&self, link: LinkId, request: RequestId, response: &PeerResponse) {
+        let Some(asker) = self.links.get(&link) else { return };
+        let outbox = &asker.outbox;
+        let is_sent = if matches!(response, PeerResponse::Watch(WatchAnswer::Changed { .. })) {
+            outbox.for_watch(outbox.watcher(request), || queue_response(outbox, request, response))
+        } else if outbox.is_behind() && response.shown_bytes() > SHORT_ANSWER_BYTES {
+            // The asking node reads too slowly, and will ask another replica. Normally its own flow control prevents that.
+            false
+        } else {
+            queue_response(outbox, request, response);
+            true
+        };
+        if !is_sent {
+            queue_response(outbox, request, &PeerResponse::Refused(Refusal::Overloaded));
+        }
+        outbox.settle(request);
+    }
+
+    /// Frees the place of another node's request that gets no answer.
+    pub(crate) fn drop_peer_call(&self, link: LinkId, request: RequestId) {
+        if let Some(asker) = self.links.get(&link) {
+            asker.outbox.settle(request);
+        }
+    }
+
+    /// Sends a request to another node. `parent` is the trace span that the request belongs to.
+    ///
+    /// # Errors
+    /// `Overloaded` if the request asks for changes, and its principal has used its share of the link.
+    pub(crate) fn call(
+        &mut self,
+        to: NodeId,
+        request: RequestId,
+        call: &PeerCall,
+        parent: Option<TraceParent>,
+    ) -> Result<(), Refusal> {
+        let Some(peer) = self.peers.get(&to) else { return Ok(()) };
+        let queue = || {
+            if let Some(parent) = parent {
+                // A short line always fits into a frame.
+                let _ = peer.outbox.queue(FrameKind::Trace, request, &parent.to_string());
+            }
+            if let Err(FrameTooLong { bytes }) = peer.outbox.queue(FrameKind::Request, request, call) {
+                warn!(node = %to, bytes, "a request does not fit into a frame; it was not sent and will time out");
+            }
+        };
+        let watch = if let PeerRequest::Replica(ReplicaRequest::Watch(ask)) = &call.request { Some(ask) } else { None };
+        match watch {
+            Some(WatchAsk::Changes { ticket, .. } | WatchAsk::PartitionChanges { ticket, .. }) => {
+                if !peer.outbox.for_watch(call.principal, queue) {
+                    self.unsent_tickets.insert(*ticket);
+                    return Err(Refusal::Overloaded);
+                }
+            }
+            Some(WatchAsk::Cancel { ticket, .. }) if self.unsent_tickets.contains(ticket) => {}
+            Some(WatchAsk::Cancel { .. } | WatchAsk::Show { .. }) | None => queue(),
+        }
+        Ok(())
+    }
+
+    /// Forgets the refused questions. Call it once the node knows of these refusals, and all its effects are performed.
+    pub(crate) fn forget_unsent(&mut self) {
+        self.unsent_tickets.clear();
+    }
+
+    /// Closes all connections to these nodes at once.
+    pub(crate) fn cut(&self, nodes: &BTreeSet<NodeId>) {
+        let links = self.links.values().filter(|asker| nodes.contains(&asker.from)).map(|asker| &asker.outbox);
+        let peers = self.peers.iter().filter(|(node, _)| nodes.contains(node)).map(|(_, peer)| &peer.outbox);
+        links.chain(peers).for_each(|outbox| outbox.kill());
+    }
+
+    /// Says goodbye to all clients.
+    pub(crate) fn dismiss_clients(&self, error: &RequestError) {
+        self.clients.values().for_each(|outbox| outbox.end_with(error));
+    }
+
+    /// Says goodbye on all connections. Each is removed when it has ended.
+    pub(crate) fn dismiss_all(&self, error: &RequestError) {
+        let links = self.links.values().map(|asker| &asker.outbox);
+        let peers = self.peers.values().map(|peer| &peer.outbox);
+        self.clients.values().chain(links).chain(peers).for_each(|outbox| outbox.end_with(error));
+    }
+
+    /// Returns how many client requests wait for an answer.
+    pub(crate) fn client_requests_count(&self) -> usize {
+        self.clients.values().map(|outbox| outbox.in_flight_count()).sum::<usize>() + self.http_requests.len()
+    }
+
+    /// Whether there are no connections.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.clients.is_empty() && self.links.is_empty() && self.peers.is_empty()
+    }
+}
+
+/// Queues an answer for another node, or a refusal if the answer does not fit into a frame.
+fn queue_response(outbox: &Outbox, request: RequestId, response: &PeerResponse) {
+    if let Err(FrameTooLong { bytes }) = outbox.queue(FrameKind::Response, request, response) {
+        let refusal = PeerResponse::Refused(Refusal::Request(frame_limit(bytes, PEER_FRAME_BYTES_MAX)));
+        let _ = outbox.queue(FrameKind::Response, request, &refusal);
+    }
+}
+
+/// An answer with objects of up to this size is sent even to a node that reads too slowly. So long answers for one
+/// client cannot make the usual reads of other clients fail.
+const SHORT_ANSWER_BYTES: usize = 4 << 10;
+/// The bit that distinguishes HTTP requests from connections.
+const HTTP_CONNECTION_BIT: u64 = 1 << 63;
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use bytes::Bytes;
+    use futures_util::FutureExt;
+    use shoal_protocol::address::Place;
+    use shoal_protocol::codec;
+    use shoal_protocol::frame::FrameReader;
+    use shoal_protocol::id::{Actor, KeyspaceId, Lsn, PrincipalId};
+    use shoal_protocol::watch::Mark;
+
+    use super::*;
+    use crate::config::limits::{LinkLimits, LoadLimits};
+    use crate::connection::load::{Load, RemoteKind};
+
+    const NODE: NodeId = NodeId(2);
+    const LINK: LinkId = LinkId(1);
+    const HOG: Option<PrincipalId> = Some(PrincipalId(1));
+    const OTHER: Option<PrincipalId> = Some(PrincipalId(2));
+
+    /// Returns connections with one outbox in both directions. Nothing leaves that outbox until `drain` is called.
+    fn connected() -> (Connections, Rc<Outbox>) {
+        let load = Arc::new(Load::new(LoadLimits::default()));
+        let outbox = Rc::new(Outbox::new(LinkLimits::default(), load, RemoteKind::Peer));
+        let mut connections = Connections::new(WorkerId::FIRST);
+        connections.add_link(LINK, NODE, 0, Rc::clone(&outbox));
+        connections.add_peer(NODE, 0, Rc::clone(&outbox));
+        (connections, outbox)
+    }
+
+    /// Returns the bodies of the waiting frames.
+    fn drain(outbox: &Outbox) -> Vec<Bytes> {
+        let mut written = Vec::new();
+        assert!(tokio::task::unconstrained(outbox.drain_into(&mut written)).now_or_never().is_none());
+        let mut frames = FrameReader::new(PEER_FRAME_BYTES_MAX);
+        frames.buffer().extend_from_slice(&written);
+        std::iter::from_fn(|| Some(frames.next_frame().unwrap()?.body)).collect()
+    }
+
+    #[tokio::test]
+    async fn the_reports_for_one_principal_cannot_fill_a_link() {
+        let (connections, outbox) = connected();
+        let (keys, through) = (vec![(vec![0; 512].into(), Lsn(1)); 32], Mark { store: Actor(1), lsn: Lsn(1) });
+        let report =
+            PeerResponse::Watch(WatchAnswer::Changed { keys, through, is_gap: false, collections: Vec::new() });
+        let answer = |request, principal| {
+            outbox.add_watcher(RequestId(request), principal);
+            connections.answer_peer(LINK, RequestId(request), &report);
+            assert_eq!(outbox.watcher(RequestId(request)), None);
+        };
+        let answers = || drain(&outbox).iter().map(|body| codec::decode(body).unwrap()).collect::<Vec<PeerResponse>>();
+
+        (0..2_000).for_each(|request| answer(request, HOG));
+        answer(2_000, OTHER);
+        let sent = answers();
+        assert!((50..70).contains(&sent.iter().filter(|sent| **sent == report).count()));
+        assert_eq!(sent[1_999..], [PeerResponse::Refused(Refusal::Overloaded), report.clone()]);
+
+        answer(2_001, HOG);
+        assert_eq!(answers(), std::slice::from_ref(&report));
+    }
+
+    #[tokio::test]
+    async fn questions_for_changes_and_cancellations_cannot_fill_a_link() {
+        let (mut connections, outbox) = connected();
+        let place = Place { keyspace: KeyspaceId(1), collection: vec![0; 512].into(), key: vec![0; 512].into() };
+        // Asks and cancels in one turn.
+        let mut watch = |principal, ticket| {
+            let changes = WatchAsk::Changes { place: place.clone(), after: None, wait_ms: 1, ticket };
+            let cancel = WatchAsk::Cancel { place: place.clone(), ticket, partition: None };
+            let [asked, _] = [(principal, changes), (None, cancel)].map(|(principal, ask)| {
+                let call = PeerCall::new(Duration::ZERO, None, PeerRequest::Replica(ReplicaRequest::Watch(ask)));
+                connections.call(NODE, RequestId(ticket), &PeerCall { principal, ..call }, None)
+            });
+            asked.is_ok()
+        };
+
+        let sent_count = (0..10_000).filter(|ticket| watch(HOG, *ticket)).count();
+        assert!((500..1_000).contains(&sent_count), "{sent_count}");
+        assert!(watch(OTHER, 10_000));
+        assert_eq!(drain(&outbox).len(), 2 * (sent_count + 1), "each question that was sent is cancelled");
+        assert!(watch(HOG, 10_001));
+    }
+}

@@ -1,0 +1,106 @@
+//! Decodes the requests of native clients and browsers, and checks their size.
+//!
+//! Invariant: the node's thread decodes only simple requests. The others are decoded on another thread, where clients
+//! take turns.
+
+use bytes::Bytes;
+use shoal_protocol::causality::EncodedContext;
+use shoal_protocol::client::{BatchItem, ClientCall, ClientRequest, DataRequest, check_batch};
+use shoal_protocol::codec;
+use shoal_protocol::error::RequestError;
+
+use super::links::frame_limit;
+use crate::limits::connection_limit::ClientKey;
+use crate::limits::slots::FairSlots;
+
+/// Decodes a request of this principal.
+///
+/// # Errors
+/// The request is invalid, above a limit, or of a newer version.
+pub(crate) async fn decode_call(body: Bytes, principal: &str, slots: &FairSlots) -> Result<ClientCall, RequestError> {
+    let bytes = body.len();
+    let checked = move |call: ClientCall| check_size(&call.request, bytes).map(|()| call);
+    if let Some(call) = codec::decode_if_simple(&body) {
+        return checked(call);
+    }
+
+    let decode = move || match codec::decode_from_stranger(&body) {
+        Ok(call) => checked(call),
+        Err(error) if error.is_unknown_variant() => Err(RequestError::Unsupported),
+        Err(error) => Err(RequestError::BadRequest { reason: error.to_string() }),
+    };
+    let slot = slots.take(ClientKey::Principal(principal.into())).await;
+    slot.run(decode).await.map_err(|error| RequestError::NotServing { reason: error.to_string() })?
+}
+
+/// Checks the size of a request before it is queued for the event loop.
+fn check_size(request: &ClientRequest, bytes: usize) -> Result<(), RequestError> {
+    match request {
+        // Decoded items take far more memory than their bytes.
+        ClientRequest::Batch(items) => check_batch(items),
+        ClientRequest::Data(_) => Ok(()),
+        // These requests must be short: they do not wait for their client's turn, and the audit log quotes them.
+        ClientRequest::Keyspace(_) | ClientRequest::Cluster(_) | ClientRequest::Access(_) => {
+            if bytes <= COMMAND_BYTES_MAX as usize { Ok(()) } else { Err(frame_limit(bytes as u64, COMMAND_BYTES_MAX)) }
+        }
+    }
+}
+
+/// Returns about how much more memory the lists of a request take when they are decoded.
+pub(crate) fn list_bytes(request: &ClientRequest) -> usize {
+    let of_contexts = |contexts: &[EncodedContext]| CONTEXT_BYTES * contexts.len().saturating_sub(1);
+    let of_item = |item: &BatchItem| {
+        size_of::<BatchItem>() + if let BatchItem::Write(write) = item { of_contexts(&write.contexts) } else { 0 }
+    };
+    match request {
+        ClientRequest::Batch(items) => items.iter().map(of_item).sum(),
+        ClientRequest::Data(DataRequest::Write(write)) => of_contexts(&write.contexts),
+        ClientRequest::Data(DataRequest::OperateOnCopy(operate)) => of_contexts(&operate.contexts),
+        ClientRequest::Data(_) | ClientRequest::Keyspace(_) | ClientRequest::Cluster(_) | ClientRequest::Access(_) => 0,
+    }
+}
+
+/// Longest request that is not about data, in bytes. Guess: a credential with many long grants.
+const COMMAND_BYTES_MAX: u32 = 128 << 10;
+/// Memory of a decoded context beside its bytes: its place in a list, and an allocation.
+const CONTEXT_BYTES: usize = 96;
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use shoal_protocol::address::Place;
+    use shoal_protocol::client::{BATCH_COUNT_MAX, Get};
+    use shoal_protocol::id::KeyspaceId;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_large_batch_waits_for_its_turn_and_a_small_one_does_not() {
+        let slots = FairSlots::new(1);
+        let decode = |count| {
+            let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: Bytes::new() };
+            let request = ClientRequest::Batch(vec![BatchItem::Get(Get { place, r: None, min_ctx: None }); count]);
+            decode_call(codec::encode(&ClientCall { deadline_ms: 1, request }).freeze(), "ada", &slots)
+        };
+
+        let taken = slots.take(ClientKey::Principal("bob".into())).await;
+        assert!(matches!(decode(10).now_or_never(), Some(Ok(_))));
+        assert!(decode(BATCH_COUNT_MAX).now_or_never().is_none());
+        drop(taken);
+        assert!(decode(BATCH_COUNT_MAX).await.is_ok());
+        assert_eq!(decode(BATCH_COUNT_MAX + 1).await.unwrap_err().code(), "limit");
+    }
+
+    #[tokio::test]
+    async fn a_very_long_request_with_few_values_waits_for_its_turn() {
+        let slots = FairSlots::new(1);
+        let _taken = slots.take(ClientKey::Principal("bob".into())).await;
+        let waits = |key_bytes| {
+            let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: vec![0; key_bytes].into() };
+            let request = ClientRequest::Data(DataRequest::Get(Get { place, r: None, min_ctx: None }));
+            let body = codec::encode(&ClientCall { deadline_ms: 1, request }).freeze();
+            decode_call(body, "ada", &slots).now_or_never().is_none()
+        };
+        assert_eq!([1 << 20, 8 << 20].map(waits), [false, true]);
+    }
+}

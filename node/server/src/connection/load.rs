@@ -1,0 +1,161 @@
+//! Limits for requests that are being received: all requests of other nodes, and long ones of clients.
+//!
+//! Shape: the requests of all other nodes share one limit in bytes, in which each principal has a share. A long request of a client is read only when
+//! the share of its principal (`shoal_core::admission`) has room for all of it, because many half-read requests would
+//! wait for each other.
+//! Source: docs/design/requests.md#overload.
+//! Invariant: a request is refused only while others are open. So a request above the limit is delayed, but never
+//! impossible.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use shoal_core::admission::{Account, Hold, admits};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::frame::CLIENT_FRAME_BYTES_MAX;
+use shoal_protocol::id::PrincipalId;
+use shoal_storage::table::Table;
+use tokio::time::{sleep, timeout};
+
+use crate::config::limits::LoadLimits;
+
+/// Counts the bytes of other nodes' requests that have no answer yet.
+#[derive(Debug)]
+pub(crate) struct Load {
+    limits: LoadLimits,
+    counted: Mutex<CountedBytes>,
+}
+
+#[derive(Debug, Default)]
+struct CountedBytes {
+    total: usize,
+    /// The open requests of each principal that has any. `None` stands for the nodes' own work.
+    shares: Table<Option<PrincipalId>, OpenRequests>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct OpenRequests {
+    count: usize,
+    bytes: usize,
+}
+
+/// The other end of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RemoteKind {
+    /// A client, which sends requests.
+    Client,
+    /// Another node, which sends or answers requests.
+    Peer,
+}
+
+impl Load {
+    pub(crate) fn new(limits: LoadLimits) -> Self {
+        Self { limits, counted: Mutex::default() }
+    }
+
+    /// Counts a request, if there is room for it.
+    pub(crate) fn admit(&self, principal: Option<PrincipalId>, bytes: usize) -> bool {
+        let CountedBytes { total, shares } = &mut *self.counted.lock().unwrap_or_else(PoisonError::into_inner);
+        let own = shares.get(&principal).copied().unwrap_or_default();
+        let has_room = admits(self.limits.replica_request_bytes_max, *total, own.bytes, bytes);
+        if has_room {
+            *total += bytes;
+            shares.insert(principal, OpenRequests { count: own.count + 1, bytes: own.bytes + bytes });
+        }
+        has_room
+    }
+
+    /// Returns the number of a principal's open requests from all nodes.
+    pub(crate) fn count(&self, principal: Option<PrincipalId>) -> usize {
+        let counted = self.counted.lock().unwrap_or_else(PoisonError::into_inner);
+        counted.shares.get(&principal).map_or(0, |own| own.count)
+    }
+
+    /// Releases the bytes of a request that was answered, or whose connection has ended.
+    pub(crate) fn settled(&self, principal: Option<PrincipalId>, bytes: usize) {
+        let CountedBytes { total, shares } = &mut *self.counted.lock().unwrap_or_else(PoisonError::into_inner);
+        *total -= bytes;
+        match shares.get_mut(&principal) {
+            Some(own) if own.count > 1 => *own = OpenRequests { count: own.count - 1, bytes: own.bytes - bytes },
+            Some(_) | None => _ = shares.remove(&principal),
+        }
+    }
+}
+
+/// Whether a request of this size must wait for room before it is read.
+pub(crate) const fn is_long(bytes: u32) -> bool {
+    bytes > LONG_BYTES
+}
+
+/// Waits until the account has room for a long request, then reads it. Returns what was read, and the reserved
+/// room.
+///
+/// # Errors
+/// `BadRequest` if the request was not complete in time.
+pub(crate) async fn take_long<T>(
+    account: &Account,
+    bytes: u32,
+    read: impl Future<Output = T>,
+) -> Result<(T, Hold), RequestError> {
+    // A request above the limit of frames is refused later, so it needs no more room than that.
+    let bytes = bytes.min(CLIENT_FRAME_BYTES_MAX) as usize;
+    let whole = async {
+        let mut pause = LOOK_AGAIN_AFTER;
+        let room = loop {
+            match account.reserve(bytes) {
+                Some(room) => break room,
+                None => sleep(pause).await,
+            }
+            pause = (2 * pause).min(LOOK_AGAIN_AFTER_MAX);
+        };
+        (read.await, room)
+    };
+    let late = |_| RequestError::BadRequest { reason: format!("the request took over {} s", WHOLE_WITHIN.as_secs()) };
+    timeout(WHOLE_WITHIN, whole).await.map_err(late)
+}
+
+/// Requests of up to this many bytes are read without waiting for room. A client can begin one on each of its
+/// connections and never finish it.
+const LONG_BYTES: u32 = 16 << 10;
+/// Longest time from the first bytes of a long request to its last. Guess: the longest request, 16 MiB, takes
+/// this long at 1 Mbit/s.
+const WHOLE_WITHIN: Duration = Duration::from_secs(150);
+/// Pause before a waiting request looks for room again, because nothing tells it when there is some.
+const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(10);
+/// The pause doubles up to this. With short pauses, some thousand waiting requests kept a node busy.
+const LOOK_AGAIN_AFTER_MAX: Duration = Duration::from_secs(1);
+
+#[cfg(test)]
+mod tests {
+    use shoal_core::admission::Budget;
+
+    use super::*;
+
+    #[test]
+    fn requests_of_other_nodes_share_their_room_and_a_single_one_is_always_taken() {
+        let load = Load::new(LoadLimits { replica_request_bytes_max: 320, ..LoadLimits::default() });
+        let [hog, other] = [1, 2].map(|id| Some(PrincipalId(id)));
+        assert!(load.admit(hog, 321) && !load.admit(hog, 1));
+        assert!(load.admit(other, 10) && !load.admit(other, 1), "a principal that holds little has the reserve");
+        load.settled(hog, 321);
+        assert!(load.admit(hog, 300));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn long_requests_wait_for_room_in_their_own_share_and_must_arrive_in_time() {
+        let budget = Budget::new(32 << 20);
+        let [hog, other] = ["hog", "other"].map(|name| budget.account(name));
+        let slow = |account: Account| {
+            tokio::spawn(async move { take_long(&account, u32::MAX, std::future::pending::<()>()).await.map(|_| ()) })
+        };
+        let both = [slow(hog.clone()), slow(hog.clone())];
+        tokio::task::yield_now().await;
+        let late = take_long(&hog, LONG_BYTES + 1, async { 1 });
+        assert!(timeout(WHOLE_WITHIN / 2, late).await.is_err(), "the whole room is taken");
+        assert_eq!(take_long(&other, LONG_BYTES + 1, async { 2 }).await.unwrap().0, 2);
+        for slow in both {
+            assert_eq!(slow.await.unwrap().unwrap_err().code(), "bad_request");
+        }
+        assert_eq!(take_long(&hog, LONG_BYTES + 1, async { 3 }).await.unwrap().0, 3);
+    }
+}

@@ -1,0 +1,653 @@
+//! The outbox of a connection: data that waits to be written, and a list of the requests that have no answer yet.
+//!
+//! Shape: frames are appended to a buffer. A writing task takes the whole buffer each time it wakes up, so
+//! everything that the event loop queues in one batch leaves in one write.
+//! Source: docs/design/wire.md#frames.
+//! Invariants: `LinkLimits` limits the waiting data and the open requests, and so does the share of a client's
+//! principal (`shoal_core::admission`). A client that reads too slowly, or not at all, loses its connection. Requests
+//! beyond a limit are refused before any work is done for them. A refusal takes memory, too, so a client without
+//! room must read its answers before more of its requests are read. Nodes request no more from each other than they
+//! can read, so more data can wait for a node (`PEER_OUTBOXES`). An outbox is used by one thread only, so it
+//! needs no lock.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use serde::Serialize;
+use shoal_core::admission::{Account, Hold, admits};
+use shoal_protocol::codec;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::frame::{FrameKind, PEER_FRAME_BYTES_MAX, write_frame};
+use shoal_protocol::id::{PrincipalId, RequestId};
+use shoal_storage::table::Table;
+use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use super::load::{Load, RemoteKind};
+use super::watch_shares::WatchShares;
+use crate::config::limits::LinkLimits;
+
+/// The writing side of one connection.
+pub(crate) struct Outbox {
+    limits: LinkLimits,
+    load: Arc<Load>,
+    side: RemoteKind,
+    inner: RefCell<Inner>,
+    /// Notified when there is something to write.
+    queued: Notify,
+    /// Notified when data was written.
+    written: Notify,
+    /// Notified when the connection must end at once.
+    dead: Notify,
+}
+
+#[derive(Default)]
+struct Inner {
+    /// Full buffers, which are written before `buffer`. A new buffer is begun when one is long, because growing
+    /// it would copy it.
+    full: VecDeque<BytesMut>,
+    /// The buffer to which frames are appended.
+    buffer: BytesMut,
+    /// Bytes in all buffers, including the one that is being written.
+    waiting_bytes: usize,
+    /// What this connection takes of its principal's share; `None` before the hello, and for nodes.
+    share: Option<BilledMemory>,
+    /// The bytes of each open request and, if a node has sent it, the principal that it is for.
+    in_flight: Table<RequestId, (usize, Option<PrincipalId>)>,
+    in_flight_bytes: usize,
+    /// The open request that was accepted although the share had no room.
+    beyond_share: Option<RequestId>,
+    /// The principal of each open question for changes. These questions take no place in `in_flight`.
+    watchers: Table<RequestId, Option<PrincipalId>>,
+    watch_shares: WatchShares,
+    state: OutboxState,
+    /// Why the connection must end, until `until_dead` has returned it.
+    end: Option<LinkEnd>,
+}
+
+/// The memory of one connection that counts in its principal's share.
+struct BilledMemory {
+    requests: Hold,
+    waiting: Hold,
+}
+
+impl Inner {
+    fn waits(&mut self, bytes: usize) {
+        self.waiting_bytes = bytes;
+        if let Some(share) = &mut self.share {
+            share.waiting.set(bytes);
+        }
+    }
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum OutboxState {
+    #[default]
+    Open,
+    /// A goodbye is queued, and no frame can follow it.
+    Ending,
+    Dead,
+}
+
+/// Why a connection ended.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LinkEnd {
+    /// The other end has closed the connection.
+    #[error("closed by the other end")]
+    Closed,
+    /// The transport failed.
+    #[error("{0}")]
+    Failed(#[from] io::Error),
+    /// This node has refused to continue, and has sent a goodbye with the reason.
+    #[error("refused: {0}")]
+    Refused(RequestError),
+    /// The other end has refused to continue.
+    #[error("the other end refused: {0}")]
+    Dismissed(RequestError),
+    #[error("goodbye said")]
+    GoodbyeSaid,
+    /// This node has ended the connection.
+    #[error("dropped by this node")]
+    Dropped,
+    /// More data waits for the other end than the limit allows.
+    #[error("the reader is too slow: {waiting_bytes} bytes wait for it, the limit is {bytes_max}")]
+    SlowReader { waiting_bytes: usize, bytes_max: usize },
+    /// Data waits for the other end, which has stopped reading.
+    #[error("the reader has taken nothing for {ms} ms")]
+    StalledReader {
+        /// For how long, in ms.
+        ms: usize,
+    },
+    /// One end does not accept the other's certificate.
+    #[error("{0}")]
+    Untrusted(&'static str),
+    #[error("the node is stopping")]
+    Stopping,
+}
+
+/// Whether a request is accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Admission {
+    /// The request is accepted. `settle` must be called with its id later.
+    Admitted,
+    /// Another open request has this id.
+    Duplicate,
+    /// This connection has too many open requests, or too many bytes of them.
+    Overloaded,
+    /// The share of the client is used up, or the limit for the requests of all nodes.
+    NodeOverloaded,
+}
+
+/// The frame is longer than any reader accepts. It was not queued.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct FrameTooLong {
+    /// The frame's length.
+    pub(crate) bytes: u64,
+}
+
+impl Outbox {
+    pub(crate) fn new(limits: LinkLimits, load: Arc<Load>, side: RemoteKind) -> Self {
+        let (inner, queued, written, dead) = Default::default();
+        Self { limits, load, side, inner, queued, written, dead }
+    }
+
+    /// Counts the memory of this connection in a principal's share from now on.
+    pub(crate) fn bill(&self, account: &Account) {
+        let share = BilledMemory { requests: account.hold(), waiting: account.hold() };
+        self.inner.borrow_mut().share = Some(share);
+    }
+
+    /// Returns the account of the client's principal; `None` before the hello, and for nodes.
+    pub(crate) fn account(&self) -> Option<Account> {
+        self.inner.borrow().share.as_ref().map(|share| share.requests.account().clone())
+    }
+
+    /// Whether so much data waits for the reader that no long answer should be added.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.inner.borrow().waiting_bytes > self.limits.outbox_bytes_max
+    }
+
+    /// Adds a request of `bytes` to the open ones, if the limits allow it.
+    /// `principal` is the client for which another node sends it.
+    pub(crate) fn admit(&self, principal: Option<PrincipalId>, request: RequestId, bytes: usize) -> Admission {
+        let mut inner = self.inner.borrow_mut();
+        if inner.in_flight.get(&request).is_some() || inner.beyond_share == Some(request) {
+            return Admission::Duplicate;
+        }
+
+        // Check the limits of this connection.
+        let bytes_after = inner.in_flight_bytes + bytes;
+        let (count, count_max) = (inner.in_flight.len(), self.limits.in_flight_count_max);
+        let has_place = match self.side {
+            RemoteKind::Client => count < count_max && (bytes_after <= self.limits.in_flight_bytes_max || count == 0),
+            // A node sends the requests of many principals. A request stays open here even if its client has left.
+            RemoteKind::Peer => {
+                let places = count_max.saturating_mul(PEER_PLACES);
+                count < places || admits(places, count, self.load.count(principal), 1)
+            }
+        };
+        if !has_place {
+            return Admission::Overloaded;
+        }
+
+        // Check the limits that it shares with other connections.
+        let has_room = match &mut inner.share {
+            Some(share) => share.requests.grow_to(bytes_after),
+            None => self.load.admit(principal, bytes),
+        };
+        if !has_room {
+            return Admission::NodeOverloaded;
+        }
+
+        inner.in_flight.insert(request, (bytes, principal));
+        inner.in_flight_bytes = bytes_after;
+        Admission::Admitted
+    }
+
+    /// Accepts a request for which the share has no room, unless another such request is open. `settle` must be
+    /// called with its id later.
+    pub(crate) fn admit_beyond_share(&self, request: RequestId) -> bool {
+        *self.inner.borrow_mut().beyond_share.get_or_insert(request) == request
+    }
+
+    /// Notes for which principal a node asks for changes. `settle` must be called with the question's id later.
+    pub(crate) fn add_watcher(&self, request: RequestId, principal: Option<PrincipalId>) {
+        self.inner.borrow_mut().watchers.insert(request, principal);
+    }
+
+    /// Returns the principal of an open question for changes.
+    pub(crate) fn watcher(&self, request: RequestId) -> Option<PrincipalId> {
+        self.inner.borrow().watchers.get(&request).copied().flatten()
+    }
+
+    /// Waits while the client has unread answers and no room in its share for more.
+    pub(crate) async fn until_answers_fit(&self) {
+        let is_blocked = |inner: &Inner| {
+            inner.waiting_bytes > 0 && inner.share.as_ref().is_some_and(|share| !share.waiting.account().has_room(1))
+        };
+        while is_blocked(&self.inner.borrow()) {
+            self.written.notified().await;
+        }
+    }
+
+    /// Counts `more` bytes for an open request of a client. Returns whether its share has room for them.
+    pub(crate) fn enlarge(&self, request: RequestId, more: usize) -> bool {
+        if more == 0 {
+            return true;
+        }
+        let inner = &mut *self.inner.borrow_mut();
+        let (Some(share), Some((bytes, _))) = (&mut inner.share, inner.in_flight.get_mut(&request)) else {
+            return true;
+        };
+        let has_room = share.requests.grow_to(inner.in_flight_bytes + more);
+        if has_room {
+            *bytes += more;
+            inner.in_flight_bytes += more;
+        }
+        has_room
+    }
+
+    /// Removes an answered request from the open ones.
+    pub(crate) fn settle(&self, request: RequestId) {
+        let mut inner = self.inner.borrow_mut();
+        inner.beyond_share.take_if(|open| *open == request);
+        let Some((bytes, principal)) = inner.in_flight.remove(&request) else {
+            inner.watchers.remove(&request);
+            return;
+        };
+        inner.in_flight_bytes -= bytes;
+        let left = inner.in_flight_bytes;
+        match &mut inner.share {
+            Some(share) => share.requests.set(left),
+            None => self.load.settled(principal, bytes),
+        }
+    }
+
+    /// Returns the number of open requests.
+    pub(crate) fn in_flight_count(&self) -> usize {
+        self.inner.borrow().in_flight.len()
+    }
+
+    /// Reserves space for a frame of about this size. Without it, a long frame would be copied several times
+    /// while the buffer grows.
+    pub(crate) fn make_room(&self, bytes: usize) {
+        let mut inner = self.inner.borrow_mut();
+        if inner.state == OutboxState::Open && inner.waiting_bytes <= self.limits.outbox_bytes_max {
+            inner.buffer.reserve(bytes);
+        }
+    }
+
+    /// Queues a frame. Drops it if the connection is ending, because the other end would not read it.
+    ///
+    /// # Errors
+    /// `FrameTooLong`. Nothing was queued.
+    pub(crate) fn queue<T: Serialize>(
+        &self,
+        kind: FrameKind,
+        request: RequestId,
+        body: &T,
+    ) -> Result<(), FrameTooLong> {
+        let mut inner = self.inner.borrow_mut();
+        if inner.state != OutboxState::Open {
+            return Ok(());
+        }
+
+        let bytes_max = match self.side {
+            RemoteKind::Client => self.limits.outbox_bytes_max,
+            RemoteKind::Peer => self.limits.outbox_bytes_max.saturating_mul(PEER_OUTBOXES),
+        };
+        let start = inner.buffer.len();
+        let waiting_bytes = inner.waiting_bytes;
+        let is_far_above = inner.share.as_ref().is_some_and(|share| share.waiting.account().is_far_above_limit());
+        if waiting_bytes > bytes_max || is_far_above {
+            drop(inner);
+            self.end_at_once(LinkEnd::SlowReader { waiting_bytes, bytes_max });
+            return Ok(());
+        }
+
+        write_frame(&mut inner.buffer, kind, request, |out| codec::encode_to(body, out));
+        let bytes = (inner.buffer.len() - start) as u64;
+        if bytes > u64::from(PEER_FRAME_BYTES_MAX) {
+            inner.buffer.truncate(start);
+            return Err(FrameTooLong { bytes });
+        }
+
+        let waiting_bytes = waiting_bytes + inner.buffer.len() - start;
+        inner.waits(waiting_bytes);
+        // Only the data counts in the client's share. So room that was made in vain must not wait with it.
+        if self.side == RemoteKind::Client && inner.buffer.capacity() > 2 * inner.buffer.len() + CLIENT_SPARE_BYTES_MAX
+        {
+            inner.buffer = BytesMut::from(&inner.buffer[..]);
+        }
+        if inner.buffer.len() >= SPARE_BYTES_MAX {
+            let full = std::mem::take(&mut inner.buffer);
+            inner.full.push_back(full);
+        }
+        self.queued.notify_one();
+        Ok(())
+    }
+
+    /// Lets `queue` add a message of a watch, if its principal has room in its share of this link. Returns whether it had.
+    pub(crate) fn for_watch(&self, principal: Option<PrincipalId>, queue: impl FnOnce()) -> bool {
+        if !self.inner.borrow().watch_shares.has_room(principal) {
+            return false;
+        }
+        let before = self.inner.borrow().waiting_bytes;
+        queue();
+        let Inner { watch_shares, waiting_bytes, .. } = &mut *self.inner.borrow_mut();
+        // A connection that is ending takes no frames.
+        if *waiting_bytes > before {
+            watch_shares.queued(principal, *waiting_bytes - before, *waiting_bytes);
+        }
+        true
+    }
+
+    /// Queues a goodbye as the last frame.
+    pub(crate) fn end_with(&self, error: &RequestError) {
+        // An error is far below the limit of a frame.
+        let _ = self.queue(FrameKind::Goodbye, RequestId(0), error);
+        let mut inner = self.inner.borrow_mut();
+        if inner.state == OutboxState::Open {
+            inner.state = OutboxState::Ending;
+            self.queued.notify_one();
+        }
+    }
+
+    /// Ends the connection at once. Queued data is lost.
+    pub(crate) fn kill(&self) {
+        self.end_at_once(LinkEnd::Dropped);
+    }
+
+    fn end_at_once(&self, end: LinkEnd) {
+        let mut inner = self.inner.borrow_mut();
+        inner.state = OutboxState::Dead;
+        inner.end.get_or_insert(end);
+        (inner.full, inner.buffer) = (VecDeque::new(), BytesMut::new());
+        inner.waits(0);
+        self.dead.notify_one();
+    }
+
+    /// Waits until the connection must end at once, and returns the reason.
+    pub(crate) async fn until_dead(&self) -> LinkEnd {
+        self.dead.notified().await;
+        self.inner.borrow_mut().end.take().unwrap_or(LinkEnd::Dropped)
+    }
+
+    /// Writes queued data until the connection ends.
+    pub(crate) async fn drain_into<W: AsyncWrite + Unpin>(&self, writer: &mut W) -> LinkEnd {
+        let spare_bytes_max = match self.side {
+            RemoteKind::Client => CLIENT_SPARE_BYTES_MAX,
+            RemoteKind::Peer => SPARE_BYTES_MAX,
+        };
+        let mut chunk = BytesMut::new();
+        loop {
+            let ending = self.swap(&mut chunk);
+            if !chunk.is_empty() {
+                if let Err(end) = self.write(writer, &chunk).await {
+                    return end;
+                }
+                let mut inner = self.inner.borrow_mut();
+                let left = inner.waiting_bytes.saturating_sub(chunk.len());
+                inner.waits(left);
+                inner.watch_shares.written(chunk.len());
+                drop(inner);
+                self.written.notify_one();
+                chunk.clear();
+                if chunk.capacity() > spare_bytes_max {
+                    chunk = BytesMut::new();
+                }
+            } else if ending {
+                return writer.shutdown().await.map_or_else(LinkEnd::Failed, |()| LinkEnd::GoodbyeSaid);
+            } else {
+                self.queued.notified().await;
+            }
+        }
+    }
+
+    /// Exchanges the empty `chunk` for the oldest data. Returns whether the connection ends after it.
+    fn swap(&self, chunk: &mut BytesMut) -> bool {
+        let mut inner = self.inner.borrow_mut();
+        if let Some(full) = inner.full.pop_front() {
+            *chunk = full;
+            return false;
+        }
+        std::mem::swap(&mut inner.buffer, chunk);
+        inner.state == OutboxState::Ending
+    }
+
+    /// Writes all of `chunk`. Fails if the other end accepts nothing for too long.
+    async fn write<W: AsyncWrite + Unpin>(&self, writer: &mut W, mut chunk: &[u8]) -> Result<(), LinkEnd> {
+        let ms = self.limits.stalled_ms_max;
+        let patience = Duration::from_millis(ms as u64);
+        while !chunk.is_empty() {
+            let written = timeout(patience, writer.write(chunk)).await.map_err(|_| LinkEnd::StalledReader { ms })??;
+            if written == 0 {
+                return Err(LinkEnd::Failed(io::ErrorKind::WriteZero.into()));
+            }
+            chunk = &chunk[written..];
+        }
+        timeout(patience, writer.flush()).await.map_err(|_| LinkEnd::StalledReader { ms })??;
+        Ok(())
+    }
+}
+
+impl Drop for Outbox {
+    fn drop(&mut self) {
+        let inner = self.inner.get_mut();
+        if inner.share.is_none() {
+            for (_, (bytes, principal)) in inner.in_flight.extract(|_, _| true) {
+                self.load.settled(principal, bytes);
+            }
+        }
+    }
+}
+
+/// How many times as much data can wait for a node as for a client. This limit is reached only if the other node
+/// has stopped reading.
+const PEER_OUTBOXES: usize = 4;
+/// How many times as many requests a node can have open as a client. Principals with few requests have a reserve
+/// beyond that.
+const PEER_PLACES: usize = 4;
+/// A buffer with more bytes than this is released after use. Otherwise many connections would each keep a buffer
+/// for their largest answer.
+const SPARE_BYTES_MAX: usize = 1 << 20;
+/// The same for a client, of which a node has thousands.
+const CLIENT_SPARE_BYTES_MAX: usize = 16 << 10;
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use shoal_core::admission::Budget;
+
+    use super::*;
+    use crate::config::limits::LoadLimits;
+
+    const LIMITS: LinkLimits =
+        LinkLimits { in_flight_count_max: 2, in_flight_bytes_max: 100, outbox_bytes_max: 1_000, stalled_ms_max: 10 };
+
+    fn outbox() -> Outbox {
+        Outbox::new(LIMITS, Arc::new(Load::new(LoadLimits::default())), RemoteKind::Client)
+    }
+
+    #[test]
+    fn requests_beyond_the_limits_are_refused_until_another_one_is_answered() {
+        let outbox = outbox();
+        assert_eq!(outbox.admit(None, RequestId(1), 60), Admission::Admitted);
+        assert_eq!(outbox.admit(None, RequestId(1), 1), Admission::Duplicate);
+        assert_eq!(outbox.admit(None, RequestId(2), 41), Admission::Overloaded);
+        assert_eq!(outbox.admit(None, RequestId(2), 40), Admission::Admitted);
+        assert_eq!(outbox.admit(None, RequestId(3), 0), Admission::Overloaded);
+        outbox.settle(RequestId(1));
+        assert_eq!(outbox.admit(None, RequestId(3), 60), Admission::Admitted);
+    }
+
+    #[test]
+    fn the_memory_of_a_decoded_request_counts_until_its_answer() {
+        let budget = Budget::new(1_000);
+        let outbox = outbox();
+        outbox.bill(&budget.account("ada"));
+        assert_eq!(outbox.admit(None, RequestId(1), 10), Admission::Admitted);
+        assert!(outbox.enlarge(RequestId(1), 600) && !outbox.enlarge(RequestId(1), 600));
+        assert_eq!(budget.held(), 610);
+        outbox.settle(RequestId(1));
+        assert_eq!(budget.held(), 0);
+    }
+
+    #[test]
+    fn one_principal_cannot_take_all_places_of_a_link_between_nodes() {
+        let limits = LinkLimits { in_flight_count_max: 64, ..LIMITS };
+        let node = Outbox::new(limits, Arc::new(Load::new(LoadLimits::default())), RemoteKind::Peer);
+        let [hog, other] = [1, 2].map(|id| Some(PrincipalId(id)));
+        let admitted = (0..1_000).filter(|request| node.admit(hog, RequestId(*request), 1) == Admission::Admitted);
+        assert_eq!(admitted.count(), 64 * PEER_PLACES);
+        assert_eq!(node.admit(other, RequestId(1_000), 1), Admission::Admitted);
+    }
+
+    #[test]
+    fn a_short_answer_does_not_keep_the_room_that_was_made_for_a_long_one() {
+        let outbox = outbox();
+        outbox.make_room(7 << 20);
+        outbox.queue(FrameKind::Response, RequestId(1), &"short").unwrap();
+        assert!(outbox.inner.borrow().buffer.capacity() <= CLIENT_SPARE_BYTES_MAX);
+    }
+
+    #[test]
+    fn a_single_request_over_the_byte_limit_is_still_taken() {
+        assert_eq!(outbox().admit(None, RequestId(1), 101), Admission::Admitted);
+    }
+
+    #[tokio::test(flavor = "current_thread")]
+    async fn frames_queued_together_leave_in_one_write_and_nothing_follows_a_goodbye() {
+        let outbox = outbox();
+        outbox.queue(FrameKind::Response, RequestId(1), &"one").unwrap();
+        outbox.queue(FrameKind::Response, RequestId(2), &"two").unwrap();
+        outbox.end_with(&RequestError::DiskFull);
+        outbox.queue(FrameKind::Response, RequestId(3), &"three").unwrap();
+        let mut writes = Writes(Vec::new());
+        assert!(matches!(outbox.drain_into(&mut writes).await, LinkEnd::GoodbyeSaid));
+        assert_eq!(writes.0.len(), 1);
+        let mut frames = shoal_protocol::frame::FrameReader::new(1_000);
+        frames.buffer().extend_from_slice(&writes.0[0]);
+        let kinds: Vec<_> = std::iter::from_fn(|| frames.next_frame().unwrap()).map(|frame| frame.kind).collect();
+        assert_eq!(kinds, [FrameKind::Response, FrameKind::Response, FrameKind::Goodbye]);
+    }
+
+    #[tokio::test(flavor = "current_thread")]
+    async fn a_reader_that_never_reads_is_dropped_at_the_bound() {
+        let outbox = outbox();
+        for request in 0..200 {
+            outbox.queue(FrameKind::Response, RequestId(request), &"0123456789").unwrap();
+        }
+        let LinkEnd::SlowReader { waiting_bytes, bytes_max: 1_000 } = outbox.until_dead().await else { panic!() };
+        assert!((1_001..1_100).contains(&waiting_bytes), "{waiting_bytes}");
+    }
+
+    #[tokio::test(flavor = "current_thread")]
+    async fn a_client_that_is_far_above_its_share_gets_no_further_answer() {
+        let account = Budget::new(1_000).account("ada");
+        let outbox = outbox();
+        outbox.bill(&account);
+        let mut other_connections = account.hold();
+        other_connections.set(64 << 20);
+        outbox.queue(FrameKind::Response, RequestId(1), &"one").unwrap();
+        assert!(matches!(outbox.until_dead().now_or_never(), Some(LinkEnd::SlowReader { .. })));
+    }
+
+    #[tokio::test(flavor = "current_thread")]
+    async fn a_reader_that_has_stopped_is_dropped_though_it_is_below_the_bound() {
+        let outbox = outbox();
+        outbox.queue(FrameKind::Response, RequestId(1), &"one").unwrap();
+        // The other end reads nothing.
+        let (mut writer, _reader) = tokio::io::duplex(1);
+        assert!(matches!(outbox.drain_into(&mut writer).await, LinkEnd::StalledReader { ms: 10 }));
+    }
+
+    #[tokio::test(flavor = "current_thread")]
+    async fn connections_of_one_principal_share_its_room_and_give_it_back_when_they_end() {
+        let load = Arc::new(Load::new(LoadLimits::default()));
+        let budget = Budget::new(100);
+        let client = || {
+            let outbox = Outbox::new(LIMITS, Arc::clone(&load), RemoteKind::Client);
+            outbox.bill(&budget.account("ada"));
+            outbox
+        };
+        let (one, other, third) = (client(), client(), client());
+        assert_eq!(one.admit(None, RequestId(1), 60), Admission::Admitted);
+        assert_eq!(other.admit(None, RequestId(1), 41), Admission::NodeOverloaded);
+        let node = Outbox::new(LIMITS, Arc::clone(&load), RemoteKind::Peer);
+        assert_eq!(node.admit(None, RequestId(1), 41), Admission::Admitted);
+        drop(one);
+        assert_eq!(other.admit(None, RequestId(1), 41), Admission::Admitted);
+        other.settle(RequestId(1));
+
+        third.queue(FrameKind::Response, RequestId(1), &"x".repeat(100)).unwrap();
+        assert_eq!(other.admit(None, RequestId(2), 1), Admission::NodeOverloaded);
+        third.end_with(&RequestError::DiskFull);
+        assert!(matches!(third.drain_into(&mut Writes(Vec::new())).await, LinkEnd::GoodbyeSaid));
+        assert_eq!(other.admit(None, RequestId(2), 1), Admission::Admitted, "the answer was read");
+    }
+
+    #[tokio::test(flavor = "current_thread")]
+    async fn a_client_without_room_has_one_status_open_and_must_read_before_it_asks_again() {
+        let budget = Budget::new(100);
+        let outbox = outbox();
+        outbox.bill(&budget.account("ada"));
+        outbox.queue(FrameKind::Response, RequestId(1), &"fits").unwrap();
+        assert!(outbox.until_answers_fit().now_or_never().is_some());
+
+        let _all = budget.account("ada").reserve(100 - budget.held()).unwrap();
+        assert!(outbox.admit_beyond_share(RequestId(2)) && !outbox.admit_beyond_share(RequestId(3)));
+        outbox.settle(RequestId(2));
+        assert!(outbox.admit_beyond_share(RequestId(3)));
+
+        let mut next = std::pin::pin!(outbox.until_answers_fit());
+        assert!((&mut next).now_or_never().is_none());
+        assert!(outbox.drain_into(&mut Writes(Vec::new())).now_or_never().is_none());
+        assert!(next.now_or_never().is_some());
+    }
+
+    #[test]
+    fn a_node_keeps_its_connection_with_more_unread_data_than_a_client() {
+        let load = Arc::new(Load::new(LoadLimits::default()));
+        let node = Outbox::new(LIMITS, load, RemoteKind::Peer);
+        for request in 0..2 {
+            assert!(!node.is_behind());
+            node.queue(FrameKind::Response, RequestId(request), &"x".repeat(600)).unwrap();
+        }
+        node.queue(FrameKind::Response, RequestId(2), &"x").unwrap();
+        assert!(node.is_behind() && node.inner.borrow().state == OutboxState::Open);
+    }
+
+    /// Records each write.
+    struct Writes(Vec<Vec<u8>>);
+
+    impl AsyncWrite for Writes {
+        fn poll_write(
+            mut self: std::pin::Pin<&mut Self>,
+            _: &mut std::task::Context<'_>,
+            bytes: &[u8],
+        ) -> std::task::Poll<io::Result<usize>> {
+            self.0.push(bytes.to_vec());
+            std::task::Poll::Ready(Ok(bytes.len()))
+        }
+
+        fn poll_flush(
+            self: std::pin::Pin<&mut Self>,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<io::Result<()>> {
+            std::task::Poll::Ready(Ok(()))
+        }
+
+        fn poll_shutdown(
+            self: std::pin::Pin<&mut Self>,
+            _: &mut std::task::Context<'_>,
+        ) -> std::task::Poll<io::Result<()>> {
+            std::task::Poll::Ready(Ok(()))
+        }
+    }
+}

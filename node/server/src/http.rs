@@ -1,0 +1,271 @@
+//! HTTP and HTTPS on the TCP port. Browsers connect here first.
+//!
+//! Paths: `/shoal.json` lists the nodes, `/shoal/ws` is a WebSocket with the same frames as a native client's
+//! stream, `/shoal/...` serves the files of the browser client, and `/v1/...` is the JSON API. Reasons:
+//! docs/decisions/0023.
+//! Invariants: a connection without a WebSocket ends at most two minutes after its first byte or the end of
+//! its handshake (`secure`, `connection`), however slowly the other end sends or reads. It ends sooner if
+//! another connection takes its permit. Except for long work (`beside`), all code here runs on the thread of an event loop.
+
+mod api;
+mod beside;
+mod caller;
+mod commands;
+mod connection;
+mod console;
+mod discovery;
+mod files;
+mod forwarded;
+mod health;
+mod history;
+mod memory;
+mod messages;
+mod metrics;
+mod problem;
+mod request_id;
+mod routes;
+mod secure;
+#[cfg(test)]
+mod tests;
+mod upload;
+pub(crate) mod web_transport;
+
+use std::error::Error;
+use std::path::PathBuf;
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use futures_util::future::{Either, select};
+use prometheus_client::registry::Registry;
+use shoal_protocol::object::Limits;
+use socket2::SockRef;
+use tokio::net::TcpStream;
+use tokio::sync::mpsc;
+use tokio::task::spawn_local;
+use tokio::time::sleep;
+use tracing::debug;
+
+use crate::auth::AccessConfig;
+use crate::auth::origins::Origins;
+use crate::config::ServerConfig;
+use crate::connection::event::{Event, EventSender};
+use crate::connection::links::serve_client;
+use crate::limits::connection_limit::ConnectionLimit;
+use crate::limits::slots::{FairSlot, FairSlots};
+use crate::limits::time_shares::{Payer, TimeShares, step};
+use crate::os::clock::NodeTime;
+use crate::os::open_files::open_files_max;
+use crate::tls::web_certificate::WebCertificates;
+use commands::{CommandSender, RouteCommand};
+pub(crate) use files::Files;
+pub(crate) use health::PREFIX;
+use messages::Messages;
+pub(crate) use routes::WEBTRANSPORT_PATH;
+use routes::{HttpConnection, Site, routes};
+pub(crate) use secure::Secure;
+use shoal_core::admission::Budget;
+use shoal_core::node::WorkerId;
+
+/// The state that HTTP and WebTransport share.
+#[derive(Clone)]
+pub(crate) struct Web {
+    pub(crate) origins: Arc<Origins>,
+    pub(crate) certificates: Arc<WebCertificates>,
+    pub(crate) time: NodeTime,
+    /// The limits of objects.
+    pub(crate) limits: Limits,
+}
+
+impl Web {
+    pub(crate) fn new(config: &ServerConfig, certificates: Arc<WebCertificates>) -> Self {
+        let own = config.advertise_client.iter().chain(&config.advertise_peer);
+        Self {
+            origins: Arc::new(Origins::new(config.web.origins.clone(), own)),
+            certificates,
+            time: NodeTime::default(),
+            limits: config.limits.node.objects,
+        }
+    }
+}
+
+/// The parts of a node that only HTTP uses.
+pub(crate) struct HttpSetup {
+    pub(crate) secure: Secure,
+    pub(crate) access: AccessConfig,
+    /// The files of the browser client.
+    pub(crate) files: Files,
+    /// The metrics of the host.
+    pub(crate) measured: Registry,
+    /// Most WebSockets, and most other connections.
+    pub(crate) connections_max: usize,
+    /// The directory whose size the console shows.
+    pub(crate) data_dir: PathBuf,
+}
+
+/// What the HTTP servers of all event loops share.
+pub(crate) struct HttpServer {
+    secure: Secure,
+    access: Arc<AccessConfig>,
+    /// The permits for connections that are not WebSockets.
+    limit: ConnectionLimit,
+    /// Each loop gets a copy with its own `commands` and `short_work`.
+    site: Site,
+    data_dir: PathBuf,
+}
+
+impl HttpServer {
+    pub(crate) fn new(setup: HttpSetup, web: Web) -> Self {
+        let HttpSetup { secure, access, files, measured, connections_max, data_dir } = setup;
+        // WebSockets use at most half of the process's files, and HTTP connections a quarter. The rest is for
+        // data and other nodes.
+        let open_files = open_files_max();
+        let site = Site {
+            web,
+            files: Arc::new(files),
+            commands: CommandSender::new().0,
+            long_work: FairSlots::with_spare(LONG_WORK_COUNT_MAX),
+            short_work: FairSlots::new(1),
+            keyspace_streams: Budget::new(KEYSPACE_STREAMS_COUNT_MAX),
+            limit: ConnectionLimit::new(connections_max.min(open_files / 2)),
+            measured: Arc::new(measured),
+            history: Arc::default(),
+        };
+        let limit = ConnectionLimit::new(CONNECTIONS_COUNT_MAX.min(connections_max).min(open_files / 4));
+        Self { secure, access: Arc::new(access), limit, site, data_dir }
+    }
+
+    /// Serves HTTP connections on this thread until the node ends.
+    pub(crate) fn serve(&self, listener: tokio::net::TcpListener, sender: EventSender) {
+        let (commands, receiver) = CommandSender::new();
+        let site = Arc::new(Site { commands, short_work: FairSlots::new(1), ..self.site.clone() });
+        if sender.worker == WorkerId::FIRST {
+            spawn_local(history::record(Arc::clone(&site), self.data_dir.clone()));
+        }
+        let shares = Rc::clone(&sender.shares);
+        spawn_local(receive(receiver, sender));
+        let (secure, access, limit) = (self.secure.clone(), Arc::clone(&self.access), self.limit.clone());
+        let acceptor = HttpAcceptor { secure, access, routes: routes(site), limit, shares: Rc::clone(&shares) };
+        shares.spawn(Payer::Listeners, accept(listener, acceptor));
+    }
+}
+
+/// What the task that accepts connections gives to each of them.
+struct HttpAcceptor {
+    secure: Secure,
+    access: Arc<AccessConfig>,
+    routes: Router,
+    limit: ConnectionLimit,
+    shares: Rc<TimeShares>,
+}
+
+async fn accept(listener: tokio::net::TcpListener, acceptor: HttpAcceptor) {
+    let HttpAcceptor { secure, access, routes, limit, shares } = acceptor;
+    loop {
+        step().await;
+        match listener.accept().await {
+            Ok((stream, from)) => {
+                let proxies = access.is_proxy(from.ip()).then(|| Arc::clone(&access));
+                let address = proxies.is_none().then_some(from.ip());
+                let Some(permit) = limit.enter(address).map(Arc::new) else { continue };
+                let is_private = access.is_private(from.ip());
+                let link = HttpConnection { is_private, is_tls: false, proxies, permit: Arc::clone(&permit) };
+                let (secure, routes, shares) = (secure.clone(), routes.clone(), Rc::clone(&shares));
+                spawn_local(async move {
+                    let conversation = pin!(converse(stream, link, &secure, routes));
+                    let is_known = || permit.principal().is_some() || permit.address().is_some();
+                    let payer = || if is_known() { permit.payer() } else { Payer::Proxies };
+                    let conversation = shares.charge(payer, conversation);
+                    if let Either::Left((Err(error), _)) = select(pin!(conversation), pin!(permit.lost())).await {
+                        debug!(%from, %error, "HTTP connection failed");
+                    }
+                });
+            }
+            Err(error) => {
+                debug!(%error, "no connection accepted");
+                sleep(ACCEPT_AGAIN_AFTER).await;
+            }
+        }
+    }
+}
+
+/// Serves a connection until it ends or becomes a WebSocket.
+async fn converse(
+    stream: TcpStream,
+    link: HttpConnection,
+    secure: &Secure,
+    routes: Router,
+) -> Result<(), Box<dyn Error>> {
+    set_options(&SockRef::from(&stream));
+    let (stream, link) = secure.open(stream, link).await?;
+    connection::serve(stream, link, routes).await
+}
+
+fn set_options(socket: &SockRef<'_>) {
+    // Each answer is written as a whole, so waiting for more data would only delay it.
+    let _ = socket.set_tcp_nodelay(true);
+    // An answer counts in its client's share only until the kernel takes it, and the kernel would take megabytes.
+    #[cfg(target_os = "linux")]
+    let _ = socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+}
+
+/// Passes requests from the routes to the event loop.
+async fn receive(mut receiver: mpsc::Receiver<(FairSlot, RouteCommand)>, sender: EventSender) {
+    while let Some((_slot, command)) = receiver.recv().await {
+        match command {
+            RouteCommand::Status(answer) => {
+                if sender.send(Event::Status { answer }).await.is_err() {
+                    return;
+                }
+            }
+            RouteCommand::Measures(answer) => {
+                if sender.send(Event::Measures { answer }).await.is_err() {
+                    return;
+                }
+            }
+            RouteCommand::Ask { credentials, call, name, answer } => {
+                if sender.send(Event::Ask { credentials, call: *call, name, answer }).await.is_err() {
+                    return;
+                }
+            }
+            RouteCommand::Grant { credentials, answer } => {
+                if sender.send(Event::Grant { credentials, answer }).await.is_err() {
+                    return;
+                }
+            }
+            RouteCommand::Authorize { credentials, right, answer } => {
+                if sender.send(Event::Authorize { credentials, right, answer }).await.is_err() {
+                    return;
+                }
+            }
+            RouteCommand::Client(socket, is_private, permit) => {
+                let sender = sender.clone();
+                spawn_local(async move {
+                    let (reader, writer) = tokio::io::split(Messages::new(*socket));
+                    let served = pin!(serve_client(reader, writer, is_private, &permit, &sender));
+                    let served = sender.shares.charge(|| permit.payer(), served);
+                    match select(pin!(served), pin!(permit.lost())).await {
+                        Either::Left((end, _)) => debug!(%end, "WebSocket ended"),
+                        Either::Right(_) => debug!("WebSocket ended: its place was needed"),
+                    }
+                });
+            }
+        }
+    }
+}
+
+/// Most streams of whole keyspaces. Each keeps asking for 256 watches, and the node has places for those of eight.
+const KEYSPACE_STREAMS_COUNT_MAX: usize = 64;
+/// Most jobs of `beside` that run at the same time, without the spare one. The other processors are for storage, and for other programs.
+const LONG_WORK_COUNT_MAX: usize = 2;
+/// Most connections that are not WebSockets, if the process can open four times as many files. Guess: a page opens up to six,
+/// and a busy program hundreds.
+const CONNECTIONS_COUNT_MAX: usize = 4_096;
+/// Bytes that the kernel keeps for a connection, beyond those that are under way.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 32 << 10;
+/// Pause after a connection could not be accepted. The usual reason is a lack of file descriptors, and other
+/// connections must end first.
+const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(100);

@@ -1,0 +1,323 @@
+//! The JSON API: the operations of native clients for programs that speak HTTP.
+//!
+//! Paths: `/v1/data/KEYSPACE/COLLECTION/KEY` is an object (`/v1/data/KEYSPACE/KEY` with layout `key`),
+//! `/v1/data/KEYSPACE/COLLECTION/` is a collection, and `/v1/keyspaces` are the keyspaces. Objects are
+//! returned as records, the same as `shoal export` prints.
+//! Contexts travel in the header `Shoal-Context`, long ones in the record only. A write with a
+//! `Shoal-Session` counts once, however often it is sent.
+//! Source: docs/formats/http.md, modelled on Riak's API. `openapi.json` describes each route of `table`.
+//! Invariant: every error is a `Problem` with a code from docs/errors.md.
+
+mod accept;
+mod batch;
+mod changes;
+mod cluster;
+mod collections;
+mod conditional;
+mod context;
+mod keyspaces;
+mod listing;
+mod operation;
+mod parameters;
+mod sessions;
+mod target;
+mod unsupported;
+mod value;
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::{Bytes, HttpBody, to_bytes};
+use axum::extract::{DefaultBodyLimit, Request};
+use axum::http::header::{ALLOW, CONTENT_TYPE};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodRouter, delete, get, post, put};
+use shoal_protocol::address::decode_part;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::object::Operation;
+
+use super::caller::HttpCaller;
+use super::problem::Problem;
+use super::routes::Site;
+use super::upload;
+use crate::connection::load::{is_long, take_long};
+use conditional::{RequestedChange, Terms};
+pub(super) use context::CONTEXT;
+use context::SeenContext;
+use parameters::{DeleteParameters, ReadParameters, WriteParameters};
+use sessions::WriteNumber;
+use target::{AddressedObject, FoundRecord, MadeWrite, SentWrite};
+
+/// Returns all routes of the API.
+pub(super) fn routes(site: &Arc<Site>) -> Router<Arc<Site>> {
+    let routes = table().into_iter().fold(Router::new(), |routes, (_, path, answer)| routes.route(path, answer));
+    routes.layer(DefaultBodyLimit::disable()).layer(from_fn_with_state(Arc::clone(site), take_body))
+}
+
+/// Refuses a method that a path does not support. The router sets the header `Allow`, except for collections,
+/// because these share a route with keys.
+pub(super) async fn refuse_method(uri: Uri) -> Response {
+    let mut response = Problem::no_method().into_response();
+    if is_collection(&uri) {
+        response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET,HEAD"));
+    }
+    response
+}
+
+fn is_collection(uri: &Uri) -> bool {
+    uri.path().starts_with(DATA) && uri.path().ends_with('/')
+}
+
+/// Reads the body of a request. A long one is read only if its caller is authenticated and has enough memory
+/// left in its share. The answer counts in the caller's share until the client has read it.
+async fn take_body(caller: HttpCaller, request: Request, next: Next) -> Result<Response, Problem> {
+    if is_collection(request.uri()) && !matches!(*request.method(), Method::GET | Method::HEAD) {
+        return Ok(refuse_method(request.uri().clone()).await);
+    }
+    unsupported::check(request.method(), request.uri(), request.headers())?;
+
+    let (parts, body) = request.into_parts();
+    let is_short = body.size_hint().upper().is_some_and(|bytes| bytes <= STRANGERS_BODY_BYTES_MAX);
+    let account = if is_short { None } else { Some(caller.authorize(None).await?) };
+    let max = BODY_BYTES_MAX as u64;
+    let announced = body.size_hint().lower();
+    let too_long = RequestError::Limit { limit: "frame".into(), actual: announced.max(max + 1), max };
+    if announced > max {
+        // A client that waits for permission to send the body (`Expect: 100-continue`) then does not send it.
+        return Err(too_long.into());
+    }
+
+    // At most `max` bytes of the body are read.
+    let bytes = body.size_hint().upper().map_or(max, |bytes| bytes.min(max)) as u32;
+    let whole = upload::collect(body, BODY_BYTES_MAX);
+    let body = match account.filter(|_| is_long(bytes)) {
+        Some(account) => {
+            let (body, room) = take_long(&account, bytes, whole).await?;
+            caller.held.add(Some(room));
+            body
+        }
+        None => whole.await,
+    };
+
+    // If the client has disconnected, it reads no answer. So the only error that matters here is a body that
+    // is too long.
+    let answer = next.run(Request::from_parts(parts, body.ok_or(too_long)?.into())).await;
+    let (parts, body) = answer.into_parts();
+    // A stream of events counts each event separately.
+    let body = match body.size_hint().exact() {
+        Some(_) => caller.held.keep(to_bytes(body, usize::MAX).await.map_err(Problem::damaged)?)?.into(),
+        None => body,
+    };
+    Ok(Response::from_parts(parts, body))
+}
+
+/// Lists all routes: method, path and handler.
+fn table() -> Vec<(&'static str, &'static str, MethodRouter<Arc<Site>>)> {
+    vec![
+        ("get", "/v1/data/{*address}", get(read)),
+        ("put", "/v1/data/{*address}", put(write)),
+        ("delete", "/v1/data/{*address}", delete(remove)),
+        ("post", "/v1/data/{*address}", post(operate)),
+        ("post", BATCH, post(batch::run)),
+        ("post", "/v1/sessions", post(sessions::grant)),
+        ("get", "/v1/keyspaces", get(keyspaces::list)),
+        ("get", "/v1/keyspaces/{name}", get(keyspaces::show)),
+        ("put", "/v1/keyspaces/{name}", put(keyspaces::create)),
+        ("delete", "/v1/keyspaces/{name}", delete(keyspaces::drop_one)),
+        ("get", "/v1/keyspaces/{name}/collections", get(collections::list)),
+        ("get", "/v1/status", get(cluster::status)),
+        ("get", "/v1/members", get(cluster::members)),
+        ("get", "/v1/layouts", get(cluster::layouts)),
+        ("get", "/v1/history", get(super::history::show)),
+        ("get", "/v1/repair", get(cluster::repair)),
+        ("get", "/v1/collections", get(cluster::collections)),
+        ("get", "/v1/explain/{*address}", get(cluster::explain)),
+        ("get", "/v1/openapi.json", get(async || ([(CONTENT_TYPE, JSON)], DESCRIPTION))),
+    ]
+}
+
+async fn read(caller: HttpCaller, uri: Uri, headers: HeaderMap) -> Result<Response, Problem> {
+    if is_collection(&uri) {
+        return listing::show(caller, &uri, &headers).await;
+    }
+    accept::check_no_events(&headers)?;
+    let reading: ReadParameters = parameters::read(&uri)?;
+    let target = AddressedObject::find(&caller, &path(&uri)).await?;
+    let is_consistent = target.info.spec.is_consistent();
+    if !is_consistent {
+        unsupported::check_unconditional(&headers, true)?;
+    }
+
+    let FoundRecord { record, context, version } =
+        target.read(&caller, &reading, SeenContext::read(&headers)?.into()).await?;
+    if let Some(answer) = conditional::unmet_read(&headers, version).filter(|_| is_consistent) {
+        return Ok(answer);
+    }
+    // The context is returned for an absent key, too, because the next write needs it.
+    let headers = if is_consistent { conditional::etag(version) } else { context::headers(&context) };
+    Ok(match record {
+        Ok(record) => (headers, [(CONTENT_TYPE, JSON)], Box::<str>::from(record)).into_response(),
+        Err(problem) => (headers, problem).into_response(),
+    })
+}
+
+/// Replaces the value of a register by the body.
+async fn write(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: Bytes) -> Result<MadeWrite, Problem> {
+    let writing: WriteParameters = parameters::read(&uri)?;
+    let target = AddressedObject::find(&caller, &path(&uri)).await?;
+    let operation = Operation::Replace { value: value::read(&caller, &headers, body).await? };
+    let sent = sent_write(&target, &headers, RequestedChange::Operation(operation))?;
+    sent.seen.is_said(target.info.spec.conflict)?;
+    target.write(&caller, &writing, sent).await
+}
+
+async fn remove(caller: HttpCaller, uri: Uri, headers: HeaderMap) -> Result<MadeWrite, Problem> {
+    let deleting: DeleteParameters = parameters::read(&uri)?;
+    let target = AddressedObject::find(&caller, &path(&uri)).await?;
+    target
+        .write(&caller, &deleting.into(), sent_write(&target, &headers, RequestedChange::Operation(Operation::Delete))?)
+        .await
+}
+
+/// Performs the operation that the body describes in JSON (`operation`), for any data type.
+async fn operate(caller: HttpCaller, uri: Uri, headers: HeaderMap, body: Bytes) -> Result<MadeWrite, Problem> {
+    let writing: WriteParameters = parameters::read(&uri)?;
+    let target = AddressedObject::find(&caller, &path(&uri)).await?;
+    let bytes_count = body.len();
+    let parse = move || {
+        let mut members = operation::members(&body).map_err(|error| format!("invalid operation: {error}"))?;
+        let (context, terms) = (operation::take::<String>(&mut members, "context")?, Terms::take(&mut members)?);
+        Ok::<_, String>((context, terms, RequestedChange::read(members)?))
+    };
+    let (context, terms, change) = caller.beside(bytes_count, parse).await?.map_err(Problem::request)?;
+
+    let mut sent = sent_write(&target, &headers, change)?;
+    sent.terms = sent.terms.and(terms)?;
+    if let Some(context) = context {
+        if headers.contains_key(&CONTEXT) {
+            return Err(Problem::request(format!("there is a context in the body and another one in {CONTEXT}")));
+        }
+        sent.seen = SeenContext::parse(&context)?;
+    }
+    target.write(&caller, &writing, sent).await
+}
+
+/// Returns a write with what its headers say.
+fn sent_write(target: &AddressedObject, headers: &HeaderMap, change: RequestedChange) -> Result<SentWrite, Problem> {
+    if !target.info.spec.is_consistent() {
+        unsupported::check_unconditional(headers, false)?;
+    }
+    Ok(SentWrite {
+        change,
+        terms: Terms::read(headers)?,
+        seen: SeenContext::read(headers)?,
+        numbered: WriteNumber::read(headers)?,
+    })
+}
+
+/// Returns the address in a path. Its parts are still percent-encoded.
+///
+/// The address may be encoded once more as a whole, so that a browser does not resolve a part `.` or `..`. Only then
+/// does it have no slash between its parts.
+fn path(uri: &Uri) -> Cow<'_, str> {
+    let path = uri.path();
+    let path = path.strip_prefix(DATA).or_else(|| path.strip_prefix("/v1/explain/")).unwrap_or_default();
+    let whole = path.strip_suffix('/').unwrap_or(path);
+    let decoded = (!whole.contains('/')).then(|| String::from_utf8(decode_part(path)).ok()).flatten();
+
+    // The path as it was sent decides whether a collection is meant.
+    let decoded = decoded.filter(|decoded| decoded.ends_with('/') == path.ends_with('/'));
+    decoded.map_or(Cow::Borrowed(path), Cow::Owned)
+}
+
+const JSON: &str = "application/json";
+/// Path before the address of an object or collection.
+const DATA: &str = "/v1/data/";
+const BATCH: &str = "/v1/batch";
+/// Written by hand. A test compares it with `table`.
+const DESCRIPTION: &str = include_str!("api/openapi.json");
+/// The same API, described for people. Tests check that it names every operation and parameter.
+#[cfg(test)]
+const MANUAL: &str = include_str!("../../../../docs/formats/http.md");
+/// Longest body in bytes: a value of the largest size, and what surrounds it.
+const BODY_BYTES_MAX: usize = 2 << 20;
+/// Longest body in bytes that is read before the caller is authenticated. Most values are shorter.
+const STRANGERS_BODY_BYTES_MAX: u64 = 16 << 10;
+/// Status of the answer after a keyspace was created.
+const CREATED: StatusCode = StatusCode::CREATED;
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use shoal_core::cluster::ring::REPLICAS_MAX;
+    use shoal_protocol::address::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, KEYSPACE_BYTES_MAX, KeyspaceName};
+    use shoal_protocol::client::{BATCH_COUNT_MAX, SCAN_LIMIT_MAX};
+    use shoal_protocol::object::Limits;
+
+    use super::*;
+
+    /// `/v1/data/{keyspace}/{key}` is served by `/v1/data/{*address}`.
+    fn serves(route: &str, path: &str) -> bool {
+        route.split_once("{*").map_or(route == path, |(root, _)| path.starts_with(root))
+    }
+
+    #[test]
+    fn an_address_that_is_one_part_is_decoded_once_more() {
+        for (sent, meant) in [
+            ("app%2Fusers%2F..", "app/users/.."),
+            ("app%2F..%2Fa%252Fb", "app/../a%2Fb"),
+            ("app%2F../", "app/../"),
+            ("app/a%2Fb", "app/a%2Fb"),
+            ("app/a%2Fb/", "app/a%2Fb/"),
+            ("app%2Fusers%2F", "app%2Fusers%2F"),
+        ] {
+            assert_eq!(path(&format!("{DATA}{sent}").parse().unwrap()), meant);
+        }
+    }
+
+    #[test]
+    fn every_route_is_described_and_nothing_else_is() {
+        let document: serde_json::Value = serde_json::from_str(DESCRIPTION).unwrap();
+        let paths = document["paths"].as_object().unwrap();
+        let methods = |item: &serde_json::Value| item.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
+        let described: BTreeSet<(String, &str)> = paths
+            .iter()
+            .flat_map(|(path, item)| methods(item).into_iter().map(|method| (method, path.as_str())))
+            .filter(|(method, _)| method != "parameters")
+            .collect();
+        let table = table();
+        for (method, route, _) in &table {
+            assert!(described.iter().any(|(m, path)| m == method && serves(route, path)), "{method} {route}");
+        }
+        for (method, path) in &described {
+            assert!(table.iter().any(|(m, route, _)| m == method && serves(route, path)), "{method} {path}");
+        }
+    }
+
+    #[test]
+    fn the_limits_that_are_described_are_those_of_the_code() {
+        let document: serde_json::Value = serde_json::from_str(DESCRIPTION).unwrap();
+        let limit = |pointer: &str| document["components"].pointer(pointer).unwrap_or_else(|| panic!("no {pointer}"));
+        for (pointer, max) in [
+            ("/parameters/collection/schema/maxLength", COLLECTION_BYTES_MAX as u64),
+            ("/parameters/key/schema/maxLength", KEY_BYTES_MAX as u64),
+            ("/parameters/limit/schema/maximum", SCAN_LIMIT_MAX.into()),
+            ("/parameters/timeout_ms/schema/maximum", u32::MAX.into()),
+            ("/parameters/expires_in/schema/maximum", u32::MAX.into()),
+            ("/requestBodies/Batch/content/application~1json/schema/maxItems", BATCH_COUNT_MAX as u64),
+            ("/schemas/Replicas/maximum", REPLICAS_MAX.into()),
+            ("/schemas/Path/maxItems", Limits::default().map_depth_max as u64),
+            ("/schemas/Int64/maximum", i64::MAX as u64),
+            ("/schemas/Settings/properties/ttl/maximum", u32::MAX.into()),
+        ] {
+            assert_eq!(*limit(pointer), max, "{pointer}");
+        }
+        let keyspace = format!("^[a-z0-9_-]{{1,{KEYSPACE_BYTES_MAX}}}$");
+        assert_eq!(*limit("/parameters/keyspace/schema/pattern"), keyspace);
+        assert!(KeyspaceName::new("a-z_09".repeat(10)).is_ok() && KeyspaceName::new("A").is_err());
+    }
+}

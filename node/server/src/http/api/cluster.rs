@@ -1,0 +1,90 @@
+//! The state of the cluster as JSON, the same as the command line prints with `--json`: status, members,
+//! layouts, repair, and the history of a key.
+
+use axum::Json;
+use axum::http::Uri;
+use axum::response::{IntoResponse, Response};
+use serde_json::{Value, json};
+use shoal_protocol::access::Right;
+use shoal_protocol::client::{ClientRequest, ClientResponse, ClusterRequest};
+use shoal_protocol::healing::RepairView;
+use shoal_storage::RowTally;
+
+use super::{AddressedObject, HttpCaller, Problem, path};
+use crate::json::record::Name;
+use crate::json::reports::{self, ExplainedKey, Transfer};
+
+pub(super) async fn status(caller: HttpCaller) -> Result<Json<Value>, Problem> {
+    let answer = caller.ask(None, ClientRequest::Cluster(ClusterRequest::Status)).await?;
+    let ClientResponse::Status(status) = answer else { return Err(Problem::senseless()) };
+    Ok(Json(reports::status(&status)))
+}
+
+/// Returns how each node sees the other nodes.
+pub(super) async fn members(caller: HttpCaller) -> Result<Json<Value>, Problem> {
+    let answer = caller.ask(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::MemberViews)).await?;
+    let ClientResponse::MemberViews(views) = answer else { return Err(Problem::senseless()) };
+    Ok(Json(reports::views(&views)))
+}
+
+pub(super) async fn layouts(caller: HttpCaller) -> Result<Json<Value>, Problem> {
+    let answer = caller.ask(None, ClientRequest::Cluster(ClusterRequest::Layouts)).await?;
+    let ClientResponse::Layouts(layouts) = answer else { return Err(Problem::senseless()) };
+    let mut document = reports::layouts(&layouts);
+    document["transfer"] = json!(Transfer::of(&views(&caller).await?).document());
+    Ok(Json(document))
+}
+
+pub(super) async fn repair(caller: HttpCaller) -> Result<Json<Value>, Problem> {
+    Ok(Json(reports::repair(&views(&caller).await?)))
+}
+
+/// Returns the collections that receive most requests on this node, the largest ones that it holds, and its rows of
+/// each keyspace.
+pub(super) async fn collections(caller: HttpCaller) -> Result<Json<Value>, Problem> {
+    caller.authorize(Some(Right::Read)).await?;
+    let measures = caller.site.measures(caller.client()).await.ok_or_else(Problem::stopping)?;
+    let hottest = measures.hottest.iter().map(
+        |(keyspace, hot)| json!({ "keyspace": keyspace, "collection": Name::of(&hot.collection), "share": hot.share }),
+    );
+    let largest = measures.largest.iter().map(|(keyspace, one)| {
+        let name = Name::of(&one.collection);
+        json!({ "keyspace": keyspace, "collection": name, "keys": one.rows_count, "bytes": one.bytes })
+    });
+    let keyspaces = measures.keyspaces.iter().map(|(keyspace, tally)| {
+        let RowTally { live, tombstones, expired, hints, bytes } = tally;
+        json!({
+            "keyspace": keyspace, "live": live, "tombstones": tombstones, "expired": expired, "hints": hints,
+            "bytes": bytes,
+        })
+    });
+    Ok(Json(json!({
+        "hottest": hottest.collect::<Vec<_>>(),
+        "largest": largest.collect::<Vec<_>>(),
+        "unverified_partitions": measures.unverified_partitions_count,
+        "keyspaces": keyspaces.collect::<Vec<_>>(),
+    })))
+}
+
+pub(super) async fn explain(caller: HttpCaller, uri: Uri) -> Result<Response, Problem> {
+    let AddressedObject { address, place, .. } = AddressedObject::find(&caller, &path(&uri)).await?;
+    let answer = caller.ask(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::Explain { place })).await?;
+    let ClientResponse::Explained(explanation) = answer else { return Err(Problem::senseless()) };
+    // A caller that can read the key may lack the right to see the writes that nodes owe each other.
+    let repair = if caller.has(Right::Read) { views(&caller).await.unwrap_or_default() } else { Vec::new() };
+    let now = caller.now();
+    let document = move || {
+        ExplainedKey::of(&explanation, &repair, now).map(|known| Json(known.document(&address)).into_response())
+    };
+    // The size of the explanation does not show how many writes must be compared, so it always runs on
+    // another thread.
+    caller.beside(usize::MAX, document).await?.map_err(Problem::damaged)
+}
+
+async fn views(caller: &HttpCaller) -> Result<Vec<RepairView>, Problem> {
+    let answer = caller.ask(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::Repair)).await?;
+    if let ClientResponse::Repair(views) = answer { Ok(views) } else { Err(Problem::senseless()) }
+}
+
+/// How long other nodes can take to answer, in ms. Later ones are shown without an answer.
+const OTHERS_MS: u32 = 2_000;

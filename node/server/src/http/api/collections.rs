@@ -1,0 +1,97 @@
+//! Lists the collections of a keyspace with their sizes, page by page.
+//!
+//! Shape: a page is `{"collections": [{"collection", "keys", "bytes"}], "cursor"?, "complete"}`. The cursor is a
+//! `CollectionListing`, so a collection is counted across as many requests as it needs, and appears once.
+//! Bound: a request begins no further scan after `READ_BYTES_MAX` or `WORK_WITHIN`, or when its client's share is full.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::Path;
+use axum::http::Uri;
+use axum::response::{IntoResponse, Response};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use serde::Serialize;
+use shoal_client::listing::{CollectionListing, CollectionSize, LISTING_PAGE_ROWS};
+use shoal_protocol::address::KeyspaceName;
+use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest, SCAN_LIMIT_MAX, Scan, ScanScope};
+use shoal_protocol::codec;
+use tokio::time::Instant;
+
+use super::parameters::{self, CollectionsParameters};
+use super::{HttpCaller, Problem, keyspaces};
+use crate::json::record::{CollectionDocument, Name};
+
+#[derive(Serialize)]
+struct CollectionsPage {
+    collections: Vec<CollectionDocument>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cursor: Option<String>,
+    complete: bool,
+}
+
+impl From<&CollectionSize> for CollectionDocument {
+    fn from(size: &CollectionSize) -> Self {
+        Self { collection: Name::of(&size.name), keys: size.keys, bytes: size.bytes }
+    }
+}
+
+pub(super) async fn list(caller: HttpCaller, Path(name): Path<String>, uri: Uri) -> Result<Response, Problem> {
+    let asked: CollectionsParameters = parameters::read(&uri)?;
+    let limit = asked.limit.unwrap_or(COLLECTIONS_COUNT);
+    if !(1..=SCAN_LIMIT_MAX).contains(&limit) {
+        return Err(Problem::request(format!("limit: 1 to {SCAN_LIMIT_MAX} are allowed")));
+    }
+    let mut listing = listing_of(asked)?;
+    let info = keyspaces::find(&caller, KeyspaceName::new(name).map_err(Problem::request)?).await?;
+    keyspaces::check_layout(&info, true)?;
+
+    let mut all = CollectionsPage { collections: Vec::new(), cursor: None, complete: true };
+    let (until, mut read_bytes, mut names_bytes) = (Instant::now() + WORK_WITHIN, 0, 0);
+    while let Some((partition, cursor)) = listing.next_scan() {
+        let left = limit as usize - all.collections.len();
+        let is_full = read_bytes >= READ_BYTES_MAX || (read_bytes > 0 && caller.held.is_full());
+        if left == 0 || is_full || Instant::now() >= until {
+            all.cursor = Some(URL_SAFE_NO_PAD.encode(codec::encode(&listing)));
+            break;
+        }
+
+        let scan = Scan {
+            keyspace: info.id,
+            scope: ScanScope::Partition(partition),
+            prefix: Bytes::new(),
+            cursor: Some(cursor),
+            reverse: false,
+            limit: LISTING_PAGE_ROWS,
+            values: true,
+            r: None,
+        };
+        let answer = caller.ask(None, ClientRequest::Data(DataRequest::Scan(scan))).await?;
+        let ClientResponse::Page(page) = answer else { return Err(Problem::senseless()) };
+        all.complete &= page.complete;
+        read_bytes +=
+            page.rows.iter().map(|row| row.collection.len() + row.key.len() + row.object.len()).sum::<usize>();
+        let counted = listing.answered(page, left);
+        names_bytes += counted.iter().map(|size| size.name.len()).sum::<usize>();
+        all.collections.extend(counted.iter().map(CollectionDocument::from));
+    }
+    caller.beside(names_bytes, move || Json(all).into_response()).await
+}
+
+/// Returns the position at which a request begins.
+fn listing_of(asked: CollectionsParameters) -> Result<CollectionListing, Problem> {
+    let prefix = Bytes::from(asked.prefix.unwrap_or_default());
+    let Some(cursor) = asked.cursor else { return Ok(CollectionListing::new(prefix)) };
+    let listing = URL_SAFE_NO_PAD.decode(cursor).ok().and_then(|bytes| codec::decode::<CollectionListing>(&bytes).ok());
+    let listing = listing.filter(|listing| *listing.prefix() == prefix);
+    listing.ok_or_else(|| Problem::request("cursor: it is damaged, or of a listing with another prefix"))
+}
+
+/// Collections of a page, if the request sets no limit.
+const COLLECTIONS_COUNT: u32 = 100;
+/// The pages that a request has read count in its client's share until it is answered.
+const READ_BYTES_MAX: usize = 4 << 20;
+/// This bounds the work on deleted rows, which no page contains.
+const WORK_WITHIN: Duration = Duration::from_secs(1);

@@ -1,0 +1,295 @@
+//! Conditional requests, for the keys of consistent keyspaces.
+//!
+//! Shape: the version of a key is its `ETag`. A write names its condition in `If-Match` or `If-None-Match`, or in members of its
+//! JSON operation. A condition that does not hold is answered with 412, other refusals with 409.
+//! Source: docs/formats/http.md#consistent-keyspaces; RFC 9110 §13.
+//! Invariant: a condition is never ignored. A keyspace that cannot check it refuses the request.
+
+use std::num::NonZeroU32;
+
+use axum::Json;
+use axum::http::header::{ETAG, IF_MATCH, IF_NONE_MATCH};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use axum::response::{IntoResponse, Response};
+use serde::Serialize;
+use serde_json::json;
+use serde_json::value::RawValue;
+use shoal_protocol::client::{ClientRequest, ClientResponse, DataRequest};
+use shoal_protocol::conditional::{Change, Condition, ConditionalWrite, Done, Proposal, Stamp, Ticket, Unmet, Version};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::object::{Operation, Value};
+
+use super::operation::{self, JsonMembers, take};
+use super::parameters::WriteParameters;
+use super::{AddressedObject, HttpCaller, Problem};
+use crate::json::minify;
+
+/// What a write says beside its change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Terms {
+    condition: Option<Condition>,
+    fence: Option<Version>,
+    ticket: Option<Ticket>,
+}
+
+/// The change that a request asks for.
+pub(super) enum RequestedChange {
+    /// An operation of the types that merge. A consistent keyspace takes `put` and `delete`.
+    Operation(Operation),
+    Conditional(Change),
+    /// Takes so many numbers of a sequence.
+    Next(NonZeroU32),
+}
+
+/// The answer to a write that was made.
+#[derive(Serialize)]
+pub(super) struct DoneDocument {
+    version: Version,
+    /// The result of an addition, or the first number of a block.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<i64>,
+    /// The fencing token of a lock that was acquired.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fence: Option<Version>,
+}
+
+impl Terms {
+    /// Reads the headers of a write.
+    pub(super) fn read(headers: &HeaderMap) -> Result<Self, Problem> {
+        let condition = match (only(headers, &IF_MATCH)?, only(headers, &IF_NONE_MATCH)?) {
+            (None, None) => None,
+            (Some("*"), None) => Some(Condition::Present),
+            (Some(tag), None) => {
+                let invalid =
+                    || Problem::request(format!("{IF_MATCH} must be `*` or one ETag of this key, such as \"10001\""));
+                Some(Condition::Version(version_in(tag).ok_or_else(invalid)?))
+            }
+            (None, Some("*")) => Some(Condition::Absent),
+            (_, Some(_)) => {
+                return Err(Problem::request(format!(
+                    "a write takes {IF_NONE_MATCH} only as `*`, and without {IF_MATCH}"
+                )));
+            }
+        };
+
+        let invalid = |_| Problem::request(format!("{FENCE} must be a whole number"));
+        let fence = only(headers, &FENCE)?.map(|fence| fence.parse().map(Version).map_err(invalid)).transpose()?;
+        let ticket = only(headers, &TICKET)?.map(parse_ticket).transpose().map_err(Problem::request)?;
+        Ok(Self { condition, fence, ticket })
+    }
+
+    /// Removes the members of a JSON operation that say the same as the headers.
+    pub(super) fn take(members: &mut JsonMembers) -> Result<Self, String> {
+        let condition = match (take(members, "if_version")?, take(members, "if_absent")?) {
+            (Some(_), Some(_)) => return Err("use either `if_version` or `if_absent`".into()),
+            (Some(version), None) => Some(Condition::Version(version)),
+            (None, Some(true)) => Some(Condition::Absent),
+            (None, Some(false)) => return Err("if_absent: must be `true`".into()),
+            (None, None) => None,
+        };
+        let ticket = take::<String>(members, "ticket")?.map(|text| parse_ticket(&text)).transpose()?;
+        Ok(Self { condition, fence: take(members, "fence")?, ticket })
+    }
+
+    /// Combines the terms of the headers and of the body.
+    pub(super) fn and(self, other: Self) -> Result<Self, Problem> {
+        if self.condition.and(other.condition).is_some()
+            || self.fence.and(other.fence).is_some()
+            || self.ticket.and(other.ticket).is_some()
+        {
+            return Err(Problem::request("a condition, fence or ticket is in the body, and another one in a header"));
+        }
+        Ok(Self {
+            condition: self.condition.or(other.condition),
+            fence: self.fence.or(other.fence),
+            ticket: self.ticket.or(other.ticket),
+        })
+    }
+}
+
+impl RequestedChange {
+    /// Reads a JSON operation, without its terms.
+    pub(super) fn read(mut members: JsonMembers) -> Result<Self, String> {
+        let change = if let Some(by) = take(&mut members, "add")? {
+            Self::Conditional(Change::Add {
+                by,
+                least: take(&mut members, "least")?,
+                most: take(&mut members, "most")?,
+            })
+        } else if let Some(count) = take(&mut members, "next")? {
+            Self::Next(count)
+        } else if let Some(holder) = members.remove("acquire") {
+            let seconds: f64 =
+                take(&mut members, "for_s")?.ok_or("acquire: `for_s` must give the length of the lease")?;
+            Self::Conditional(Change::Acquire { value: holder_of(&holder)?, lease_ms: (seconds * 1e3).ceil() as u32 })
+        } else if let Some(fence) = take(&mut members, "renew")? {
+            Self::Conditional(Change::Renew { fence })
+        } else if let Some(fence) = take(&mut members, "release")? {
+            Self::Conditional(Change::Release { fence })
+        } else if let Some(wrong) = take(&mut members, "refence")? {
+            Self::Conditional(Change::Refence { wrong })
+        } else {
+            return operation::read(members).map(Self::Operation);
+        };
+        members.keys().next().map_or(Ok(change), |name| Err(format!("this operation has no member `{name}`")))
+    }
+
+    /// Returns the operation for a keyspace that merges.
+    pub(super) fn merging(self, terms: Terms) -> Result<Operation, Problem> {
+        match self {
+            Self::Operation(operation) if terms == Terms::default() => Ok(operation),
+            Self::Operation(_) | Self::Conditional(_) | Self::Next(_) => Err(Problem::request(NOT_CONSISTENT)),
+        }
+    }
+
+    fn conditional(self, condition: Option<Condition>) -> Result<Change, Problem> {
+        let or_always = condition.unwrap_or(Condition::Always);
+        match (self, condition) {
+            (Self::Operation(Operation::Replace { value }), _) => Ok(Change::Put { value, condition: or_always }),
+            (Self::Operation(Operation::Delete), _) => Ok(Change::Delete { condition: or_always }),
+            (Self::Operation(_), _) => Err(Problem::request(
+                "a consistent keyspace has only the operations put, delete, add, next, acquire, renew, release and refence, without `path`",
+            )),
+            (Self::Conditional(change), None) => Ok(change),
+            (Self::Next(count), None) => Ok(Change::Add { by: count.get().into(), least: None, most: None }),
+            (Self::Conditional(_) | Self::Next(_), Some(_)) => {
+                Err(Problem::request("only put and delete take a condition"))
+            }
+        }
+    }
+}
+
+impl AddressedObject {
+    /// Performs a write to a consistent keyspace.
+    pub(super) async fn decide(
+        &self,
+        caller: &HttpCaller,
+        writing: &WriteParameters,
+        change: RequestedChange,
+        terms: Terms,
+    ) -> Result<DoneDocument, Problem> {
+        if writing.w.is_some() || writing.quorum.is_some() || writing.expires_in.is_some() {
+            return Err(Problem::request("a consistent keyspace takes neither `w`, `quorum` nor `expires_in`"));
+        }
+
+        let block_rest = if let RequestedChange::Next(count) = change { i64::from(count.get()) - 1 } else { 0 };
+        let change = change.conditional(terms.condition)?;
+        let is_acquire = matches!(change, Change::Acquire { .. });
+        let own = || {
+            Ok::<_, Problem>(Ticket {
+                lane: getrandom::u64().map_err(Problem::damaged)?,
+                stamp: Stamp::of(caller.now()),
+            })
+        };
+        let mut write = ConditionalWrite { change, fence: terms.fence, ticket: terms.ticket.map_or_else(own, Ok)? };
+
+        let mut stamps_left = if terms.ticket.is_some() { 0 } else { STAMPS_MAX };
+        loop {
+            let proposal =
+                Proposal { place: self.place.clone(), write: Some(Box::new(write.clone())), is_failover: false };
+            match caller.ask_node(writing.timeout_ms, ClientRequest::Data(DataRequest::Propose(proposal))).await? {
+                Ok(ClientResponse::Decided(outcome)) => {
+                    let Done { version, number } = outcome?;
+                    return Ok(DoneDocument {
+                        version,
+                        value: number.map(|last| last - block_rest),
+                        fence: is_acquire.then_some(version),
+                    });
+                }
+                Ok(_) => return Err(Problem::senseless()),
+                Err(RequestError::TicketRefused { ticket }) if stamps_left > 0 => write.ticket = ticket,
+                Err(error @ RequestError::TicketRefused { ticket }) => {
+                    return Err(
+                        Problem::from(error).with(json!({ "ticket": format!("{:x}:{}", ticket.lane, ticket.stamp.0) }))
+                    );
+                }
+                Err(error) => return Err(error.into()),
+            }
+            stamps_left -= 1;
+        }
+    }
+}
+
+impl IntoResponse for DoneDocument {
+    fn into_response(self) -> Response {
+        (etag(Some(self.version)), Json(self)).into_response()
+    }
+}
+
+impl From<Unmet> for Problem {
+    fn from(unmet: Unmet) -> Self {
+        let (status, more) = match unmet {
+            Unmet::Exists { version } | Unmet::Changed { version } => {
+                (StatusCode::PRECONDITION_FAILED, json!({ "version": version }))
+            }
+            Unmet::Absent => (StatusCode::PRECONDITION_FAILED, json!({})),
+            Unmet::TooLittle { number } | Unmet::TooMuch { number } => {
+                (StatusCode::CONFLICT, json!({ "value": number }))
+            }
+            Unmet::Held { fence, lease_ms } => {
+                (StatusCode::CONFLICT, json!({ "fence": fence, "for_s": f64::from(lease_ms) / 1e3 }))
+            }
+            Unmet::Fenced { fence } => (StatusCode::CONFLICT, json!({ "fence": fence })),
+            Unmet::NotANumber | Unmet::NotHeld => (StatusCode::CONFLICT, json!({})),
+        };
+        Self::new(status, unmet.code(), unmet.to_string()).with(more)
+    }
+}
+
+/// Returns the answer to a read whose conditions do not hold for the key's `version`; `None` if they hold.
+pub(super) fn unmet_read(headers: &HeaderMap, version: Option<Version>) -> Option<Response> {
+    let matches = |name| {
+        let mut tags =
+            headers.get_all(name).iter().flat_map(|list| list.to_str().unwrap_or_default().split(',')).peekable();
+        tags.peek()?;
+        Some(version.is_some() && tags.any(|tag| tag.trim() == "*" || version_in(tag) == version))
+    };
+
+    if matches(IF_MATCH) == Some(false) {
+        Some(Problem::from(version.map_or(Unmet::Absent, |version| Unmet::Changed { version })).into_response())
+    } else {
+        (matches(IF_NONE_MATCH) == Some(true)).then(|| (StatusCode::NOT_MODIFIED, etag(version)).into_response())
+    }
+}
+
+/// Returns the header with a version, if there is one.
+pub(super) fn etag(version: Option<Version>) -> HeaderMap {
+    version
+        .and_then(|version| Some((ETAG, HeaderValue::try_from(format!("\"{version}\"")).ok()?)))
+        .into_iter()
+        .collect()
+}
+
+/// Reads an entity tag. A proxy that compresses answers marks it as weak, but the version is still exact.
+fn version_in(tag: &str) -> Option<Version> {
+    tag.trim().trim_start_matches("W/").trim_matches('"').parse().ok().map(Version)
+}
+
+/// Returns the value of a header that may occur once.
+fn only<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>, Problem> {
+    let mut values = headers.get_all(name).iter().map(|value| value.to_str().unwrap_or_default().trim());
+    match (values.next(), values.next()) {
+        (value, None) => Ok(value),
+        (_, Some(_)) => Err(Problem::request(format!("{name}: a write takes this header once"))),
+    }
+}
+
+fn parse_ticket(text: &str) -> Result<Ticket, String> {
+    let parse = |(lane, stamp): (&str, &str)| {
+        Some(Ticket { lane: u64::from_str_radix(lane, 16).ok()?, stamp: Stamp(stamp.parse().ok()?) })
+    };
+    let invalid = || "a ticket is LANE:STAMP, with up to 16 random hex digits and the microseconds since 1970".into();
+    text.split_once(':').and_then(parse).ok_or_else(invalid)
+}
+
+fn holder_of(holder: &RawValue) -> Result<Value, String> {
+    minify::compact(holder.get()).map(Value::json).map_err(|error| format!("acquire: {error}"))
+}
+
+/// Header with a fencing token.
+pub(super) const FENCE: HeaderName = HeaderName::from_static("shoal-fence");
+/// Header that lets a write be repeated.
+pub(super) const TICKET: HeaderName = HeaderName::from_static("shoal-ticket");
+pub(super) const NOT_CONSISTENT: &str = "conditions, fences, tickets, add, next and locks need a consistent keyspace, created with `--consistent` or `\"conflict\": \"refuse\"`";
+/// New stamps that the node tries for a write without a ticket. One is enough unless the key is very busy.
+const STAMPS_MAX: u32 = 8;

@@ -1,0 +1,86 @@
+//! Contexts as text: in the header `Shoal-Context` of requests and answers, and in JSON documents.
+
+use axum::http::{HeaderMap, HeaderName, HeaderValue};
+use shoal_protocol::causality::EncodedContext;
+use shoal_protocol::object::{Conflict, Operation};
+
+use super::Problem;
+
+/// What a client has seen of the key, according to its request.
+pub(super) enum SeenContext {
+    /// The request does not say.
+    Unsaid,
+    /// `none`: the client has not read the key.
+    Nothing,
+    /// The context of an earlier answer.
+    This(EncodedContext),
+}
+
+impl SeenContext {
+    /// Reads the header of a request.
+    pub(super) fn read(headers: &HeaderMap) -> Result<Self, Problem> {
+        headers.get(&CONTEXT).map_or(Ok(Self::Unsaid), |value| Self::parse(value.to_str().unwrap_or_default()))
+    }
+
+    pub(super) fn parse(text: &str) -> Result<Self, Problem> {
+        if text == "none" {
+            return Ok(Self::Nothing);
+        }
+        text.parse().map(Self::This).map_err(|error| Problem::request(format!("{CONTEXT}: {error}")))
+    }
+}
+
+impl SeenContext {
+    /// Checks that a write of a whole value says what the client has seen, if the keyspace keeps siblings.
+    /// Otherwise the node could not know which siblings the new value replaces.
+    pub(super) fn is_said(&self, conflict: Conflict) -> Result<(), Problem> {
+        match (self, conflict) {
+            (Self::Unsaid, Conflict::Siblings) => Err(Problem::context_required()),
+            (Self::Unsaid | Self::Nothing | Self::This(_), Conflict::Lww | Conflict::Siblings | Conflict::Refuse) => {
+                Ok(())
+            }
+        }
+    }
+
+    /// Adapts an operation to what the client has seen: a new value replaces the values seen and becomes a sibling of
+    /// all others, and a delete removes the values seen.
+    pub(super) fn settle(&self, operation: Operation, conflict: Conflict) -> Result<Operation, Problem> {
+        if let Operation::MapUpdate { field, operation } = operation {
+            return Ok(Operation::MapUpdate { field, operation: Box::new(self.settle(*operation, conflict)?) });
+        }
+        let removes = matches!(operation, Operation::Delete | Operation::MapRemove { .. });
+        match (self, conflict, operation) {
+            (Self::Unsaid, Conflict::Siblings, _) if removes => Err(Problem::context_required_to_delete()),
+            (Self::Unsaid | Self::Nothing, Conflict::Lww, Operation::Replace { value }) => Ok(Operation::Put { value }),
+            (Self::Unsaid | Self::Nothing, Conflict::Siblings, Operation::Replace { value }) => {
+                Ok(Operation::AddSibling { value })
+            }
+            (_, _, operation) => Ok(operation),
+        }
+    }
+}
+
+impl From<SeenContext> for Option<EncodedContext> {
+    fn from(seen: SeenContext) -> Self {
+        match seen {
+            SeenContext::Unsaid | SeenContext::Nothing => None,
+            SeenContext::This(context) => Some(context),
+        }
+    }
+}
+
+/// Returns the header with a context; none if the context is too long for a header.
+pub(super) fn headers(context: &EncodedContext) -> HeaderMap {
+    let mut headers = HeaderMap::new();
+    if context.0.len() <= CONTEXT_BYTES_MAX
+        && let Ok(value) = HeaderValue::try_from(context.to_string())
+    {
+        headers.insert(CONTEXT, value);
+    }
+    headers
+}
+
+/// The header that contains a context.
+pub(in crate::http) const CONTEXT: HeaderName = HeaderName::from_static("shoal-context");
+/// Longest context in a header, in bytes. Source: docs/design/data-model.md#contexts.
+const CONTEXT_BYTES_MAX: usize = 4 << 10;

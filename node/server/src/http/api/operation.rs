@@ -1,0 +1,243 @@
+//! Reads operations from JSON.
+//!
+//! Shape: an object with one member, named after the operation, and optionally `path` for a field of a map:
+//! `{"counter_add": 2}`, `{"set_add": "milk", "path": ["basket"]}`, `{"flag": true}`, `{"put": {"any": "JSON"}}`,
+//! `{"delete": true}`. Elements of sets are strings, whole numbers or `{"base64"}`.
+//! The names are those of `OperationKind`. A test compares `openapi.json` and docs/formats/http.md with them.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde::de::{DeserializeOwned, Error as _, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer as _};
+use serde_json::value::RawValue;
+use shoal_client::nested::wrap;
+use shoal_protocol::object::{DEPTH_MAX, Element, Operation, OperationKind, Value};
+
+use crate::json::minify;
+
+/// The members of a JSON object.
+pub(super) type JsonMembers = BTreeMap<String, Box<RawValue>>;
+
+/// Reads the members of a JSON object.
+///
+/// # Errors
+/// The text is not a JSON object, or has two members of one name, or more than any operation.
+pub(super) fn members(text: &[u8]) -> serde_json::Result<JsonMembers> {
+    struct Members;
+    impl<'de> Visitor<'de> for Members {
+        type Value = JsonMembers;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("an object")
+        }
+
+        fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<JsonMembers, A::Error> {
+            let mut members = JsonMembers::new();
+            while let Some((name, about)) = map.next_entry::<String, _>()? {
+                if members.contains_key(&name) {
+                    return Err(A::Error::custom(format!("duplicate member `{name}`")));
+                }
+                if members.len() == MEMBERS_MAX {
+                    return Err(A::Error::custom(format!("more than {MEMBERS_MAX} members")));
+                }
+                members.insert(name, about);
+            }
+            Ok(members)
+        }
+    }
+
+    let mut reader = serde_json::Deserializer::from_slice(text);
+    let members = reader.deserialize_map(Members)?;
+    reader.end().map(|()| members)
+}
+
+/// Reads an operation.
+///
+/// # Errors
+/// A description of the mistake, for the client.
+pub(super) fn read(mut members: JsonMembers) -> Result<Operation, String> {
+    let fields_count = members.get("path").and_then(|path| minify::items_count(path.get().as_bytes()).ok());
+    if let Some(count) = fields_count.filter(|count| *count > DEPTH_MAX) {
+        return Err(format!("`path` has {count} fields; maps nest {DEPTH_MAX} levels deep at most"));
+    }
+
+    let path = take::<Vec<String>>(&mut members, "path")?.unwrap_or_default();
+    let mut members = members.into_iter();
+    let (Some((name, about)), None) = (members.next(), members.next()) else {
+        return Err("an operation has one member, and optionally `path`".into());
+    };
+    within(path, &name, &about)
+}
+
+/// Removes a member and decodes it; `None` if it is missing.
+///
+/// # Errors
+/// The member has another type.
+pub(super) fn take<T: DeserializeOwned>(members: &mut JsonMembers, name: &str) -> Result<Option<T>, String> {
+    members.remove(name).map(|about| one(name, &about)).transpose()
+}
+
+fn within(mut path: Vec<String>, name: &str, about: &RawValue) -> Result<Operation, String> {
+    let value = || minify::compact(about.get()).map(Value::json).map_err(|error| format!("{name}: {error}"));
+    let only =
+        |operation: Operation| if one(name, about)? { Ok(operation) } else { Err(format!("{name}: must be `true`")) };
+    let unknown = || format!("unknown operation `{name}`; use {}, or PUT for any value", names().join(", "));
+    let operation = match OperationKind::from_http_name(name).ok_or_else(unknown)? {
+        OperationKind::CounterAdd => Operation::CounterAdd { by: one(name, about)? },
+        OperationKind::CounterReset => only(Operation::CounterReset)?,
+        OperationKind::SetAdd => Operation::SetAdd { element: element(name, about)? },
+        OperationKind::SetRemove => Operation::SetRemove { element: element(name, about)? },
+        OperationKind::SetClear => only(Operation::SetClear)?,
+        OperationKind::Enable | OperationKind::Disable if one(name, about)? => Operation::Enable,
+        OperationKind::Enable | OperationKind::Disable => Operation::Disable,
+        OperationKind::Put | OperationKind::Replace => Operation::Replace { value: value()? },
+        OperationKind::AddSibling => Operation::AddSibling { value: value()? },
+        OperationKind::Delete | OperationKind::MapRemove => {
+            only(path.pop().map_or(Operation::Delete, |field| Operation::MapRemove { field }))?
+        }
+        OperationKind::MapUpdate => return Err(unknown()),
+    };
+    Ok(wrap(&path, operation))
+}
+
+fn one<T: DeserializeOwned>(name: &str, about: &RawValue) -> Result<T, String> {
+    serde_json::from_str(about.get()).map_err(|error| format!("{name}: {error}"))
+}
+
+/// Reads an element by its first character. An untagged enum would first build a tree of any argument.
+fn element(name: &str, about: &RawValue) -> Result<Element, String> {
+    #[derive(Deserialize)]
+    struct RawElement {
+        base64: String,
+    }
+    let wrong = |_| format!("{name}: use a string, a whole number or {{\"base64\": ...}}");
+    match about.get().as_bytes().first() {
+        Some(b'"') => one(name, about).map(Element::Text).map_err(wrong),
+        Some(b'{') => {
+            let RawElement { base64 } = one(name, about).map_err(wrong)?;
+            let bytes = STANDARD.decode(base64).map_err(|error| format!("{name}: {error}"))?;
+            Ok(Element::Bytes(bytes.into()))
+        }
+        Some(_) | None => one(name, about).map(Element::Int).map_err(wrong),
+    }
+}
+
+/// Returns the names of all operations.
+fn names() -> Vec<&'static str> {
+    let mut names: Vec<_> = OperationKind::ALL.iter().filter_map(|kind| kind.http_name()).collect();
+    names.dedup();
+    names
+}
+
+/// Most members of an operation. A decoded member takes many times the memory of its text.
+const MEMBERS_MAX: usize = 32;
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use shoal_protocol::object::TypeTag;
+    use stats_alloc::{INSTRUMENTED_SYSTEM, Region};
+
+    use super::super::{DESCRIPTION, MANUAL};
+    use super::*;
+
+    fn read(json: &str) -> Result<Operation, String> {
+        super::read(members(json.as_bytes()).map_err(|error| error.to_string())?)
+    }
+
+    #[test]
+    fn operations_read_as_they_are_documented_and_others_say_what_is_wrong() {
+        let nested =
+            |field: &str, operation| Operation::MapUpdate { field: field.into(), operation: Box::new(operation) };
+        for (json, operation) in [
+            (r#"{"counter_add": -2}"#, Operation::CounterAdd { by: -2 }),
+            (r#"{"set_add": "milk", "path": ["a", "b"]}"#, {
+                nested("a", nested("b", Operation::SetAdd { element: Element::Text("milk".into()) }))
+            }),
+            (
+                r#"{"set_remove": {"base64": "AP8="}}"#,
+                Operation::SetRemove { element: Element::Bytes(vec![0, 255].into()) },
+            ),
+            (r#"{"flag": false}"#, Operation::Disable),
+            ("{\"put\": {\r\n \"n\": 1.50}}", Operation::Replace { value: Value::json(r#"{"n":1.50}"#) }),
+            (r#"{"delete": true, "path": ["a", "b"]}"#, nested("a", Operation::MapRemove { field: "b".into() })),
+        ] {
+            assert_eq!(read(json), Ok(operation), "{json}");
+        }
+
+        for (json, said) in [
+            ("{}", "one member"),
+            (r#"{"counter_add": 1, "flag": true}"#, "one member"),
+            (r#"{"set_add": "milk", "set_add": "eggs"}"#, "duplicate member `set_add`"),
+            (r#"{"counter_add": 1.5}"#, "counter_add"),
+            (r#"{"set_clear": false}"#, "`true`"),
+            (r#"{"set_add": [1]}"#, "a string"),
+            (r#"{"increment": 1}"#, "counter_add, counter_reset"),
+        ] {
+            let error = read(json).unwrap_err();
+            assert!(error.contains(said), "{json}: {error}");
+        }
+
+        let path = vec!["f"; 1_000_000];
+        for name in ["counter_add", "delete", "nothing"] {
+            let error = read(&json!({ name: 1, "path": path }).to_string()).unwrap_err();
+            assert!(error.contains("1000000 fields"), "{name}: {error}");
+        }
+    }
+
+    #[test]
+    fn an_invalid_operation_of_many_small_parts_takes_little_more_memory_than_its_text() {
+        let many = |part: &str| vec![part; 500_000].join(",");
+        let distinct: Vec<_> = (0..200_000).map(|n| format!(r#""{n}":0"#)).collect();
+        let mut texts = vec![format!("{{{}}}", distinct.join(",")), format!(r#"{{"path":[{}]}}"#, many(r#""a""#))];
+        for name in ["set_add", "set_remove", "counter_add", "flag", "path"] {
+            texts.push(format!(r#"{{"{name}":[{}]}}"#, many("[0]")));
+            texts.push(format!(r#"{{"{name}":{{"other":[{}]}}}}"#, many("[0]")));
+        }
+
+        for text in texts {
+            let region = Region::new(&INSTRUMENTED_SYSTEM);
+            assert!(read(&text).is_err());
+            let bytes = region.change().bytes_allocated;
+            assert!(bytes < 2 * text.len(), "{bytes} bytes for {text:.30}");
+        }
+    }
+
+    #[test]
+    fn every_name_reads_as_an_operation_of_its_own_row() {
+        for name in names() {
+            let operation =
+                ["true", "1"].iter().find_map(|argument| read(&format!(r#"{{"{name}": {argument}}}"#)).ok());
+            assert_eq!(operation.and_then(|operation| operation.kind().http_name()), Some(name));
+        }
+    }
+
+    #[test]
+    fn every_operation_and_data_type_is_described_and_no_other_is() {
+        let document: serde_json::Value = serde_json::from_str(DESCRIPTION).unwrap();
+        let schemas = &document["components"]["schemas"];
+        for schema in ["Operation", "BatchItem"] {
+            // Not `oneOf`: generators would make a type that holds only one member, without `path` and `context`.
+            let choices = schemas[schema]["x-exactly-one-of"].as_array().unwrap().iter();
+            let described = choices.map(|choice| choice.as_str().unwrap());
+            // `conditional.rs` reads the operations of consistent keyspaces.
+            let others = ["get", "add", "next", "acquire", "renew", "release", "refence"];
+            assert_eq!(described.filter(|name| !others.contains(name)).collect::<Vec<_>>(), names(), "{schema}");
+            for name in names() {
+                assert!(schemas[schema]["properties"].get(name).is_some(), "{schema} lacks `{name}`");
+            }
+        }
+
+        for name in names() {
+            assert!(MANUAL.contains(&format!(r#"`{{"{name}": "#)), "docs/formats/http.md lacks `{name}`");
+        }
+
+        let types = json!(TypeTag::ALL.map(|tag| tag.to_string()));
+        for schema in ["Typed", "Record"] {
+            assert_eq!(schemas[schema]["properties"]["type"]["enum"], types, "{schema}");
+        }
+    }
+}

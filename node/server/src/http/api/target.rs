@@ -1,0 +1,255 @@
+//! Reads and writes a single key, with or without a session.
+//!
+//! Invariant: without a session, a replica creates the dot of a write, so a repeated write counts again. In a
+//! session this node binds the write, and every other node would bind it to the same bytes, so a repeated write
+//! counts once. A crowded key takes the write of a further session without that session, and the answer says so.
+
+use axum::Json;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use serde::Serialize;
+use serde_json::value::{RawValue, to_raw_value};
+use shoal_client::nested::observes;
+use shoal_protocol::address::{Address, Place};
+use shoal_protocol::causality::EncodedContext;
+use shoal_protocol::client::{
+    self, ClientRequest, ClientResponse, DataRequest, Get, Got, KeyspaceInfo, Operate, QuorumMode,
+};
+use shoal_protocol::conditional::Version;
+use shoal_protocol::object::{Object, Operation, View};
+
+use super::conditional::{DoneDocument, RequestedChange, Terms};
+use super::context::SeenContext;
+use super::parameters::{QuorumParameter, ReadParameters, WriteParameters};
+use super::sessions::WriteNumber;
+use super::{HttpCaller, Problem, context, keyspaces};
+use crate::json::record::Whole;
+use crate::json::reports::Versioning;
+
+/// The object that an address names, and its keyspace.
+pub(super) struct AddressedObject {
+    pub(super) address: Address,
+    pub(super) place: Place,
+    pub(super) info: KeyspaceInfo,
+}
+
+/// The result of a read.
+pub(super) struct FoundRecord {
+    /// The key's record, or the error that there is none.
+    pub(super) record: Result<Box<RawValue>, Problem>,
+    pub(super) context: EncodedContext,
+    /// The version of the value, in a consistent keyspace.
+    pub(super) version: Option<Version>,
+}
+
+/// A write as a client has sent it, before its keyspace is known.
+pub(super) struct SentWrite {
+    pub(super) change: RequestedChange,
+    pub(super) terms: Terms,
+    pub(super) seen: SeenContext,
+    pub(super) numbered: Option<WriteNumber>,
+}
+
+/// A write that was made.
+pub(super) enum MadeWrite {
+    Merged(client::Written),
+    Decided(DoneDocument),
+}
+
+/// A write to a keyspace that merges.
+struct RequestedWrite {
+    operation: Operation,
+    /// The context of what the client has seen.
+    seen: Option<EncodedContext>,
+    /// The session and the write's number in it, if there is one.
+    numbered: Option<WriteNumber>,
+}
+
+/// The answer to a write.
+#[derive(Serialize)]
+pub(super) struct WriteDocument {
+    acks: u8,
+    fallbacks: u8,
+    weak: bool,
+    /// Whether a numbered write was made without its session.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    at_least_once: bool,
+}
+
+impl AddressedObject {
+    /// Finds the object at an address. The parts of `path` are percent-encoded.
+    pub(super) async fn find(caller: &HttpCaller, path: &str) -> Result<Self, Problem> {
+        let address = Address::parse(path).map_err(Problem::request)?;
+        let info = keyspaces::find(caller, address.keyspace.clone()).await?;
+        keyspaces::check_layout(&info, !address.collection.is_empty())?;
+        let place = address.place(info.id);
+        Ok(Self { address, place, info })
+    }
+
+    /// Reads the key, in a state that includes `min_ctx`.
+    pub(super) async fn read(
+        &self,
+        caller: &HttpCaller,
+        reading: &ReadParameters,
+        min_ctx: Option<EncodedContext>,
+    ) -> Result<FoundRecord, Problem> {
+        let Got { object, context, weak, .. } = self.get(caller, reading, min_ctx).await?;
+        let object_bytes = object.len();
+        let address = self.address.clone();
+        let conflict = self.info.spec.conflict;
+        let (shown, now) = (context.to_string(), caller.now());
+        let record = move || {
+            let object = Object::decode_shared(&object).map_err(Problem::damaged)?;
+            let (view, versioning) = (object.view(conflict, now), Versioning::of(&object));
+            let whole =
+                Whole::new(&address.collection, &address.key, &view, Some(shown)).versioned(versioning).weak(weak);
+            let record = if view == View::Absent {
+                Err(Problem::not_found(weak))
+            } else {
+                to_raw_value(&whole).map_err(Problem::damaged)
+            };
+            Ok(FoundRecord { record, context, version: versioning.version })
+        };
+        caller.beside(object_bytes, record).await?
+    }
+
+    /// Performs a write in the way of its keyspace.
+    pub(super) async fn write(
+        &self,
+        caller: &HttpCaller,
+        writing: &WriteParameters,
+        sent: SentWrite,
+    ) -> Result<MadeWrite, Problem> {
+        let SentWrite { change, terms, seen, numbered } = sent;
+        if !self.info.spec.is_consistent() {
+            let operation = seen.settle(change.merging(terms)?, self.info.spec.conflict)?;
+            return self
+                .merge(caller, writing, RequestedWrite { operation, seen: seen.into(), numbered })
+                .await
+                .map(MadeWrite::Merged);
+        }
+
+        if numbered.is_some() || matches!(seen, SeenContext::This(_)) {
+            return Err(Problem::request(
+                "a consistent keyspace takes a version and a ticket, not a context or a session",
+            ));
+        }
+        self.decide(caller, writing, change, terms).await.map(MadeWrite::Decided)
+    }
+
+    async fn merge(
+        &self,
+        caller: &HttpCaller,
+        writing: &WriteParameters,
+        mut change: RequestedWrite,
+    ) -> Result<client::Written, Problem> {
+        if writing.expires_in.is_some() && change.operation.value().is_none() {
+            return Err(Problem::request("expires_in: only the value of a register can expire"));
+        }
+        change.operation.expire_by_default(writing.expires_at(caller.now()));
+
+        if let Some(numbered) = change.numbered {
+            return self.write_numbered(&caller.in_session(numbered.session), writing, change, numbered).await;
+        }
+        let RequestedWrite { operation, seen: context, numbered: _ } = change;
+        let quorum = writing.quorum.map(QuorumParameter::mode);
+        let operate = Operate { place: self.place.clone(), operation, context, w: writing.w, quorum };
+        send(caller, writing, DataRequest::Operate(operate)).await
+    }
+
+    /// Performs a write in its session, or without it if the key is crowded.
+    async fn write_numbered(
+        &self,
+        caller: &HttpCaller,
+        writing: &WriteParameters,
+        change: RequestedWrite,
+        numbered: WriteNumber,
+    ) -> Result<client::Written, Problem> {
+        if self.info.spec.ttl_max_s.is_some() {
+            return Err(Problem::request("an expiring keyspace forgets its keys, so it takes no numbered writes"));
+        }
+        let reading = ReadParameters { r: None, timeout_ms: writing.timeout_ms };
+        let got = self.get(caller, &reading, change.seen.clone()).await?;
+        let (place, w) = (self.place.clone(), writing.w);
+        // The next number is bound to a read of the primaries, which would not show a write that fallbacks keep.
+        let quorum = Some(writing.quorum.map_or(QuorumMode::Strict, QuorumParameter::mode));
+
+        if let Some(delta) = self.bind(caller, &got, &change, numbered).await? {
+            let contexts = vec![got.context.clone()];
+            // A session that the read has shown stays exact, even if the admitting replica does not know it yet.
+            // A delta with too many parts must not fall back either: the key is not crowded, and would miss this number.
+            let can_fall_back = got.context.claim().is_ok_and(|found| found.max(numbered.session.actor) == 0)
+                && Object::decode_delta(&delta).is_ok();
+            let write = client::Write { place: place.clone(), delta, contexts, w, quorum, can_fall_back };
+            match send(caller, writing, DataRequest::Write(write)).await {
+                // The key became crowded after the read.
+                Err(problem) if problem.is_crowded() => {}
+                answer => return answer,
+            }
+        }
+
+        let RequestedWrite { operation, seen, numbered: _ } = change;
+        let context = observes(&operation).then(|| seen.unwrap_or(got.context));
+        let operate = Operate { place, operation, context, w, quorum };
+        let written = send(caller, writing, DataRequest::Operate(operate)).await?;
+        Ok(client::Written { at_least_once: true, ..written })
+    }
+
+    /// Returns the delta of a numbered write; `None` if the key that was read has no room for its session.
+    async fn bind(
+        &self,
+        caller: &HttpCaller,
+        got: &Got,
+        change: &RequestedWrite,
+        numbered: WriteNumber,
+    ) -> Result<Option<Bytes>, Problem> {
+        let (object, now, limits) = (got.object.clone(), caller.now(), caller.site.web.limits);
+        let mut operation = change.operation.clone();
+        self.info.spec.prepare(&mut operation, now)?;
+        let seen = change.seen.clone();
+        let bind = move || {
+            let found = Object::decode_shared(&object).map_err(Problem::damaged)?;
+            // A crowded key does not know the earlier numbers of such a session, so this check comes first.
+            if limits.crowds_out(&found, numbered.session.actor) {
+                return Ok(None);
+            }
+            numbered.bind(now, &found, &operation, seen.as_ref()).map(Some)
+        };
+        caller.beside(got.object.len(), bind).await?
+    }
+
+    async fn get(
+        &self,
+        caller: &HttpCaller,
+        reading: &ReadParameters,
+        min_ctx: Option<EncodedContext>,
+    ) -> Result<Got, Problem> {
+        let get = Get { place: self.place.clone(), r: reading.r, min_ctx };
+        let answer = caller.ask(reading.timeout_ms, ClientRequest::Data(DataRequest::Get(get))).await?;
+        if let ClientResponse::Got(got) = answer { Ok(got) } else { Err(Problem::senseless()) }
+    }
+}
+
+impl From<&client::Written> for WriteDocument {
+    fn from(written: &client::Written) -> Self {
+        let client::Written { acks, fallbacks, weak, at_least_once, .. } = *written;
+        Self { acks, fallbacks, weak, at_least_once }
+    }
+}
+
+/// Sends a write to the node.
+async fn send(caller: &HttpCaller, writing: &WriteParameters, write: DataRequest) -> Result<client::Written, Problem> {
+    let answer = caller.ask(writing.timeout_ms, ClientRequest::Data(write)).await?;
+    if let ClientResponse::Written(written) = answer { Ok(written) } else { Err(Problem::senseless()) }
+}
+
+impl IntoResponse for MadeWrite {
+    fn into_response(self) -> Response {
+        match self {
+            Self::Merged(written) => {
+                (context::headers(&written.context), Json(WriteDocument::from(&written))).into_response()
+            }
+            Self::Decided(done) => done.into_response(),
+        }
+    }
+}

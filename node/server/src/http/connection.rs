@@ -1,0 +1,127 @@
+//! Serves one HTTP connection, and lets the client know when it will end.
+//!
+//! Shape: each answer says how long the connection may be idle. After `OPEN_WITHIN`, an answer says that it is
+//! the last one. Otherwise a client could send a request while the connection is being closed, and would not know
+//! whether the request was handled.
+
+use std::error::Error;
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::header::CONNECTION;
+use axum::http::{HeaderName, HeaderValue, StatusCode};
+use axum::response::Response;
+use futures_util::TryFutureExt as _;
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use tokio::time::{Instant, timeout};
+
+use super::routes::HttpConnection;
+use super::secure::HttpStream;
+use super::{forwarded, upload};
+
+/// Answers requests until the connection ends or becomes a WebSocket.
+pub(super) async fn serve(
+    stream: Box<dyn HttpStream>,
+    link: HttpConnection,
+    routes: Router,
+) -> Result<(), Box<dyn Error>> {
+    let mut http = http1::Builder::new();
+    http.timer(TokioTimer::new()).header_read_timeout(HEADERS_WITHIN).max_buf_size(HEADERS_BYTES_MAX);
+    let routes = TowerToHyperService::new(routes);
+    let begun = Instant::now();
+    let routes = service_fn(move |request: Request<Incoming>| {
+        if let Some(access) = &link.proxies {
+            link.permit.forwards_for(forwarded::client(request.headers(), access));
+        }
+        let mut request = upload::receive(request);
+        request.extensions_mut().insert(link.clone());
+        routes.call(request).map_ok(move |answer| announce(answer, begun.elapsed()))
+    });
+    let connection = http.serve_connection(TokioIo::new(stream), routes).with_upgrades();
+    Ok(timeout(OPEN_WITHIN + FINISH_WITHIN, connection).await.unwrap_or(Ok(()))?)
+}
+
+/// Adds the header that says how long the connection stays open after this answer.
+fn announce(mut answer: Response, age: Duration) -> Response {
+    // In an answer that changes the protocol, `Connection` names the new protocol.
+    if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
+        let (name, value) = if age < OPEN_WITHIN { (KEEP_ALIVE, IDLE_WITHIN) } else { (CONNECTION, "close") };
+        answer.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    answer
+}
+
+const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
+/// Longest time for the headers of a request, and from one request to the next.
+const HEADERS_WITHIN: Duration = Duration::from_secs(10);
+/// What clients are told about that: a second less, because a request takes some time to arrive.
+const IDLE_WITHIN: &str = "timeout=9";
+/// Longest request line and headers, in bytes.
+const HEADERS_BYTES_MAX: usize = 16 << 10;
+/// How long a connection accepts new requests. Clients open another one by themselves.
+const OPEN_WITHIN: Duration = Duration::from_secs(60);
+/// How long the last request and its answer may take after that. A slow reader needs this time for the files of
+/// the browser client.
+const FINISH_WITHIN: Duration = Duration::from_secs(60);
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use axum::routing::get;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+    use tokio::time::advance;
+
+    use super::*;
+    use crate::limits::connection_limit::ConnectionLimit;
+
+    /// Returns a client, and the task that serves its connection. Time passes only while both wait.
+    fn connected() -> (DuplexStream, impl Future<Output = Result<(), Box<dyn Error>>>) {
+        let (client, server) = duplex(HEADERS_BYTES_MAX);
+        let permit = Arc::new(ConnectionLimit::new(1).enter(None).unwrap());
+        let link = HttpConnection { is_private: true, is_tls: false, proxies: None, permit };
+        (client, serve(Box::new(server), link, Router::new().route("/", get(async || "answered"))))
+    }
+
+    async fn ask(client: &mut DuplexStream) -> String {
+        client.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
+        let mut answer = Vec::new();
+        while !answer.ends_with(b"answered") {
+            assert_ne!(client.read_buf(&mut answer).await.unwrap(), 0, "the connection broke");
+        }
+        String::from_utf8(answer).unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_busy_connection_ends_after_an_answer_that_says_so() {
+        let (mut client, served) = connected();
+        let command = async {
+            let begun = Instant::now();
+            while !ask(&mut client).await.contains("\r\nconnection: close\r\n") {
+                advance(Duration::from_millis(700)).await;
+            }
+            assert!(begun.elapsed() >= OPEN_WITHIN);
+            assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
+        };
+        assert!(tokio::join!(served, command).0.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_connection_lasts_for_longer_than_its_client_was_told() {
+        let (mut client, served) = connected();
+        let command = async {
+            let answer = ask(&mut client).await;
+            let (_, told) = answer.split_once("keep-alive: timeout=").unwrap();
+            let told = Duration::from_secs(told.split("\r\n").next().unwrap().parse().unwrap());
+            let begun = Instant::now();
+            assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
+            assert!(told < begun.elapsed() && begun.elapsed() < OPEN_WITHIN);
+        };
+        let _ = tokio::join!(served, command);
+    }
+}

@@ -1,0 +1,45 @@
+//! The node's state for monitoring: `/readyz` for load balancers, `/metrics` for Prometheus.
+
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use prometheus_client::encoding::text::{encode_eof, encode_registry};
+use prometheus_client::registry::Registry;
+use shoal_protocol::access::Right;
+
+use super::caller::HttpCaller;
+use super::metrics::Figures;
+use super::problem::Problem;
+use super::routes::{HttpConnection, Site};
+
+/// Returns 200 while the node accepts requests of clients, otherwise 503 and the reason.
+pub(super) async fn ready(State(site): State<Arc<Site>>, Extension(link): Extension<HttpConnection>) -> Response {
+    match site.status(link.permit.stranger()).await.map(|status| status.serving) {
+        Some(Ok(())) => "ready\n".into_response(),
+        Some(Err(reason)) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
+        None => (StatusCode::SERVICE_UNAVAILABLE, "the node is stopping\n").into_response(),
+    }
+}
+
+/// Returns the metrics of the host and of the node.
+pub(super) async fn metrics(caller: HttpCaller) -> Result<Response, Problem> {
+    caller.authorize(Some(Right::Read)).await?;
+    let site = &caller.site;
+    let measures = site.measures(caller.client()).await.ok_or_else(Problem::stopping)?;
+    let mut counted = Registry::with_prefix(PREFIX);
+    let mut text = String::new();
+    counted.register_collector(Box::new(Figures(measures)));
+    encode_registry(&mut text, &site.measured)
+        .and_then(|()| encode_registry(&mut text, &counted))
+        .and_then(|()| encode_eof(&mut text))
+        .map_err(Problem::damaged)?;
+    Ok(([(CONTENT_TYPE, OPEN_METRICS)], text).into_response())
+}
+
+/// The name of every metric begins with this.
+pub(crate) const PREFIX: &str = "shoal";
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

@@ -1,0 +1,123 @@
+//! Counts an HTTP answer in its client's share of the memory, until the client has read it.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use axum::body::Bytes;
+use shoal_core::admission::Hold;
+use shoal_protocol::error::RequestError;
+
+/// The memory that one request occupies. Clones share it.
+#[derive(Clone, Default)]
+pub(super) struct RequestMemory(Arc<Mutex<Vec<Hold>>>);
+
+impl RequestMemory {
+    pub(super) fn add(&self, hold: Option<Hold>) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(hold);
+    }
+
+    /// Whether a further scan would find no room in the client's share. It would then wait for memory that this
+    /// request holds itself.
+    pub(super) fn is_full(&self) -> bool {
+        let holds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        holds.last().is_some_and(|hold| !hold.account().has_room_for_answer())
+    }
+
+    /// Counts a text that is being written, and has `bytes` so far.
+    ///
+    /// # Errors
+    /// As for `keep`.
+    pub(super) fn count_text(&self, bytes: usize) -> Result<(), RequestError> {
+        let mut holds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let more = bytes.saturating_sub(holds.iter().map(Hold::bytes).sum());
+        let has_room = holds.last_mut().is_none_or(|hold| hold.overdraw_to(hold.bytes() + more));
+        if has_room { Ok(()) } else { Err(NO_ROOM) }
+    }
+
+    /// Counts such a text even if there is no room, because it reports writes that were made.
+    pub(super) fn force_text(&self, bytes: usize) {
+        let mut holds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let more = bytes.saturating_sub(holds.iter().map(Hold::bytes).sum());
+        holds.last_mut().into_iter().for_each(|hold| hold.set(hold.bytes() + more));
+    }
+
+    /// Returns `text`, which counts in the client's share until the connection has sent all of it. Releases the
+    /// memory that was needed to create it.
+    ///
+    /// # Errors
+    /// `Overloaded` if the share has no room for `text`, even with an overdraft. JSON can be several times as long as the data in it.
+    pub(super) fn keep(&self, text: Bytes) -> Result<Bytes, RequestError> {
+        let mut holds = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let Some(mut hold) = holds.pop() else { return Ok(text) };
+        hold.set(holds.iter().map(Hold::bytes).sum::<usize>() + hold.bytes());
+        drop(holds);
+        if !hold.overdraw_to(text.len()) {
+            return Err(NO_ROOM);
+        }
+        hold.set(text.len());
+        Ok(Bytes::from_owner(Kept { text, _hold: hold }))
+    }
+}
+
+struct Kept {
+    text: Bytes,
+    _hold: Hold,
+}
+
+impl AsRef<[u8]> for Kept {
+    fn as_ref(&self) -> &[u8] {
+        &self.text
+    }
+}
+
+/// The error for a client whose share is used up. The pause is a guess: the time that it takes to read an answer.
+pub(super) const NO_ROOM: RequestError = RequestError::Overloaded { retry_after_ms: 1_000 };
+
+#[cfg(test)]
+mod tests {
+    use shoal_core::admission::Budget;
+
+    use super::*;
+
+    #[test]
+    fn an_answer_holds_its_length_until_the_last_part_of_it_has_left() {
+        let budget = Budget::new(1_000);
+        let held = RequestMemory::default();
+        held.add(budget.account("a").reserve(300));
+        held.add(budget.account("a").reserve(400));
+        let mut text = held.keep(Bytes::from(vec![b'x'; 100])).unwrap();
+        assert_eq!(budget.held(), 100);
+        let head = text.split_to(50);
+        drop(text);
+        assert_eq!(budget.held(), 100);
+        drop(head);
+        assert_eq!(budget.held(), 0);
+        assert_eq!(held.keep(Bytes::from_static(b"ok")).unwrap(), "ok");
+
+        let _others = budget.account("a").reserve(600);
+        let answers = [(); 2].map(|()| {
+            held.add(Some(budget.account("a").hold()));
+            held.keep(Bytes::from(vec![b'x'; 500]))
+        });
+        assert!(answers[0].is_ok() && answers[1].is_err(), "only one answer has an overdraft");
+        assert_eq!(budget.held(), 1_100);
+    }
+
+    #[test]
+    fn a_long_text_can_be_sent_while_another_client_holds_the_budget() {
+        let budget = Budget::new(256 << 20);
+        let _hog = budget.account("hog").reserve(256 << 20).unwrap();
+        let held = RequestMemory::default();
+        held.add(Some(budget.account("service").reserve(2 << 20).unwrap()));
+        held.count_text(12 << 20).unwrap();
+        held.keep(Bytes::from(vec![b'x'; 12 << 20])).unwrap();
+    }
+
+    #[test]
+    fn a_text_counts_while_it_is_written() {
+        let budget = Budget::new(1_000);
+        let held = RequestMemory::default();
+        held.add(budget.account("a").reserve(300));
+        assert_eq!([200, 900, 1 << 30].map(|bytes| held.count_text(bytes).is_ok()), [true, true, false]);
+        assert_eq!(budget.held(), 900);
+    }
+}

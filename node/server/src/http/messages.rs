@@ -1,0 +1,118 @@
+//! Presents a WebSocket as a stream of bytes.
+//!
+//! Shape: the stream consists of the binary messages of each direction, one after another. Frames can begin
+//! and end anywhere in the messages, so the code that serves native clients serves WebSockets, too. Text
+//! messages are an error.
+//! Invariants: at most one message waits to be read, and one to be written. The stream fails if nothing
+//! arrives for two beats, not even the answer to a ping. No message is longer than `MESSAGE_BYTES_MAX`.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use axum::extract::ws::{Message, WebSocket};
+use bytes::{Buf, Bytes};
+use futures_util::{Sink, Stream};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
+
+use crate::limits::time_shares::poll_step;
+
+pub(super) struct Messages {
+    socket: WebSocket,
+    /// The unread rest of the last message.
+    rest: Bytes,
+    beat: Interval,
+    /// Whether a message has arrived since the last beat.
+    is_heard: bool,
+}
+
+impl Messages {
+    pub(super) fn new(socket: WebSocket) -> Self {
+        let mut beat = interval_at(Instant::now() + BEAT, BEAT);
+        beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Self { socket, rest: Bytes::new(), beat, is_heard: true }
+    }
+
+    /// Returns the bytes of the next message; `None` at the end of the stream.
+    fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Option<Bytes>>> {
+        loop {
+            // One read of the socket can bring thousands of empty messages. Other tasks must run between them.
+            ready!(poll_step());
+            let message = ready!(Pin::new(&mut self.socket).poll_next(cx));
+            self.is_heard = true;
+            match message.transpose().map_err(io::Error::other)? {
+                Some(Message::Binary(bytes)) => return Poll::Ready(Ok(Some(bytes))),
+                // After a close message, the stream ends once the answer to it was sent.
+                Some(Message::Ping(_) | Message::Pong(_) | Message::Close(_)) => {}
+                Some(Message::Text(_)) => {
+                    return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, "a text message")));
+                }
+                None => return Poll::Ready(Ok(None)),
+            }
+        }
+    }
+
+    /// Sends a ping at every beat, and fails if nothing has arrived since the beat before.
+    fn poll_beat(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
+        loop {
+            ready!(self.beat.poll_tick(cx));
+            if !std::mem::take(&mut self.is_heard) {
+                return Poll::Ready(io::ErrorKind::TimedOut.into());
+            }
+            // If there is no room for a ping, the reader is slow. The outbox handles that.
+            if let Poll::Ready(Ok(())) = Pin::new(&mut self.socket).poll_ready(cx)
+                && Pin::new(&mut self.socket).start_send(Message::Ping(Bytes::new())).is_ok()
+            {
+                let _ = Pin::new(&mut self.socket).poll_flush(cx);
+            }
+        }
+    }
+}
+
+impl AsyncRead for Messages {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        while self.rest.is_empty() {
+            match self.poll_message(cx)? {
+                Poll::Ready(Some(bytes)) => self.rest = bytes,
+                Poll::Ready(None) => return Poll::Ready(Ok(())),
+                Poll::Pending => return Poll::Ready(Err(ready!(self.poll_beat(cx)))),
+            }
+        }
+        let count = self.rest.len().min(buffer.remaining());
+        buffer.put_slice(&self.rest[..count]);
+        self.rest.advance(count);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Messages {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        ready!(Pin::new(&mut self.socket).poll_ready(cx)).map_err(io::Error::other)?;
+        let count = bytes.len().min(MESSAGE_BYTES_MAX);
+        let message = Message::Binary(Bytes::copy_from_slice(&bytes[..count]));
+        Pin::new(&mut self.socket).start_send(message).map_err(io::Error::other)?;
+        Poll::Ready(Ok(count))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_flush(cx).map_err(io::Error::other)
+    }
+
+    /// Sends a close message and waits for the other end's. If a socket is closed earlier, data that was sent
+    /// can be lost.
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(Pin::new(&mut self.socket).poll_close(cx)).map_err(io::Error::other)?;
+        while ready!(self.poll_message(cx))?.is_some() {}
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// Longest message in either direction, in bytes. Guess. A whole message is kept in memory before any of it
+/// is read, also before the client is authenticated. And a reader counts as stalled if it does not take the
+/// next message in time.
+pub(super) const MESSAGE_BYTES_MAX: usize = 64 << 10;
+/// Interval of pings. Proxies close a connection after a minute of silence. QUIC connections have keep-alives
+/// instead.
+const BEAT: Duration = Duration::from_secs(15);

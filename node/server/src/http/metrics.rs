@@ -1,0 +1,287 @@
+//! Exports the node's statistics as Prometheus metrics.
+//!
+//! Shape: each figure of the status becomes a gauge of the same name, unless `FAMILIES` describes it
+//! otherwise. Values have base units, which are part of the names.
+//! Invariants: labels contain only names of this program and of nodes, never data, because metrics are kept
+//! for long and read by people without access to the data. Every metric is in docs/metrics.md.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
+use prometheus_client::metrics::MetricType;
+use shoal_core::coordinator::Times;
+use shoal_core::node::Measures;
+use shoal_protocol::id::NodeId;
+
+/// The metrics that come from the `Node`.
+#[derive(Debug)]
+pub(super) struct Figures(pub(super) Measures);
+
+impl Collector for Figures {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        self.encode_status(&mut encoder)?;
+        self.encode_requests(&mut encoder)
+    }
+}
+
+impl Figures {
+    fn encode_status(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let status = &self.0.status;
+        encoder
+            .encode_descriptor("build", "The version that runs", None, MetricType::Info)?
+            .encode_info(&[("version", status.version.as_str())])?;
+
+        let reachable = status.members.iter().filter(|member| member.is_reachable()).count();
+        let own = [
+            ("ready", u64::from(status.serving.is_ok())),
+            ("members", status.members.len() as u64),
+            ("members_reachable", reachable as u64),
+            ("warnings", status.warnings.len() as u64),
+        ];
+        let mut figures: BTreeMap<&str, u64> =
+            status.figures.iter().map(|(name, value)| (name.as_str(), *value)).chain(own).collect();
+
+        for family in FAMILIES {
+            let mut metric = encoder.encode_descriptor(family.name, family.help, None, family.kind.metric_type())?;
+            for (labels, figure) in family.figures {
+                // Some figures exist only if the process can measure them.
+                if let Some(value) = figures.remove(figure) {
+                    family.kind.encode(&mut metric.encode_family(labels)?, value)?;
+                }
+            }
+        }
+
+        // Figures without a family become gauges.
+        for (name, value) in figures {
+            let help = name.replace('_', " ");
+            encoder.encode_descriptor(name, &help, None, MetricType::Gauge)?.encode_gauge(&value)?;
+        }
+        Ok(())
+    }
+
+    fn encode_requests(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let requests = &self.0.requests;
+        let help = "From the start of a request to its quorum";
+        let mut metric = encoder.encode_descriptor("quorum_duration_seconds", help, None, MetricType::Histogram)?;
+        for (operation, times) in [("read", &requests.reads), ("write", &requests.writes)] {
+            encode_times(&mut metric.encode_family(&[("operation", operation)])?, times)?;
+        }
+        let noted = &requests.noted;
+        let help = "Additional replicas asked for a read because others were slow";
+        encode_count(&mut encoder.encode_descriptor("hedges", help, None, MetricType::Counter)?, noted.hedges)?;
+        let help = "Rows that scans returned, or skipped because they are deleted";
+        let mut metric = encoder.encode_descriptor("scanned_rows", help, None, MetricType::Counter)?;
+        for (state, count) in [("live", noted.live_rows), ("deleted", noted.deleted_rows)] {
+            encode_count(&mut metric.encode_family(&[("state", state)])?, count)?;
+        }
+
+        // A node that was removed from the cluster has no name any more, so it is left out.
+        let name_of = |node: &NodeId| {
+            let mut members = self.0.status.members.iter().map(|member| &member.endpoint);
+            members.find(|member| member.node == *node).map(|member| member.name.as_str())
+        };
+        let replicas: Vec<_> =
+            requests.replicas.iter().filter_map(|(node, figures)| Some((name_of(node)?, figures))).collect();
+        let help = "Time until a replica answers a request";
+        let mut metric = encoder.encode_descriptor("replica_duration_seconds", help, None, MetricType::Histogram)?;
+        for (node, figures) in &replicas {
+            encode_times(&mut metric.encode_family(&[("node", *node)])?, &figures.answers)?;
+        }
+        let help = "Requests that a replica did not answer";
+        let mut metric = encoder.encode_descriptor("replica_failures", help, None, MetricType::Counter)?;
+        for (node, figures) in &replicas {
+            for (reason, count) in [("refused", figures.refused), ("late", figures.late), ("lost", figures.lost)] {
+                encode_count(&mut metric.encode_family(&[("node", *node), ("reason", reason)])?, count)?;
+            }
+        }
+        let help = "Share of the requests for the most requested collection, the second, and so on";
+        let mut metric = encoder.encode_descriptor("hot_collection_ratio", help, None, MetricType::Gauge)?;
+        for (rank, (_, hot)) in (1u64..).zip(&self.0.hottest) {
+            metric.encode_family(&[("rank", rank)])?.encode_gauge(&hot.share)?;
+        }
+        let help = "Bytes of the largest collection on this node, the second, and so on, at the last scrub";
+        let mut metric = encoder.encode_descriptor("largest_collection_bytes", help, None, MetricType::Gauge)?;
+        for (rank, (_, one)) in (1u64..).zip(&self.0.largest) {
+            metric.encode_family(&[("rank", rank)])?.encode_gauge(&one.bytes)?;
+        }
+        Ok(())
+    }
+}
+
+fn encode_count(metric: &mut MetricEncoder<'_>, count: u64) -> fmt::Result {
+    metric.encode_counter::<NoLabelSet, _, u64>(&count, None)
+}
+
+fn encode_times(metric: &mut MetricEncoder<'_>, times: &Times) -> fmt::Result {
+    let bound = |bound: Option<std::time::Duration>| bound.map_or(f64::INFINITY, |bound| bound.as_secs_f64());
+    let buckets: Vec<(f64, u64)> = times.buckets().map(|(up_to, count)| (bound(up_to), count)).collect();
+    let count = buckets.iter().map(|(_, count)| count).sum();
+    metric.encode_histogram::<NoLabelSet>(times.sum().as_secs_f64(), count, &buckets, None)
+}
+
+/// A metric made of one or more figures.
+struct Family {
+    name: &'static str,
+    kind: MetricKind,
+    help: &'static str,
+    /// The labels of each figure (at most one), and its name.
+    figures: &'static [(&'static [(&'static str, &'static str)], &'static str)],
+}
+
+#[derive(Clone, Copy)]
+enum MetricKind {
+    Counter,
+    Gauge,
+    /// A percentage, exported as a fraction of 1.
+    Ratio,
+}
+
+impl MetricKind {
+    const fn metric_type(self) -> MetricType {
+        match self {
+            Self::Counter => MetricType::Counter,
+            Self::Gauge | Self::Ratio => MetricType::Gauge,
+        }
+    }
+
+    fn encode(self, metric: &mut MetricEncoder<'_>, value: u64) -> fmt::Result {
+        match self {
+            Self::Counter => encode_count(metric, value),
+            Self::Gauge => metric.encode_gauge(&value),
+            Self::Ratio => metric.encode_gauge(&(value as f64 / 100.0)),
+        }
+    }
+}
+
+const fn family(
+    name: &'static str,
+    kind: MetricKind,
+    help: &'static str,
+    figures: &'static [(&'static [(&'static str, &'static str)], &'static str)],
+) -> Family {
+    Family { name, kind, help, figures }
+}
+
+const FAMILIES: &[Family] = &[
+    family(
+        "storage_pressure_ratio",
+        MetricKind::Ratio,
+        "How much writes are slowed",
+        &[(&[], "storage_pressure_percent")],
+    ),
+    family(
+        "storage_written_bytes",
+        MetricKind::Counter,
+        "Bytes written to the disk",
+        &[
+            (&[("to", "log")], "storage_log_bytes_written"),
+            (&[("to", "rows")], "storage_rows_bytes_written"),
+            (&[("to", "digests")], "storage_digests_bytes_written"),
+            (&[("to", "feed")], "storage_feed_bytes_written"),
+        ],
+    ),
+    family(
+        "storage_objects_loaded",
+        MetricKind::Counter,
+        "Objects read from the disk because they were not in memory",
+        &[(&[], "storage_objects_loaded")],
+    ),
+    family(
+        "writes_near_limits",
+        MetricKind::Counter,
+        "Writes to objects that use more than three quarters of a limit",
+        &[(&[], "writes_near_limits")],
+    ),
+    family(
+        "conditional_events",
+        MetricKind::Counter,
+        "Work of this node as the proposer for keys of consistent keyspaces",
+        &[
+            (&[("event", "round")], "conditional_rounds"),
+            (&[("event", "prepare")], "conditional_prepares"),
+            (&[("event", "retry")], "conditional_retries"),
+            (&[("event", "unknown")], "conditional_unknown"),
+        ],
+    ),
+    family(
+        "gossip_dropped",
+        MetricKind::Counter,
+        "Gossip messages that were malformed or beyond a limit",
+        &[(&[("reason", "malformed")], "gossip_malformed"), (&[("reason", "over_limits")], "gossip_over_limits")],
+    ),
+    family("hints_oldest_seconds", MetricKind::Gauge, "Age of the oldest hint", &[(&[], "hints_oldest_s")]),
+    family(
+        "hints_refused",
+        MetricKind::Counter,
+        "Hints refused because a limit was reached",
+        &[(&[], "hints_refused")],
+    ),
+    family("tombstones", MetricKind::Gauge, "Deleted keys that are not forgotten yet", &[(&[], "tombstones")]),
+    family(
+        "horizon_late_days",
+        MetricKind::Gauge,
+        "Days for which no tombstone could be removed",
+        &[(&[], "horizon_late_days")],
+    ),
+    family("forgotten_rows", MetricKind::Counter, "Tombstones that were removed", &[(&[], "forgotten_rows")]),
+    family("forgotten_bytes", MetricKind::Counter, "Bytes of rows that forgetting freed", &[(&[], "forgotten_bytes")]),
+    family("debts_lost", MetricKind::Counter, "Partitions of which missed writes are unknown", &[(&[], "debts_lost")]),
+    family(
+        "handoff_keys",
+        MetricKind::Counter,
+        "Keys delivered to nodes that had missed them",
+        &[(&[], "handoff_keys")],
+    ),
+    family(
+        "handoff_bytes",
+        MetricKind::Counter,
+        "Bytes delivered to nodes that had missed them",
+        &[(&[], "handoff_bytes")],
+    ),
+    family("repair_exchanges", MetricKind::Counter, "Comparisons with another replica", &[(&[], "repair_exchanges")]),
+    family(
+        "repair_clean_age_seconds",
+        MetricKind::Gauge,
+        "Longest time since a partition was last found equal",
+        &[(&[], "repair_partitions_clean_age_max_s")],
+    ),
+    family(
+        "repair_compared_bytes",
+        MetricKind::Counter,
+        "Bytes moved by comparisons",
+        &[(&[], "repair_bytes_compared")],
+    ),
+    family(
+        "repair_keys",
+        MetricKind::Counter,
+        "Keys that this node lacked and received",
+        &[
+            (&[("cause", "exchange")], "repair_keys_exchange"),
+            (&[("cause", "transfer")], "repair_keys_transfer"),
+            (&[("cause", "read_repair")], "repair_keys_read_repair"),
+            (&[("cause", "handoff")], "repair_keys_handoff"),
+            (&[("cause", "scrub")], "repair_keys_scrub"),
+        ],
+    ),
+    family(
+        "repair_bytes",
+        MetricKind::Counter,
+        "Bytes that this node lacked and received",
+        &[
+            (&[("cause", "exchange")], "repair_bytes_exchange"),
+            (&[("cause", "transfer")], "repair_bytes_transfer"),
+            (&[("cause", "read_repair")], "repair_bytes_read_repair"),
+            (&[("cause", "handoff")], "repair_bytes_handoff"),
+            (&[("cause", "scrub")], "repair_bytes_scrub"),
+        ],
+    ),
+    family(
+        "scrub_partitions",
+        MetricKind::Counter,
+        "Partitions that were fully verified",
+        &[(&[], "scrub_partitions")],
+    ),
+    family("allocations", MetricKind::Counter, "Allocations of memory by the process", &[(&[], "allocations")]),
+];

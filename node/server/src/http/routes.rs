@@ -1,0 +1,228 @@
+//! The paths of the HTTP server, and the check of a request's origin.
+//!
+//! Invariant: every request passes `check_origin` before its handler.
+
+use std::sync::Arc;
+
+use axum::extract::ws::WebSocketUpgrade;
+use axum::extract::{Path, Request, State};
+use axum::http::header::{
+    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
+    ACCESS_CONTROL_EXPOSE_HEADERS, CACHE_CONTROL, HOST, ORIGIN, VARY,
+};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::get;
+use axum::{Extension, Json, Router};
+use prometheus_client::registry::Registry;
+use shoal_core::admission::Budget;
+use shoal_core::node::Measures;
+use shoal_protocol::client::Status;
+use shoal_protocol::error::RequestError;
+use tokio::sync::oneshot;
+
+use super::commands::{CommandSender, RouteCommand};
+use super::discovery::{DiscoveryDocument, DiscoveryRequest};
+use super::files::Files;
+use super::history::RecentSamples;
+use super::messages::MESSAGE_BYTES_MAX;
+use super::problem::Problem;
+use super::{Web, api, console, health, request_id};
+use crate::auth::AccessConfig;
+use crate::limits::connection_limit::{ClientKey, ConnectionLimit, ConnectionPermit};
+use crate::limits::slots::FairSlots;
+
+/// The connection on which a request arrived.
+#[derive(Clone)]
+pub(super) struct HttpConnection {
+    /// Whether no other party can read the connection.
+    pub(super) is_private: bool,
+    /// The settings that name all trusted proxies, if the connection is from one of them.
+    pub(super) proxies: Option<Arc<AccessConfig>>,
+    /// Whether the client uses TLS with this node, not with a proxy.
+    pub(super) is_tls: bool,
+    /// The permit of the connection, which it loses if others need it more.
+    pub(super) permit: Arc<ConnectionPermit>,
+}
+
+/// The state that all routes share.
+#[derive(Clone)]
+pub(super) struct Site {
+    pub(super) web: Web,
+    pub(super) files: Arc<Files>,
+    pub(super) commands: CommandSender,
+    /// Slots for long work, which runs beside the node's own thread.
+    pub(super) long_work: FairSlots,
+    /// The slot for short work, which runs on the node's own thread.
+    pub(super) short_work: FairSlots,
+    /// The places of streams that watch a whole keyspace. Each takes 1.
+    pub(super) keyspace_streams: Budget,
+    /// Permits for WebSockets.
+    pub(super) limit: ConnectionLimit,
+    /// Metrics that the host itself measures.
+    pub(super) measured: Arc<Registry>,
+    pub(super) history: Arc<RecentSamples>,
+}
+
+pub(super) fn routes(site: Arc<Site>) -> Router {
+    Router::new()
+        .merge(api::routes(&site))
+        .merge(console::routes())
+        .route(HEALTH_PATHS[0], get(async || "ok\n"))
+        .route(HEALTH_PATHS[1], get(health::ready))
+        .route("/metrics", get(health::metrics))
+        .route("/shoal.json", get(discover))
+        .route(WEBSOCKET_PATH, get(upgrade))
+        .route("/shoal/{*path}", get(file))
+        .route("/demo", get(async || Redirect::permanent("/demo/")))
+        .route("/demo/", get(demo))
+        .route("/demo/worker.js", get(demo_worker))
+        .fallback(async || Problem::no_path())
+        .method_not_allowed_fallback(api::refuse_method)
+        .layer(from_fn_with_state(Arc::clone(&site), check_origin))
+        .layer(from_fn(request_id::name))
+        .with_state(site)
+}
+
+/// Refuses requests of pages that are not allowed to use this node, and lets browsers show the answers to all
+/// others.
+async fn check_origin(State(site): State<Arc<Site>>, request: Request, next: Next) -> Response {
+    let origin = request.headers().get(ORIGIN).cloned();
+    let asked = authority(request.headers());
+    // Load balancers use any name for the node, and these answers contain no data.
+    let is_health = HEALTH_PATHS.contains(&request.uri().path());
+    let refused = match (&origin, asked) {
+        (Some(origin), _) => {
+            let origin = origin.to_str().unwrap_or_default();
+            let is_allowed = site.web.origins.allow(origin, asked.unwrap_or_default());
+            (!is_allowed).then(|| format!("pages of {origin} may not use this node (setting `web_origins`)"))
+        }
+        (None, Some(asked)) if !is_health => {
+            let is_allowed = site.web.origins.allow_unnamed(asked);
+            (!is_allowed).then(|| format!("{asked} is not a name of this node (`advertise_client`, `web_origins`)"))
+        }
+        // Browsers always send a host name.
+        (None, _) => None,
+    };
+    if let Some(reason) = refused {
+        return Problem::origin(reason).into_response();
+    }
+
+    // Before a page can write, the browser asks for permission with an `OPTIONS` request.
+    let is_question = request.method() == Method::OPTIONS && origin.is_some();
+    let mut response = if is_question { StatusCode::NO_CONTENT.into_response() } else { next.run(request).await };
+
+    let headers = response.headers_mut();
+    headers.append(VARY, HeaderValue::from_static("origin"));
+    if let Some(origin) = origin {
+        headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+        headers.insert(
+            ACCESS_CONTROL_EXPOSE_HEADERS,
+            HeaderValue::from_static("etag, retry-after, shoal-context, x-request-id"),
+        );
+    }
+    if is_question {
+        headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, PUT, POST, DELETE"));
+        headers.insert(
+            ACCESS_CONTROL_ALLOW_HEADERS,
+            HeaderValue::from_static(
+                "authorization, content-type, if-match, if-none-match, last-event-id, shoal-context, shoal-fence, shoal-session, \
+                 shoal-ticket, traceparent, x-request-id",
+            ),
+        );
+    }
+    response
+}
+
+impl Site {
+    /// Returns the node's status; `None` if the node is stopping.
+    pub(super) async fn status(&self, client: ClientKey) -> Option<Status> {
+        let (answer, answered) = oneshot::channel();
+        self.commands.send(client, RouteCommand::Status(answer)).await;
+        answered.await.ok()
+    }
+
+    /// Returns the node's metrics; `None` if the node is stopping.
+    pub(super) async fn measures(&self, client: ClientKey) -> Option<Measures> {
+        let (answer, answered) = oneshot::channel();
+        self.commands.send(client, RouteCommand::Measures(answer)).await;
+        answered.await.ok()
+    }
+}
+
+async fn discover(
+    State(site): State<Arc<Site>>,
+    Extension(link): Extension<HttpConnection>,
+    headers: HeaderMap,
+) -> Response {
+    match site.status(link.permit.stranger()).await {
+        Some(status) => {
+            // A client that sends a false header misleads only itself.
+            let forwarded = headers.get(FORWARDED_PROTO).map(|scheme| scheme == "https");
+            let is_https = forwarded.unwrap_or(link.is_tls);
+            let is_proxied = forwarded == Some(true);
+            let authority = authority(&headers).filter(|name| !name.is_empty());
+            let asked = DiscoveryRequest { authority, is_https, is_proxied };
+            let document = DiscoveryDocument::new(&status, site.web.certificates.hashes(), asked);
+            ([(CACHE_CONTROL, "no-store")], Json(document)).into_response()
+        }
+        None => Problem::stopping().into_response(),
+    }
+}
+
+async fn upgrade(
+    State(site): State<Arc<Site>>,
+    Extension(link): Extension<HttpConnection>,
+    socket: WebSocketUpgrade,
+) -> Response {
+    let Some(permit) = site.limit.enter(link.permit.address()) else {
+        return Problem::from(RequestError::Overloaded { retry_after_ms: AGAIN_AFTER_MS }).into_response();
+    };
+    let commands = site.commands.clone();
+    socket
+        .read_buffer_size(BUFFER_BYTES)
+        .write_buffer_size(0)
+        // Without this limit, answers to pings would pile up for a client that does not read them.
+        .max_write_buffer_size(2 * MESSAGE_BYTES_MAX)
+        .max_message_size(MESSAGE_BYTES_MAX)
+        .max_frame_size(MESSAGE_BYTES_MAX)
+        .on_upgrade(async move |socket| {
+            // If the node is stopping, the socket is dropped.
+            commands
+                .send(link.permit.stranger(), RouteCommand::Client(Box::new(socket), link.is_private, permit))
+                .await;
+        })
+}
+
+async fn file(State(site): State<Arc<Site>>, Path(path): Path<String>, headers: HeaderMap) -> Response {
+    site.files.answer(&path, &headers)
+}
+
+/// Serves the demo page. Its other files are under `/shoal/`.
+async fn demo(State(site): State<Arc<Site>>, headers: HeaderMap) -> Response {
+    site.files.answer("demo/index.html", &headers)
+}
+
+/// Serves the demo's service worker, which can only control pages below its own path.
+async fn demo_worker(State(site): State<Arc<Site>>, headers: HeaderMap) -> Response {
+    site.files.answer("demo/worker.js", &headers)
+}
+
+/// Returns the `host[:port]` that the request was sent to.
+fn authority(headers: &HeaderMap) -> Option<&str> {
+    headers.get(HOST).map(|host| host.to_str().unwrap_or_default())
+}
+
+/// Paths that tell whether the node is alive, and whether it accepts requests.
+const HEALTH_PATHS: [&str; 2] = ["/healthz", "/readyz"];
+/// Header in which a proxy says whether the client uses HTTP or HTTPS.
+const FORWARDED_PROTO: &str = "x-forwarded-proto";
+/// Path for frames over a WebSocket.
+pub(super) const WEBSOCKET_PATH: &str = "/shoal/ws";
+/// Path for frames over WebTransport, on the UDP port.
+pub(crate) const WEBTRANSPORT_PATH: &str = "/shoal/wt";
+/// When a client should try again if all permits for WebSockets are taken, in ms. Guess.
+const AGAIN_AFTER_MS: u32 = 1_000;
+/// Read buffer of a WebSocket in bytes. Each connection keeps one.
+const BUFFER_BYTES: usize = 16 << 10;

@@ -1,0 +1,5 @@
+//! The JSON formats that the HTTP API and the command line share.
+
+pub mod minify;
+pub mod record;
+pub mod reports;

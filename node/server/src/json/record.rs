@@ -1,0 +1,472 @@
+//! Records: one key with its content as JSON. `import`, `export`, `scan --json` and `get --json` use them as
+//! lines of NDJSON, and the JSON API as documents.
+//!
+//! Shape: `{collection, key, type, values: [{json | base64, content_type, expires_at}]}` for registers. `value`
+//! is a shorthand for a single value, and `type` can be omitted.
+//! The other types have only `value`: `{"json": [elements]}` for a set, a number for a counter, true or false for
+//! a flag. For a map it is an object with `{type, value(s)}` for each field, or a list of those if concurrent
+//! writes left several types.
+//! Names that are not UTF-8 are `{"base64": ...}`, and so are a set's bytes.
+//! Units: `expires_at` in milliseconds since 1970.
+//! Invariants: JSON values keep their bytes when they are read and written. Unknown members are refused. A record
+//! that is written and read again is the same.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::value::RawValue;
+use shoal_protocol::object::{ContentType, DEPTH_MAX, Element, JSON_DEPTH_MAX, Value, View, json_depth};
+use shoal_protocol::sorted::SortedMap;
+use shoal_protocol::time::WallTime;
+
+use crate::json::reports::Versioning;
+
+/// One key with its content.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JsonRecord {
+    /// `None` if the line has no collection.
+    pub collection: Option<Bytes>,
+    pub key: Bytes,
+    /// Never `Absent` or `Conflict`.
+    pub view: View,
+}
+
+impl JsonRecord {
+    /// Reads a line.
+    pub fn parse(line: &str) -> Result<Self, String> {
+        if line.starts_with('[') {
+            return Err("expected one record on each line, not a JSON array; `jq -c '.[]'` converts one".into());
+        }
+        if !line.trim_start().starts_with('{') {
+            return Err("expected a JSON object, which begins with `{`".into());
+        }
+        let line: Line<'_> = serde_json::from_str(line).map_err(|error| said(&error))?;
+        let view = content(line.kind, line.values, line.value, 0)?;
+        let collection = line.collection.map(Name::into_bytes).transpose()?;
+        Ok(Self { collection, key: line.key.into_bytes()?, view })
+    }
+}
+
+/// Returns the lines for a row: normally one. If concurrent writes left several types, each has a line. An absent
+/// object has a line with its name only.
+pub fn lines(collection: &Bytes, key: &Bytes, view: &View) -> std::io::Result<Vec<String>> {
+    let collection = (!collection.is_empty()).then(|| Name::of(collection));
+    let line = |content| {
+        let printed = Printed { collection: collection.clone(), key: Name::of(key), content };
+        Ok(serde_json::to_string(&printed)?)
+    };
+    let contents = typed(view);
+    if contents.is_empty() { Ok(vec![line(None)?]) } else { contents.into_iter().map(Some).map(line).collect() }
+}
+
+/// Returns the line for a key that was deleted.
+pub fn deleted(collection: &Bytes, key: &Bytes) -> std::io::Result<String> {
+    let collection = (!collection.is_empty()).then(|| Name::of(collection));
+    Ok(serde_json::to_string(&Deleted { collection, key: Name::of(key), deleted: true })?)
+}
+
+/// Returns the content of a view as records contain it: one item for each type.
+pub fn typed(view: &View) -> Vec<Typed<'_>> {
+    let one = |kind, value| vec![Typed { kind, values: None, value: Some(value) }];
+    match view {
+        View::Absent => Vec::new(),
+        View::Conflict(views) => views.iter().flat_map(typed).collect(),
+        View::Register { values } => {
+            let values = Some(values.iter().map(PrintedValue::of).collect());
+            vec![Typed { kind: RecordType::Register, values, value: None }]
+        }
+        View::Flag(on) => one(RecordType::Flag, Natural::Flag(*on)),
+        View::Counter(value) => one(RecordType::Counter, Natural::Counter(*value)),
+        View::Set(elements) => {
+            one(RecordType::Set, Natural::Set { json: elements.iter().map(PrintedElement::of).collect() })
+        }
+        View::Map(fields) => one(
+            RecordType::Map,
+            Natural::Map(fields.iter().map(|(name, views)| (name.as_str(), field(views))).collect()),
+        ),
+    }
+}
+
+fn field(views: &[View]) -> Field<'_> {
+    let mut all: Vec<_> = views.iter().flat_map(typed).collect();
+    if all.len() == 1 { Field::One(all.remove(0)) } else { Field::Several(all) }
+}
+
+/// Content of one type, to be printed.
+#[derive(Serialize)]
+pub struct Typed<'a> {
+    #[serde(rename = "type")]
+    kind: RecordType,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    values: Option<Vec<PrintedValue>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<Natural<'a>>,
+}
+
+#[derive(Serialize)]
+struct Printed<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    collection: Option<Name>,
+    key: Name,
+    #[serde(flatten)]
+    content: Option<Typed<'a>>,
+}
+
+/// A row as a document of its own, with the context that the next write needs.
+#[derive(Serialize)]
+pub struct Whole<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    collection: Option<Name>,
+    key: Name,
+    #[serde(flatten)]
+    content: Option<Typed<'a>>,
+    /// If concurrent writes left several types, the content of each. `content` is empty then.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    conflict: Vec<Typed<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    context: Option<String>,
+    #[serde(flatten)]
+    versioning: Versioning,
+    /// Whether fewer replicas were asked than the keyspace requires.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    weak: bool,
+}
+
+impl<'a> Whole<'a> {
+    /// Creates the document for a row. `collection` is empty if the keyspace has no collections.
+    pub fn new(collection: &Bytes, key: &Bytes, view: &'a View, context: Option<String>) -> Self {
+        let mut contents = typed(view);
+        let content = if contents.len() == 1 { contents.pop() } else { None };
+        let collection = (!collection.is_empty()).then(|| Name::of(collection));
+        Self {
+            collection,
+            key: Name::of(key),
+            content,
+            conflict: contents,
+            context,
+            versioning: Versioning::default(),
+            weak: false,
+        }
+    }
+
+    /// Adds the version of a key in a consistent keyspace.
+    pub fn versioned(self, versioning: Versioning) -> Self {
+        Self { versioning, ..self }
+    }
+
+    /// Sets whether fewer replicas were asked than the keyspace requires.
+    pub const fn weak(mut self, weak: bool) -> Self {
+        self.weak = weak;
+        self
+    }
+}
+
+/// A collection with its size.
+#[derive(Serialize)]
+pub struct CollectionDocument {
+    pub collection: Name,
+    pub keys: u64,
+    pub bytes: u64,
+}
+
+#[derive(Serialize)]
+struct Deleted {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    collection: Option<Name>,
+    key: Name,
+    deleted: bool,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Natural<'a> {
+    Flag(bool),
+    Counter(i64),
+    Set { json: Vec<PrintedElement<'a>> },
+    Map(BTreeMap<&'a str, Field<'a>>),
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Field<'a> {
+    One(Typed<'a>),
+    Several(Vec<Typed<'a>>),
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum PrintedElement<'a> {
+    Text(&'a str),
+    Int(i64),
+    Bytes { base64: String },
+}
+
+impl<'a> PrintedElement<'a> {
+    fn of(element: &'a Element) -> Self {
+        match element {
+            Element::Text(text) => Self::Text(text),
+            Element::Int(int) => Self::Int(*int),
+            Element::Bytes(bytes) => Self::Bytes { base64: STANDARD.encode(bytes) },
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct PrintedValue {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    json: Option<Box<RawValue>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    base64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    content_type: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    expires_at: Option<u64>,
+}
+
+impl PrintedValue {
+    fn of(value: &Value) -> Self {
+        let is_json = value.content_type == ContentType::Json;
+        let json = if is_json { inline_json(&value.bytes) } else { None };
+        let base64 = json.is_none().then(|| STANDARD.encode(&value.bytes));
+        let content_type = base64.is_some().then(|| value.content_type.name().to_owned());
+        Self { json, base64, content_type, expires_at: value.expires_at.map(|at| at.0) }
+    }
+}
+
+/// Returns JSON that can be part of a line without changes: it is valid, on one line, without white space around
+/// it, and not nested so deeply that parsers would refuse the whole page.
+fn inline_json(bytes: &Bytes) -> Option<Box<RawValue>> {
+    if json_depth(bytes) > JSON_DEPTH_MAX {
+        return None;
+    }
+    let text = str::from_utf8(bytes).ok().filter(|text| !text.contains(['\n', '\r']) && text.trim() == *text)?;
+    RawValue::from_string(text.to_owned()).ok()
+}
+
+/// The name of a collection or key, as text or, if it is not UTF-8, as base64.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum Name {
+    Text(String),
+    Raw(RawName),
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RawName {
+    base64: String,
+}
+
+impl Name {
+    pub fn of(bytes: &Bytes) -> Self {
+        match str::from_utf8(bytes) {
+            Ok(text) => Self::Text(text.to_owned()),
+            Err(_) => Self::Raw(RawName { base64: STANDARD.encode(bytes) }),
+        }
+    }
+
+    fn into_bytes(self) -> Result<Bytes, String> {
+        match self {
+            Self::Text(text) => Ok(text.into()),
+            Self::Raw(RawName { base64 }) => from_base64(&base64),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum RecordType {
+    #[default]
+    Register,
+    Flag,
+    Set,
+    Counter,
+    Map,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Line<'a> {
+    #[serde(default)]
+    collection: Option<Name>,
+    key: Name,
+    #[serde(rename = "type", default)]
+    kind: RecordType,
+    #[serde(default, borrow)]
+    values: Option<Vec<GivenValue<'a>>>,
+    #[serde(default, borrow, deserialize_with = "present")]
+    value: Option<&'a RawValue>,
+    /// Documents of the JSON API have a context, and some a version. Both are ignored, so that they can be imported.
+    #[serde(default, rename = "context")]
+    _context: Option<String>,
+    #[serde(default, rename = "version")]
+    _version: Option<u64>,
+}
+
+/// A field of a map. `Line` repeats these members, because serde's `flatten` cannot read raw values.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Nested<'a> {
+    #[serde(rename = "type", default)]
+    kind: RecordType,
+    #[serde(default, borrow)]
+    values: Option<Vec<GivenValue<'a>>>,
+    #[serde(default, borrow, deserialize_with = "present")]
+    value: Option<&'a RawValue>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct GivenValue<'a> {
+    #[serde(default, borrow, deserialize_with = "present")]
+    json: Option<&'a RawValue>,
+    #[serde(default)]
+    base64: Option<String>,
+    #[serde(default)]
+    content_type: Option<String>,
+    #[serde(default)]
+    expires_at: Option<u64>,
+}
+
+/// Reads a member of any value. An explicit `null` counts as present.
+fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<&'de RawValue>, D::Error> {
+    <&RawValue>::deserialize(from).map(Some)
+}
+
+/// Reads the content of one type, inside of `depth` maps.
+fn content(
+    kind: RecordType,
+    values: Option<Vec<GivenValue<'_>>>,
+    value: Option<&RawValue>,
+    depth: usize,
+) -> Result<View, String> {
+    if kind == RecordType::Register {
+        return register(values, value);
+    }
+    if values.is_some() {
+        return Err("only a register has `values`; this type has `value`".into());
+    }
+    let value = value.ok_or("`value` is missing")?;
+    Ok(match kind {
+        RecordType::Register => return Err("a register was read above".into()),
+        RecordType::Flag => View::Flag(natural(value)?),
+        RecordType::Counter => View::Counter(natural(value)?),
+        RecordType::Set => View::Set(elements(value)?),
+        RecordType::Map if depth == DEPTH_MAX => return Err(format!("maps are nested deeper than {DEPTH_MAX} levels")),
+        RecordType::Map => View::Map(fields(value, depth + 1)?),
+    })
+}
+
+fn register(values: Option<Vec<GivenValue<'_>>>, value: Option<&RawValue>) -> Result<View, String> {
+    let given = match (values, value) {
+        (Some(_), Some(_)) => return Err("`value` and `values` at once".into()),
+        (Some(values), None) if values.is_empty() => return Err("`values` is empty".into()),
+        (Some(values), None) => values,
+        (None, Some(value)) => vec![serde_json::from_str(value.get()).map_err(|error| said(&error))?],
+        (None, None) => return Err("`values` (or `value`) is missing".into()),
+    };
+    Ok(View::Register { values: given.into_iter().map(GivenValue::into_value).collect::<Result<_, _>>()? })
+}
+
+impl GivenValue<'_> {
+    fn into_value(self) -> Result<Value, String> {
+        let content_type = self.content_type.map(|name| ContentType::new(&name)).transpose();
+        let content_type = content_type.map_err(|error| error.to_string())?;
+        if self.expires_at.is_some_and(|at| at < EXPIRES_AT_MIN) {
+            return Err("`expires_at` is in milliseconds since 1970; a value without it does not expire".into());
+        }
+        let expires_at = self.expires_at.map(WallTime);
+        match (self.json, self.base64, content_type) {
+            (Some(json), None, None | Some(ContentType::Json)) => {
+                let bytes = Bytes::from(json.get().to_owned());
+                Ok(Value { content_type: ContentType::Json, bytes, expires_at })
+            }
+            (Some(_), None, Some(other)) => Err(format!("`json` is of type application/json, not {other}")),
+            (None, Some(base64), content_type) => {
+                let content_type = content_type.unwrap_or(ContentType::Bytes);
+                Ok(Value { content_type, bytes: from_base64(&base64)?, expires_at })
+            }
+            (Some(_), Some(_), _) | (None, None, _) => Err("a value is either `json` or `base64`".into()),
+        }
+    }
+}
+
+/// Reads a value in one of two forms: `5`, or `{"json": 5}`.
+fn natural<T: for<'de> Deserialize<'de>>(value: &RawValue) -> Result<T, String> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Wrapped<T> {
+        json: T,
+    }
+    serde_json::from_str::<Wrapped<T>>(value.get())
+        .map(|wrapped| wrapped.json)
+        .or_else(|_| serde_json::from_str(value.get()))
+        .map_err(|error| said(&error))
+}
+
+fn elements(value: &RawValue) -> Result<Vec<Element>, String> {
+    #[derive(Deserialize)]
+    #[serde(untagged)]
+    enum GivenElement {
+        Int(i64),
+        Text(String),
+        Raw(RawName),
+    }
+    let given: Vec<GivenElement> =
+        natural(value).map_err(|_| "a set is a list of strings, whole numbers and {\"base64\"}")?;
+    given
+        .into_iter()
+        .map(|element| {
+            Ok(match element {
+                GivenElement::Int(int) => Element::Int(int),
+                GivenElement::Text(text) => Element::Text(text),
+                GivenElement::Raw(RawName { base64 }) => Element::Bytes(from_base64(&base64)?),
+            })
+        })
+        .collect()
+}
+
+fn fields(value: &RawValue, depth: usize) -> Result<SortedMap<String, Vec<View>>, String> {
+    let given: BTreeMap<String, &RawValue> = serde_json::from_str(value.get()).map_err(|error| said(&error))?;
+    let read = |(name, given): (String, &RawValue)| {
+        let in_field = |error: String| format!("field {name:?}: {error}");
+        let nested: Vec<Nested<'_>> = if given.get().starts_with('[') {
+            serde_json::from_str(given.get())
+        } else {
+            serde_json::from_str(given.get()).map(|one| vec![one])
+        }
+        .map_err(|error| in_field(said(&error)))?;
+        let views = nested.into_iter().map(|nested| content(nested.kind, nested.values, nested.value, depth));
+        let views = views.collect::<Result<Vec<_>, _>>().map_err(in_field)?;
+        Ok((name, views))
+    };
+    given.into_iter().map(read).collect()
+}
+
+fn from_base64(text: &str) -> Result<Bytes, String> {
+    STANDARD.decode(text).map(Bytes::from).map_err(|error| format!("not base64: {error}"))
+}
+
+/// Returns the message of an error without serde's line number, because there is only one line.
+pub fn said(error: &serde_json::Error) -> String {
+    let text = error.to_string();
+    match text.rsplit_once(" at line 1 column ") {
+        Some((said, column)) => format!("{said} (column {column})"),
+        None => text,
+    }
+}
+
+/// Returns the message of an error without its position.
+pub fn reason_of(error: &serde_json::Error) -> String {
+    let text = error.to_string();
+    text.rsplit_once(" at line ").map_or(text.as_str(), |(reason, _)| reason).to_owned()
+}
+
+/// Smallest valid `expires_at`, a moment in 1973. A smaller number is probably in seconds by mistake.
+const EXPIRES_AT_MIN: u64 = 100_000_000_000;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,26 @@
+//! JSON documents that describe the cluster, the same for the command line (`--json`) and for HTTP.
+//!
+//! Invariant: ids are texts of hex digits; durations are in seconds (`_s`), times in milliseconds since 1970
+//! (`_at`), sizes in bytes.
+
+mod explain;
+mod gc;
+mod gone;
+mod keyspace;
+mod layouts;
+mod members;
+mod repair;
+mod transfer;
+mod value;
+mod versioning;
+
+pub use explain::{ExplainedKey, role};
+pub use gc::{date, forgotten};
+pub use gone::{Gone, Range};
+pub use keyspace::{KeyspaceDocument, KeyspaceSettings, is_weak};
+pub use layouts::{layouts, role_word};
+pub use members::{members, state_word, status, views};
+pub use repair::{Names, repair};
+pub use transfer::Transfer;
+pub use value::{element_json, plain};
+pub use versioning::Versioning;

@@ -1,0 +1,45 @@
+//! The nodes that hold data before and after a change, as JSON.
+
+use serde_json::{Value as Json, json};
+use shoal_protocol::cluster::{LayoutNode, LayoutWait, Layouts};
+use shoal_protocol::id::NodeId;
+use shoal_protocol::layout::{NodeRole, NodeState};
+
+/// Describes the layouts.
+pub fn layouts(layouts: &Layouts) -> Json {
+    let role = |role: &NodeRole| json!({ "zone": role.zone, "weight": role.weight, "state": role_word(role.state) });
+    let node = |node: &LayoutNode| {
+        json!({
+            "name": node.name, "node": node.node.to_string(), "role": node.role.as_ref().map(role),
+            "staged": node.staged.as_ref().map(role), "partitions_before": node.partitions.0,
+            "partitions_after": node.partitions.1, "unusable": node.unusable,
+            "bytes_before": node.bytes.map(|bytes| bytes.0), "bytes_after": node.bytes.map(|bytes| bytes.1),
+        })
+    };
+
+    let texts = |nodes: &[NodeId]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>();
+    let wait = |wait: &LayoutWait| {
+        json!({
+            "layout": wait.layout.to_string(), "unfenced": texts(&wait.unfenced), "unsynced": texts(&wait.unsynced),
+        })
+    };
+
+    json!({
+        "active": layouts.active.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        "nodes": layouts.nodes.iter().map(node).collect::<Vec<_>>(),
+        "moves": layouts.moves.iter().map(|moves| json!({
+            "n": moves.class.n, "r": moves.class.r, "w": moves.class.w, "partitions": moves.partitions,
+            "bytes": moves.bytes,
+        })).collect::<Vec<_>>(),
+        "waits": layouts.waits.iter().map(wait).collect::<Vec<_>>(),
+        "parting": texts(&layouts.parting),
+    })
+}
+
+/// Returns the word for a role's state in output.
+pub const fn role_word(state: NodeState) -> &'static str {
+    match state {
+        NodeState::Active => "active",
+        NodeState::Leaving => "leaving",
+    }
+}

@@ -1,0 +1,57 @@
+//! A node's state and its view of the other members, as JSON.
+
+use serde_json::{Value as Json, json};
+use shoal_protocol::client::{MemberStatus, MemberView, Status};
+use shoal_protocol::member::Liveness;
+
+/// Describes a node and its view of the others.
+pub fn status(status: &Status) -> Json {
+    let figures = status.figures.iter().map(|(name, value)| (name.clone(), json!(value)));
+    json!({
+        "node": status.node.to_string(), "name": status.name, "cluster": status.cluster.to_string(),
+        "version": status.version, "incarnation": status.incarnation.to_string(),
+        "layout": status.layout.map(|layout| layout.to_string()),
+        "serving": status.serving.is_ok(), "not_serving_because": status.serving.as_ref().err(),
+        "members": members(&status.members),
+        "warnings": status.warnings, "forgetting": super::gc::document(status),
+        "figures": figures.collect::<serde_json::Map<_, _>>(),
+    })
+}
+
+/// Describes the members as one node sees them.
+pub fn members(members: &[MemberStatus]) -> Json {
+    members
+        .iter()
+        .map(|member| {
+            json!({
+                "name": member.endpoint.name, "node": member.endpoint.node.to_string(), "zone": member.endpoint.zone,
+                "weight": member.endpoint.weight, "addresses": member.endpoint.addresses,
+                "state": state_word(member.liveness), "linked": member.linked, "version": member.version,
+                "in_layout": member.in_layout, "catching_up": member.catching_up,
+                "round_trip_us": member.round_trip_us,
+                "incarnation": member.incarnation.map(|incarnation| incarnation.to_string()),
+            })
+        })
+        .collect()
+}
+
+/// Describes the members as every node sees them.
+pub fn views(views: &[MemberView]) -> Json {
+    views
+        .iter()
+        .map(|view| {
+            let members = view.members.as_deref().map(members);
+            json!({ "node": view.node.to_string(), "name": view.name, "answered": members.is_some(), "members": members })
+        })
+        .collect()
+}
+
+/// Returns the word for a member's state in output.
+pub const fn state_word(liveness: Liveness) -> &'static str {
+    match liveness {
+        Liveness::Alive => "alive",
+        Liveness::Suspect => "suspect",
+        Liveness::Down => "down",
+        Liveness::Left => "left",
+    }
+}

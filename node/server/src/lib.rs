@@ -1,0 +1,46 @@
+//! The host: runs a node on a real machine. It has the sockets, files, threads and clocks that cores must not use.
+//!
+//! Shape: the event loop (`event_loop`) turns frames, results of disk work and expired deadlines into `Input`s of
+//! the node, and performs the `Effect`s that come back.
+//! Connection tasks send their messages to the event loop with an `EventSender`.
+//! Begin with `server`, which puts the parts together. ARCHITECTURE.md lists the files by subject.
+#![allow(
+    clippy::disallowed_types,
+    clippy::disallowed_methods,
+    reason = "what the cores must not touch, this room is for: sockets, files, clocks, threads"
+)]
+
+pub mod auth;
+pub mod config;
+mod connection;
+mod http;
+pub mod json;
+mod limits;
+pub mod os;
+mod peer;
+mod quic;
+mod runtime;
+mod telemetry;
+pub mod testing;
+pub mod tls;
+
+pub use os::open_files::allow_all_open_files;
+pub use runtime::renewal::Renewer;
+pub use runtime::server::{Facts, RunningServer, Server, ServerFailure, StartError, Stopper};
+pub use runtime::sockets::Sockets;
+
+use std::sync::OnceLock;
+
+/// Sets the function that reads how many allocations this process has made. The status of its nodes then shows
+/// the number. Only the first call has an effect. It is for a program's `main`, because only a program can choose
+/// the allocator.
+pub fn count_allocations_with(read: fn() -> u64) {
+    let _ = ALLOCATIONS.set(read);
+}
+
+static ALLOCATIONS: OnceLock<fn() -> u64> = OnceLock::new();
+
+/// Lets unit tests count their allocations.
+#[cfg(test)]
+#[global_allocator]
+static ALLOCATOR: &stats_alloc::StatsAlloc<std::alloc::System> = &stats_alloc::INSTRUMENTED_SYSTEM;

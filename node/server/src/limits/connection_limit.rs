@@ -1,0 +1,295 @@
+//! Limits the number of connections. If all permits are taken, another connection loses its permit to a new one.
+//!
+//! Shape: each connection has a `ConnectionPermit`. At first it belongs to an address, and to a principal once the
+//! client is authenticated. Clients that are not authenticated (*strangers*) lose their permits first: the address with
+//! the most connections loses its oldest one. If there are few strangers, the principal with the most connections loses
+//! its oldest one. So a single client can use all permits, but cannot keep others out.
+//! Invariant: every entry belongs to a `ConnectionPermit` that exists.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use tokio::sync::Notify;
+
+use super::time_shares::Payer;
+
+/// The permits for one kind of connection. Clones share them.
+#[derive(Clone, Debug)]
+pub(crate) struct ConnectionLimit(Arc<LimitState>);
+
+#[derive(Debug)]
+struct LimitState {
+    count_max: usize,
+    permits: Mutex<Permits>,
+}
+
+#[derive(Debug, Default)]
+struct Permits {
+    /// In the order in which they were taken.
+    taken: BTreeMap<u64, PermitEntry>,
+    /// The numbers of each holder's permits.
+    held: BTreeMap<ClientKey, BTreeSet<u64>>,
+    /// The ranks of the holders, so that a flood of connections needs no search.
+    strangers: BTreeSet<HolderRank>,
+    principals: BTreeSet<HolderRank>,
+    strangers_count: usize,
+    last: u64,
+}
+
+/// The count of a holder's permits, and the number of its oldest one. The highest rank loses that permit.
+type HolderRank = (usize, Reverse<u64>);
+
+#[derive(Debug)]
+struct PermitEntry {
+    holder: ClientKey,
+    lost: Arc<Notify>,
+}
+
+/// A client, as far as the node can tell it from others.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ClientKey {
+    /// A client that is not authenticated, with its address. If a proxy has not forwarded that address, the
+    /// connection gets a number of its own.
+    Stranger(Option<IpAddr>, u64),
+    Principal(Arc<str>),
+}
+
+impl ClientKey {
+    fn stranger(address: Option<IpAddr>, permit_number: u64) -> Self {
+        Self::Stranger(address.map(network), if address.is_some() { 0 } else { permit_number })
+    }
+}
+
+/// The permit of one connection. Dropping it frees the permit.
+#[derive(Debug)]
+pub(crate) struct ConnectionPermit {
+    limit: ConnectionLimit,
+    number: u64,
+    /// The client's address. On the connection of a proxy, it changes with each request.
+    address: Mutex<Option<IpAddr>>,
+    principal: OnceLock<Arc<str>>,
+    is_nodes: AtomicBool,
+    lost: Arc<Notify>,
+}
+
+impl ConnectionLimit {
+    pub(crate) fn new(count_max: usize) -> Self {
+        Self(Arc::new(LimitState { count_max: count_max.max(1), permits: Mutex::default() }))
+    }
+
+    /// Takes a permit, if necessary from another connection. Returns `None` if no connection has to give way.
+    /// `address` is `None` if the client is behind a proxy and its address is not known.
+    pub(crate) fn enter(&self, address: Option<IpAddr>) -> Option<ConnectionPermit> {
+        let mut permits = self.permits();
+        if permits.taken.len() >= self.0.count_max {
+            let loser = permits.loser(self.0.count_max)?;
+            if let Some(taken) = permits.remove(loser) {
+                taken.lost.notify_one();
+            }
+        }
+        permits.last += 1;
+        let number = permits.last;
+        let lost = Arc::<Notify>::default();
+        permits.insert(number, PermitEntry { holder: ClientKey::stranger(address, number), lost: Arc::clone(&lost) });
+        let (principal, is_nodes) = Default::default();
+        Some(ConnectionPermit { limit: self.clone(), number, address: Mutex::new(address), principal, is_nodes, lost })
+    }
+
+    fn permits(&self) -> MutexGuard<'_, Permits> {
+        self.0.permits.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Permits {
+    /// Returns the connection that loses its permit to the next one.
+    fn loser(&self, count_max: usize) -> Option<u64> {
+        let largest = self.principals.last().filter(|(count, _)| *count > count_max / SMALL_PART);
+        let (_, Reverse(oldest)) = match largest {
+            Some(largest) if self.strangers_count <= count_max / STRANGERS_PART => largest,
+            Some(_) | None => self.strangers.last()?,
+        };
+        Some(*oldest)
+    }
+
+    fn insert(&mut self, number: u64, entry: PermitEntry) {
+        self.change(&entry.holder, |numbers| _ = numbers.insert(number));
+        self.taken.insert(number, entry);
+    }
+
+    fn remove(&mut self, number: u64) -> Option<PermitEntry> {
+        let entry = self.taken.remove(&number)?;
+        self.change(&entry.holder, |numbers| _ = numbers.remove(&number));
+        Some(entry)
+    }
+
+    /// Changes the permits of a holder, and its rank.
+    fn change(&mut self, holder: &ClientKey, change: impl FnOnce(&mut BTreeSet<u64>)) {
+        let mut numbers = self.held.remove(holder).unwrap_or_default();
+        let rank = |numbers: &BTreeSet<u64>| Some((numbers.len(), Reverse(*numbers.first()?)));
+        let (before, rank_before) = (numbers.len(), rank(&numbers));
+        change(&mut numbers);
+        let ranks = if matches!(holder, ClientKey::Stranger(..)) {
+            self.strangers_count = self.strangers_count + numbers.len() - before;
+            &mut self.strangers
+        } else {
+            &mut self.principals
+        };
+        if let Some(rank) = rank_before {
+            ranks.remove(&rank);
+        }
+        if let Some(rank) = rank(&numbers) {
+            ranks.insert(rank);
+            self.held.insert(holder.clone(), numbers);
+        }
+    }
+}
+
+impl ConnectionPermit {
+    /// Notes that the connection belongs to this principal.
+    pub(crate) fn belongs_to(&self, name: &str) {
+        self.principal.get_or_init(|| {
+            let name: Arc<str> = name.into();
+            self.move_to(ClientKey::Principal(Arc::clone(&name)));
+            name
+        });
+    }
+
+    /// Notes the address of the client whose request a proxy has sent on this connection.
+    pub(crate) fn forwards_for(&self, address: Option<IpAddr>) {
+        *self.address.lock().unwrap_or_else(PoisonError::into_inner) = address;
+        if self.principal.get().is_none() {
+            self.move_to(self.stranger());
+        }
+    }
+
+    fn move_to(&self, holder: ClientKey) {
+        let mut permits = self.limit.permits();
+        if let Some(taken) = permits.remove(self.number) {
+            permits.insert(self.number, PermitEntry { holder, ..taken });
+        }
+    }
+
+    /// Notes that the connection is from a node of the cluster. It keeps its place, and no longer counts.
+    pub(crate) fn belongs_to_node(&self) {
+        self.is_nodes.store(true, Relaxed);
+        self.limit.permits().remove(self.number);
+    }
+
+    /// Returns the name of the connection's principal; `None` until the client is authenticated.
+    pub(crate) fn principal(&self) -> Option<&str> {
+        self.principal.get().map(AsRef::as_ref)
+    }
+
+    /// Returns the client's address; `None` if a proxy has not forwarded it.
+    pub(crate) fn address(&self) -> Option<IpAddr> {
+        *self.address.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the holder that stands for clients of this connection until they are authenticated.
+    pub(crate) fn stranger(&self) -> ClientKey {
+        ClientKey::stranger(self.address(), self.number)
+    }
+
+    /// Returns the party to which the time of this connection is charged now.
+    pub(crate) fn payer(&self) -> Payer {
+        match self.principal.get() {
+            Some(name) => Payer::Client(ClientKey::Principal(Arc::clone(name))),
+            None if self.is_nodes.load(Relaxed) => Payer::Nodes,
+            None => Payer::Client(self.stranger()),
+        }
+    }
+
+    /// Waits until another connection has taken the permit.
+    pub(crate) async fn lost(&self) {
+        self.lost.notified().await;
+    }
+}
+
+impl Drop for ConnectionPermit {
+    fn drop(&mut self) {
+        self.limit.permits().remove(self.number);
+    }
+}
+
+/// Returns what the addresses of one subscriber have in common: the whole address, or with IPv6 its first half.
+pub(crate) fn network(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => IpAddr::V6((u128::from(address) & !u128::from(u64::MAX)).into()),
+        address @ IpAddr::V4(_) => address,
+    }
+}
+
+/// While strangers have at most one in this many permits, a principal above `SMALL_PART` loses a permit first.
+const STRANGERS_PART: usize = 8;
+/// A principal with no more than one in this many permits loses none.
+const SMALL_PART: usize = 32;
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    fn address(last: u8) -> Option<IpAddr> {
+        Some(IpAddr::from([192, 0, 2, last]))
+    }
+
+    fn is_lost(permit: &ConnectionPermit) -> bool {
+        permit.lost().now_or_never().is_some()
+    }
+
+    #[test]
+    fn strangers_give_way_first_and_of_them_the_oldest_of_the_busiest_address() {
+        let limit = ConnectionLimit::new(64);
+        let known = limit.enter(address(1)).unwrap();
+        known.belongs_to("ada");
+        let quiet = limit.enter(address(2)).unwrap();
+        let crowd: Vec<ConnectionPermit> = (0..62).map(|_| limit.enter(address(3)).unwrap()).collect();
+        let next = limit.enter(address(4)).unwrap();
+        assert!(is_lost(&crowd[0]) && !is_lost(&crowd[1]));
+        assert!(!is_lost(&known) && !is_lost(&quiet) && !is_lost(&next));
+        drop(next);
+        assert!(limit.enter(address(3)).is_some() && !is_lost(&crowd[1]), "a place was free");
+    }
+
+    #[test]
+    fn of_strangers_with_one_connection_each_the_oldest_gives_way() {
+        let behind_proxy = |_| None;
+        for address_of in [behind_proxy, address] {
+            let limit = ConnectionLimit::new(8);
+            let permits: Vec<ConnectionPermit> = (0..12).map(|at| limit.enter(address_of(at)).unwrap()).collect();
+            assert!(permits[..4].iter().all(is_lost) && !permits[4..].iter().any(is_lost));
+        }
+    }
+
+    #[test]
+    fn strangers_from_the_address_of_a_node_do_not_take_its_place() {
+        let limit = ConnectionLimit::new(8);
+        let node = limit.enter(address(1)).unwrap();
+        node.belongs_to_node();
+        let crowd: Vec<ConnectionPermit> = (0..64).map(|_| limit.enter(address(1)).unwrap()).collect();
+        assert!(!is_lost(&node) && is_lost(&crowd[0]));
+    }
+
+    #[test]
+    fn one_principal_can_use_all_places_but_cannot_keep_others_out() {
+        let limit = ConnectionLimit::new(64);
+        let enter = |name: &str| {
+            let permit = limit.enter(address(1))?;
+            permit.belongs_to(name);
+            Some(permit)
+        };
+        let all: Vec<ConnectionPermit> = (0..64).map(|_| enter("hog").unwrap()).collect();
+        let others: Vec<ConnectionPermit> = (0..8).map(|_| limit.enter(address(2)).unwrap()).collect();
+        assert!(all[..8].iter().all(is_lost) && !is_lost(&all[8]));
+        let bob = enter("bob").unwrap();
+        assert!(is_lost(&all[8]) && !others.iter().any(is_lost));
+        drop((all, others, bob));
+        let many: Vec<ConnectionPermit> = (0..64).map(|number| enter(&number.to_string()).unwrap()).collect();
+        assert!(limit.enter(address(1)).is_none(), "each principal has a small share");
+        drop(many);
+    }
+}

@@ -1,0 +1,353 @@
+//! Shares the time that connections take on the node's thread among clients, however many connections each one has.
+//!
+//! Shape: the time of each poll of a connection's task is charged to its `Payer`. The task asks before each *step*, such
+//! as a read, a write or the next request (`poll_step`). Once the payer has spent a `TURN`, its tasks get no more steps and
+//! wait in its line. A *round* ends when all other tasks and the sockets have been looked at. Then each payer gets a new
+//! turn, but only one of the strangers does, because a stranger can have many addresses.
+//! A task that waits for a step still does its other work, so it never keeps a `FairSlot` from other clients.
+//! Source: deficit round robin (Shreedhar and Varghese, 1995); docs/design/security.md#the-nodes-thread.
+//! Invariant: the thread is never idle while a task waits for a step. So a client that is alone gets all of its time.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, VecDeque};
+use std::future::poll_fn;
+use std::io::{self, IoSlice};
+use std::pin::{Pin, pin};
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::{Notify, oneshot};
+use tokio::task::{spawn_local, yield_now};
+use tokio::time::Instant;
+
+use super::connection_limit::ClientKey;
+
+/// The shares of all payers.
+pub(crate) struct TimeShares {
+    shares: RefCell<BTreeMap<Payer, Rc<TimeShare>>>,
+    /// When there are this many shares, the unused ones are removed.
+    sweep_count: Cell<usize>,
+    /// The shares that need a new turn, without those of strangers.
+    due: RefCell<Vec<Rc<TimeShare>>>,
+    due_strangers: RefCell<VecDeque<Rc<TimeShare>>>,
+    became_due: Notify,
+}
+
+/// The party to which the time of a task is charged.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Payer {
+    Client(ClientKey),
+    /// The HTTP connections of proxies, until a request on them names its client's address or is authenticated.
+    Proxies,
+    /// The tasks that accept connections.
+    Listeners,
+    /// Other nodes. Their tasks take no steps, so they never wait.
+    Nodes,
+}
+
+struct TimeShare {
+    payer: Payer,
+    /// The time that no turn has paid for yet.
+    spent: Cell<Duration>,
+    /// Calls the tasks that wait for a step, in order.
+    line: RefCell<VecDeque<oneshot::Sender<()>>>,
+    is_due: Cell<bool>,
+}
+
+/// The poll that is under way.
+#[derive(Clone, Copy)]
+struct TimedPoll {
+    began: Instant,
+    allowed: Duration,
+    steps_count: u32,
+    /// Whether a step was refused.
+    is_stopped: bool,
+}
+
+/// A stream on which each read and each write is a step.
+pub(crate) struct Stepped<S>(pub(crate) S);
+
+thread_local! {
+    /// Steps are taken deep inside of the parsers of libraries, which pass no argument on.
+    static CURRENT: Cell<Option<TimedPoll>> = const { Cell::new(None) };
+}
+
+impl TimeShares {
+    /// Creates the shares, and starts the task that gives them their turns.
+    pub(crate) fn start() -> Rc<Self> {
+        let (shares, sweep_count, due, due_strangers, became_due) = Default::default();
+        let shares = Rc::new(Self { shares, sweep_count, due, due_strangers, became_due });
+        spawn_local(Rc::clone(&shares).give_turns());
+        shares
+    }
+
+    /// Runs a task at the cost of `payer`, which changes when the client is authenticated.
+    pub(crate) async fn charge<T>(&self, payer: impl Fn() -> Payer, mut task: Pin<&mut impl Future<Output = T>>) -> T {
+        let mut share = self.share(payer());
+        let mut call: Option<oneshot::Receiver<()>> = None;
+        poll_fn(|cx| {
+            let is_called = call.take_if(|call| call.poll_unpin(cx).is_ready()).is_some();
+            let payer = payer();
+            if payer != share.payer {
+                (share, call) = (self.share(payer), None);
+            }
+
+            // The first task of a line always gets on, even if other tasks of its payer have run before it.
+            let allowed = if is_called { TURN } else { TURN.saturating_sub(share.spent.get()) };
+            CURRENT.set(Some(TimedPoll { began: Instant::now(), allowed, steps_count: 0, is_stopped: false }));
+            let outcome = task.as_mut().poll(cx);
+            let poll = CURRENT.take().expect("no charged task runs inside of another one");
+            share.spent.set((share.spent.get() + poll.spent()).min(SPENT_MAX));
+
+            if poll.is_stopped && call.is_none() {
+                let (caller, called) = oneshot::channel();
+                share.line.borrow_mut().push_back(caller);
+                // This poll only registers the waker.
+                let _ = call.insert(called).poll_unpin(cx);
+            }
+            if is_called {
+                share.call_next();
+            }
+            self.note_if_due(&share);
+            outcome
+        })
+        .await
+    }
+
+    /// Starts a task whose time is charged to the same payer all its life.
+    pub(crate) fn spawn(self: &Rc<Self>, payer: Payer, task: impl Future<Output = ()> + 'static) {
+        let shares = Rc::clone(self);
+        spawn_local(async move { shares.charge(|| payer.clone(), pin!(task)).await });
+    }
+
+    fn share(&self, payer: Payer) -> Rc<TimeShare> {
+        let mut shares = self.shares.borrow_mut();
+        if shares.len() >= self.sweep_count.get() {
+            shares.retain(|_, share| Rc::strong_count(share) > 1);
+            self.sweep_count.set(2 * shares.len() + SWEEP_COUNT_MIN);
+        }
+        let (spent, line, is_due) = Default::default();
+        let new = |payer: &Payer| Rc::new(TimeShare { payer: payer.clone(), spent, line, is_due });
+        Rc::clone(shares.entry(payer).or_insert_with_key(new))
+    }
+
+    fn note_if_due(&self, share: &Rc<TimeShare>) {
+        let needs_turn = share.spent.get() >= TURN || !share.line.borrow().is_empty();
+        if needs_turn && !share.is_due.replace(true) {
+            if matches!(share.payer, Payer::Client(ClientKey::Stranger(..))) {
+                self.due_strangers.borrow_mut().push_back(Rc::clone(share));
+            } else {
+                self.due.borrow_mut().push(Rc::clone(share));
+            }
+            self.became_due.notify_one();
+        }
+    }
+
+    async fn give_turns(self: Rc<Self>) {
+        loop {
+            self.became_due.notified().await;
+            yield_now().await;
+            let stranger = self.due_strangers.borrow_mut().pop_front();
+            for share in self.due.take().into_iter().chain(stranger) {
+                share.is_due.set(false);
+                share.spent.set(share.spent.get().saturating_sub(TURN));
+                share.call_next();
+                self.note_if_due(&share);
+            }
+            if !self.due_strangers.borrow().is_empty() {
+                self.became_due.notify_one();
+            }
+        }
+    }
+}
+
+impl TimeShare {
+    /// Wakes the first task of the line, if time is left. That task calls the next one, so a long line costs nothing.
+    fn call_next(&self) {
+        let mut line = self.line.borrow_mut();
+        // A call fails if its task has ended.
+        while self.spent.get() < TURN && line.pop_front().is_some_and(|caller| caller.send(()).is_err()) {}
+    }
+}
+
+impl TimedPoll {
+    fn spent(&self) -> Duration {
+        self.began.elapsed() + STEP * self.steps_count
+    }
+}
+
+/// Asks whether the current task may take a step. If not, the whole task is woken when it may, so a step must not be
+/// taken inside of a combinator that polls only its woken parts. Tasks that are not charged always may.
+pub(crate) fn poll_step() -> Poll<()> {
+    let Some(mut poll) = CURRENT.get() else { return Poll::Ready(()) };
+    poll.is_stopped = poll.is_stopped || poll.spent() >= poll.allowed;
+    poll.steps_count += u32::from(!poll.is_stopped);
+    CURRENT.set(Some(poll));
+    if poll.is_stopped { Poll::Pending } else { Poll::Ready(()) }
+}
+
+/// Waits until the current task may take a step.
+pub(crate) async fn step() {
+    poll_fn(|_| poll_step()).await;
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Stepped<S> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        ready!(poll_step());
+        Pin::new(&mut self.0).poll_read(cx, buffer)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Stepped<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        ready!(poll_step());
+        Pin::new(&mut self.0).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        ready!(poll_step());
+        Pin::new(&mut self.0).poll_write_vectored(cx, parts)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.0.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
+    }
+}
+
+/// The time of one payer in a round. Guess: a round without work takes a hundredth of it.
+const TURN: Duration = Duration::from_micros(500);
+/// Charged for each step beside the measured time, because a request also causes work in the event loop. Guess.
+const STEP: Duration = Duration::from_micros(4);
+/// Most time that a payer can owe. A busy machine can interrupt any poll for long.
+const SPENT_MAX: Duration = Duration::from_millis(10);
+/// Unused shares are removed at most once for this many new ones.
+const SWEEP_COUNT_MIN: usize = 64;
+
+#[cfg(test)]
+mod tests {
+    use std::net::IpAddr;
+
+    use tokio::io::AsyncReadExt;
+    use tokio::task::LocalSet;
+
+    use super::*;
+    use crate::limits::slots::FairSlots;
+
+    /// With a paused clock, only steps are charged.
+    const TURN_STEPS_COUNT: usize = (TURN.as_micros() / STEP.as_micros()) as usize;
+
+    fn principal(name: &str) -> Payer {
+        Payer::Client(ClientKey::Principal(name.into()))
+    }
+
+    fn stranger(last: u8) -> Payer {
+        Payer::Client(ClientKey::Stranger(Some(IpAddr::from([192, 0, 2, last])), 0))
+    }
+
+    /// Starts a task for each payer that takes 1,000 steps. Returns the number of steps so far.
+    fn flood(shares: &Rc<TimeShares>, payers: impl Iterator<Item = Payer>) -> Rc<Cell<usize>> {
+        let count = Rc::new(Cell::new(0));
+        for payer in payers {
+            let count = Rc::clone(&count);
+            shares.spawn(payer, async move {
+                for _ in 0..1_000 {
+                    step().await;
+                    count.set(count.get() + 1);
+                }
+            });
+        }
+        count
+    }
+
+    /// Returns the steps of a flood while another client takes ten steps, one after each look at the sockets.
+    async fn steps_beside_ten(payers: impl Iterator<Item = Payer>) -> usize {
+        let shares = TimeShares::start();
+        let count = flood(&shares, payers);
+        spawn_local(async {}).await.unwrap();
+        let modest = async {
+            for _ in 0..10 {
+                yield_now().await;
+                step().await;
+            }
+        };
+        shares.charge(|| principal("ada"), pin!(modest)).await;
+        count.get()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_gets_one_turn_in_a_round_however_many_connections_it_has() {
+        let hog = std::iter::repeat_n(principal("hog"), 500);
+        assert!(LocalSet::new().run_until(steps_beside_ten(hog)).await <= 20 * TURN_STEPS_COUNT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn all_strangers_together_get_one_turn_in_a_round() {
+        // Each of them has its first turn at once.
+        assert!(
+            LocalSet::new().run_until(steps_beside_ten((0..250).map(stranger))).await <= (250 + 20) * TURN_STEPS_COUNT
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waiting_tasks_all_finish_without_idle_time_even_if_some_in_the_line_end_early() {
+        let began = Instant::now();
+        let all = async {
+            let shares = TimeShares::start();
+            let count = flood(&shares, (0..40).map(|at| if at < 20 { principal("hog") } else { stranger(at / 4) }));
+            while count.get() < 40_000 {
+                shares.charge(|| principal("hog"), pin!(step())).now_or_never();
+                yield_now().await;
+            }
+        };
+        LocalSet::new().run_until(all).await;
+        assert_eq!(began.elapsed(), Duration::ZERO);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_without_time_keeps_no_slot_from_others() {
+        let all = async {
+            let shares = TimeShares::start();
+            let slots = FairSlots::new(1);
+            let key = |name: &str| ClientKey::Principal(name.into());
+            let taken = slots.take(key("ada")).await;
+            let count = flood(&shares, std::iter::repeat_n(principal("hog"), 500));
+            let for_hog = slots.clone();
+            shares.spawn(principal("hog"), async move { drop(for_hog.take(key("hog")).await) });
+            spawn_local(async {}).await.unwrap();
+            drop(taken);
+            slots.take(key("ada")).await;
+            assert!(count.get() <= 20 * TURN_STEPS_COUNT);
+        };
+        LocalSet::new().run_until(all).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_parser_that_finds_no_message_is_stopped_when_its_time_is_spent() {
+        let mut reads_count = 0;
+        let parser = async {
+            let mut endless = Stepped(tokio::io::repeat(0));
+            while endless.read_u8().await.is_ok() {
+                reads_count += 1;
+                tokio::time::advance(TURN / 4).now_or_never();
+            }
+        };
+        let one_poll = async { TimeShares::start().charge(|| stranger(1), pin!(parser)).now_or_never() };
+        assert!(LocalSet::new().run_until(one_poll).await.is_none());
+        assert_eq!(reads_count, 4);
+    }
+}

@@ -1,0 +1,281 @@
+//! Access to the files of a store in a real directory.
+//!
+//! Shape: files use redb's file backend with its locks. In addition, the process holds the lock of an empty
+//! file `lock`, because redb's locks do not cover the moment in which files are created. Log files are
+//! written with O_DIRECT and O_DSYNC if a write to a file `probe` shows that this works, and otherwise with
+//! fdatasync.
+//! Invariants: only the owner can use the directory and its files (`private_files`). A rename or removal is
+//! durable when the call returns. The first sync of a log file is a real one in either mode, because an
+//! earlier process may have left data in the page cache.
+
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use redb::StorageBackend;
+use redb::backends::FileBackend;
+use shoal_storage::engine::cells::directory_name;
+use shoal_storage::engine::wal::{BLOCK_BYTES, Blocks};
+use shoal_storage::engine::{Disk, LogMode, OpenError};
+use shoal_storage::{CellId, StoreFailure};
+use tracing::info;
+
+use super::private_files;
+
+/// The locked data directory of a node, or the directory of one of its further stores (cells) inside it. Clones refer
+/// to the same directory. All of them share the lock.
+#[derive(Clone, Debug)]
+pub struct DirectoryDisk {
+    path: PathBuf,
+    log_mode: LogMode,
+    /// The locked file. Dropping the last clone releases the lock.
+    lock: Arc<File>,
+}
+
+impl DirectoryDisk {
+    /// Locks the directory, and creates it if it does not exist.
+    ///
+    /// # Errors
+    /// `OpenError::Locked` if another process uses the directory, `OpenError::Disk` if it cannot be created
+    /// or written.
+    pub fn open(path: impl Into<PathBuf>) -> Result<Self, OpenError> {
+        let path = path.into();
+        own(&path).map_err(failed)?;
+        let lock = writable(&path.join(LOCK_FILE)).map_err(failed)?;
+        match lock.try_lock() {
+            Ok(()) => Ok(Self { log_mode: probe(&path), path, lock: Arc::new(lock) }),
+            Err(TryLockError::WouldBlock) => Err(OpenError::Locked),
+            Err(TryLockError::Error(error)) => Err(failed(error)),
+        }
+    }
+
+    fn sync_directory(&self) -> io::Result<()> {
+        File::open(&self.path)?.sync_all()
+    }
+}
+
+impl Disk for DirectoryDisk {
+    type File = FileBackend;
+    type LogFile = LogFile;
+
+    fn exists(&self, name: &str) -> io::Result<bool> {
+        self.path.join(name).try_exists()
+    }
+
+    fn list(&self) -> io::Result<Vec<String>> {
+        let names = fs::read_dir(&self.path)?.map(|entry| {
+            let entry = entry?;
+            let is_file = entry.file_type()?.is_file();
+            Ok(entry.file_name().into_string().ok().filter(|_| is_file))
+        });
+        names.filter_map(Result::transpose).collect()
+    }
+
+    fn len(&self, name: &str) -> io::Result<u64> {
+        Ok(fs::metadata(self.path.join(name))?.len())
+    }
+
+    fn open(&self, name: &str) -> io::Result<FileBackend> {
+        FileBackend::new(writable(&self.path.join(name))?).map_err(io::Error::other)
+    }
+
+    fn open_log(&self, name: &str) -> io::Result<LogFile> {
+        LogFile::open(&self.path.join(name), self.log_mode)
+    }
+
+    fn log_mode(&self) -> LogMode {
+        self.log_mode
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        fs::rename(self.path.join(from), self.path.join(to))?;
+        self.sync_directory()
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        fs::remove_file(self.path.join(name))?;
+        self.sync_directory()
+    }
+
+    fn cell(&self, cell: CellId) -> io::Result<Self> {
+        let path = self.path.join(directory_name(cell));
+        own(&path)?;
+        self.sync_directory()?;
+        Ok(Self { log_mode: probe(&path), path, lock: Arc::clone(&self.lock) })
+    }
+
+    fn free_bytes(&self) -> io::Result<u64> {
+        free_bytes(&self.path)
+    }
+}
+
+/// Returns the free space of the filesystem that holds `path`.
+#[cfg(unix)]
+pub(crate) fn free_bytes(path: &Path) -> io::Result<u64> {
+    let space = rustix::fs::statvfs(path)?;
+    Ok(space.f_bavail.saturating_mul(space.f_frsize))
+}
+
+#[cfg(not(unix))]
+pub(crate) fn free_bytes(_: &Path) -> io::Result<u64> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+#[derive(Debug)]
+pub struct LogFile {
+    file: FileBackend,
+    log_mode: LogMode,
+    /// Whether data may exist that was not synced.
+    is_unsynced: AtomicBool,
+}
+
+impl LogFile {
+    fn open(path: &Path, log_mode: LogMode) -> io::Result<Self> {
+        let file = match log_mode {
+            LogMode::Direct => direct(path)?,
+            LogMode::Synced => writable(path)?,
+        };
+        let file = FileBackend::new(file).map_err(io::Error::other)?;
+        Ok(Self { file, log_mode, is_unsynced: AtomicBool::new(true) })
+    }
+}
+
+impl StorageBackend for LogFile {
+    fn len(&self) -> io::Result<u64> {
+        self.file.len()
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.file.read(offset, out)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.is_unsynced.store(true, Ordering::Relaxed);
+        self.file.set_len(len)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        if self.is_unsynced.load(Ordering::Relaxed) {
+            self.file.sync_data()?;
+            self.is_unsynced.store(false, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        if self.log_mode == LogMode::Synced {
+            self.is_unsynced.store(true, Ordering::Relaxed);
+        }
+        self.file.write(offset, data)
+    }
+}
+
+/// Returns how log files can be written here. Some file systems do not support O_DIRECT, which only a write
+/// can show.
+fn probe(directory: &Path) -> LogMode {
+    let path = directory.join(PROBE_FILE);
+    let block = Blocks::zeroed(BLOCK_BYTES);
+    let written = LogFile::open(&path, LogMode::Direct).and_then(|file| file.write(0, &block));
+    // An error here is ignored: if it persists, the next file operation reports it.
+    let _ = fs::remove_file(&path);
+    if written.is_ok() { LogMode::Direct } else { LogMode::Synced }
+}
+
+#[cfg(target_os = "linux")]
+fn direct(path: &Path) -> io::Result<File> {
+    use std::os::unix::fs::OpenOptionsExt;
+
+    let flags = (rustix::fs::OFlags::DIRECT | rustix::fs::OFlags::DSYNC).bits().cast_signed();
+    private_files::open(private_files::options().read(true).write(true).truncate(false).custom_flags(flags), path)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn direct(_path: &Path) -> io::Result<File> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+fn writable(path: &Path) -> io::Result<File> {
+    private_files::open(private_files::options().read(true).write(true).truncate(false), path)
+}
+
+/// Creates a directory of this node, or removes other users' access to an existing one.
+fn own(path: &Path) -> io::Result<()> {
+    private_files::make_directory(path)?;
+    if let Err(error) = private_files::close_directory(path) {
+        info!(directory = %path.display(), %error, "other users may list this directory, but not read its files");
+    }
+    Ok(())
+}
+
+fn failed(error: io::Error) -> OpenError {
+    OpenError::Disk(StoreFailure::from(error))
+}
+
+const LOCK_FILE: &str = "lock";
+const PROBE_FILE: &str = "probe";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn blocks(byte: u8) -> Blocks {
+        let mut blocks = Blocks::zeroed(2 * BLOCK_BYTES);
+        blocks.fill(byte);
+        blocks
+    }
+
+    /// Each mode can read and overwrite what the other one has written.
+    #[test]
+    fn log_files_are_the_same_in_either_mode() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = DirectoryDisk::open(directory.path()).unwrap();
+        let modes = if disk.log_mode() == LogMode::Direct {
+            vec![LogMode::Synced, LogMode::Direct, LogMode::Synced]
+        } else {
+            vec![LogMode::Synced; 2]
+        };
+
+        let path = directory.path().join("log-000001");
+        let mut expected = blocks(0);
+        for (step, mode) in (1..).zip(modes) {
+            let file = LogFile::open(&path, mode).unwrap();
+            file.set_len(expected.len() as u64).unwrap();
+            let mut found = blocks(9);
+            file.read(0, &mut found).unwrap();
+            assert_eq!(found[..], expected[..], "{mode:?}");
+
+            expected[BLOCK_BYTES..].fill(step);
+            file.write(BLOCK_BYTES as u64, &expected[BLOCK_BYTES..]).unwrap();
+            file.sync_data().unwrap();
+            file.read(0, &mut found).unwrap();
+            assert_eq!(found[..], expected[..], "{mode:?}");
+        }
+        assert_eq!(fs::read(path).unwrap(), expected[..]);
+    }
+
+    #[test]
+    fn only_a_direct_write_needs_no_sync_and_the_first_sync_is_always_done() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = DirectoryDisk::open(directory.path()).unwrap();
+        let file = disk.open_log("log-000001").unwrap();
+        let is_unsynced = || file.is_unsynced.load(Ordering::Relaxed);
+        assert!(is_unsynced(), "an earlier process may have written");
+        file.sync_data().unwrap();
+        assert!(!is_unsynced());
+        file.write(0, &blocks(1)).unwrap();
+        assert_eq!(is_unsynced(), disk.log_mode() == LogMode::Synced);
+        file.set_len(BLOCK_BYTES as u64).unwrap();
+        assert!(is_unsynced(), "a length is not data");
+    }
+
+    #[test]
+    fn the_probe_leaves_nothing_and_a_directory_that_refuses_is_synced() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = DirectoryDisk::open(directory.path()).unwrap();
+        assert_eq!(disk.list().unwrap(), [LOCK_FILE]);
+        assert!(disk.free_bytes().unwrap() > 0);
+        assert_eq!(probe(&directory.path().join("missing")), LogMode::Synced);
+    }
+}

@@ -1,0 +1,89 @@
+//! Finds out how much memory this process can use: that of the machine, or less in a container.
+//!
+//! Source: the Linux kernel's documentation of control groups (`memory.max` in version 2, `memory.limit_in_bytes`
+//! in version 1) and of /proc/meminfo. Units: bytes.
+
+use std::fs;
+use std::path::Path;
+
+/// Returns the memory that this process can use. If the system does not tell, as without Linux, the result is the
+/// largest number.
+pub(crate) fn available_bytes() -> u64 {
+    let root = Path::new("/");
+    let limits = [address_space(), machine(root)].into_iter().flatten().chain(groups(root));
+    limits.min().unwrap_or(u64::MAX)
+}
+
+/// Returns the limit of `ulimit -v`, without the address space that the program, its threads and its allocator
+/// reserve without using it. The allocator reserves up to as much again as is used.
+#[cfg(unix)]
+fn address_space() -> Option<u64> {
+    let limit = rustix::process::getrlimit(rustix::process::Resource::As).current;
+    limit.map(|bytes| bytes.saturating_sub(UNUSED_BYTES) / 2)
+}
+
+#[cfg(not(unix))]
+fn address_space() -> Option<u64> {
+    None
+}
+
+fn machine(root: &Path) -> Option<u64> {
+    let text = fs::read_to_string(root.join("proc/meminfo")).ok()?;
+    let kib: u64 =
+        text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?.trim().strip_suffix(" kB")?.parse().ok()?;
+    Some(kib << 10)
+}
+
+/// Returns the limits of the process's control group and of all groups above it. In a container, only the group
+/// of the container is visible.
+fn groups(root: &Path) -> Vec<u64> {
+    let own = fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
+    let limit = own.lines().filter_map(|line| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
+        let (tree, file) = match controllers {
+            "" => ("sys/fs/cgroup", "memory.max"),
+            _ if controllers.split(',').any(|name| name == "memory") => {
+                ("sys/fs/cgroup/memory", "memory.limit_in_bytes")
+            }
+            _ => return None,
+        };
+        Some((root.join(tree), group.trim_start_matches('/'), file))
+    });
+    let limits = limit.flat_map(|(tree, group, file)| {
+        let above: Vec<_> = Path::new(group).ancestors().map(|group| tree.join(group).join(file)).collect();
+        above
+    });
+    limits.filter_map(|path| fs::read_to_string(path).ok()?.trim().parse().ok()).collect()
+}
+
+/// Address space that is reserved and not used: stacks, heaps of threads, and the program itself. Guess, from
+/// `VmSize` of an idle node.
+const UNUSED_BYTES: u64 = 256 << 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_least_limit_of_all_groups_counts_in_both_versions() {
+        for (own, tree, file) in [
+            ("0::/pod/box\n", "sys/fs/cgroup", "memory.max"),
+            ("9:cpu:/x\n4:hugetlb,memory:/pod/box\n", "sys/fs/cgroup/memory", "memory.limit_in_bytes"),
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            let write = |path: &str, text: &str| {
+                let path = root.path().join(path);
+                fs::create_dir_all(path.parent().unwrap()).unwrap();
+                fs::write(path, text).unwrap();
+            };
+            write("proc/self/cgroup", own);
+            write("proc/meminfo", "MemFree: 1 kB\nMemTotal:       2048 kB\n");
+            assert_eq!((machine(root.path()), groups(root.path())), (Some(2 << 20), vec![]));
+            write(&format!("{tree}/pod/box/{file}"), "max\n");
+            write(&format!("{tree}/pod/{file}"), "4096\n");
+            write(&format!("{tree}/{file}"), "8192\n");
+            assert_eq!(groups(root.path()), [4_096, 8_192]);
+        }
+        assert!(available_bytes() > 0);
+    }
+}

@@ -1,0 +1,356 @@
+//! The threads of one store: one each for the log, the rows, the reads of clients, and the reads that no client waits for (*lists*).
+//!
+//! Shape: each thread has an inbox. It takes all work in it at once, performs it, and sends the results as
+//! one batch. Log records that arrive during a sync therefore form the next group, without any artificial
+//! delay. Reads and syncs never wait for a flush or for a list, which may read a whole partition. A flush pauses between its chunks of rows, if there is
+//! other work and enough memory left.
+//! Bounds: the work in the inboxes is bounded by the node's open requests and by the store's memory
+//! (`pressure`). There are never more results than work.
+//! After a failure the store requests `Reopen`. The log thread then closes all files and tries to open them
+//! again, with pauses that grow from 1 s to 30 s.
+
+mod inbox;
+
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use prometheus_client::registry::{Registry, Unit};
+use shoal_storage::engine::{Disk, Doubt, Engine, Lane, LogLane, OpenError, OpenOptions, ReadLane, Rest, RowsLane};
+use shoal_storage::{CellId, LogEffect, ReadEffect, Recovered, RowsEffect, StoreDone, StoreEffect, StoreFailure};
+use tokio::sync::mpsc::UnboundedSender;
+
+use self::inbox::{Inbox, Taken};
+
+/// Receives the results, in batches, each with the cell of its store.
+pub type Completions = UnboundedSender<(CellId, Vec<StoreDone>)>;
+
+/// How long it took to write and sync each group of the log. Clones share the times.
+#[derive(Clone, Debug)]
+pub struct CommitTimes(Histogram);
+
+impl Default for CommitTimes {
+    fn default() -> Self {
+        Self(Histogram::new(exponential_buckets(250e-6, 2.0, 16)))
+    }
+}
+
+impl CommitTimes {
+    pub(crate) fn register(&self, registry: &mut Registry) {
+        let help = "From the first write of a group to the log until it is synced";
+        registry.register_with_unit("log_commit_duration", help, Unit::Seconds, self.0.clone());
+    }
+}
+
+/// The threads of one store. Dropping this value finishes the submitted work, then closes the files.
+#[derive(Debug)]
+pub struct StorageThreads {
+    inboxes: Arc<Inboxes>,
+    threads: Vec<JoinHandle<()>>,
+    added: Added,
+}
+
+/// Work for the next `submit`, by thread. Empty after each `submit`.
+#[derive(Debug, Default)]
+struct Added {
+    log: Vec<LogEffect>,
+    rows: Vec<RowsEffect>,
+    reads: Vec<ReadEffect>,
+    lists: Vec<ReadEffect>,
+}
+
+#[derive(Debug, Default)]
+struct Inboxes {
+    log: Inbox<LogEffect>,
+    rows: Inbox<RowsEffect>,
+    reads: Inbox<ReadEffect>,
+    lists: Inbox<ReadEffect>,
+    /// The store's pressure as the bits of an `f32`.
+    pressure: AtomicU32,
+    /// How often work for the log or for reads was submitted.
+    foreground_count: AtomicU64,
+}
+
+/// State that the threads share.
+struct ThreadState<D: Disk> {
+    disk: D,
+    options: OpenOptions,
+    inboxes: Arc<Inboxes>,
+    /// Each is `None` while the files are not open. Results are sent while its lock is held, so that none of
+    /// a failed engine arrives after those of the next one.
+    log: Mutex<Option<LogLane<D>>>,
+    rows: Mutex<Option<RowsLane>>,
+    reads: Mutex<Option<ReadLane>>,
+    lists: Mutex<Option<ReadLane>>,
+    /// How much of the files must be distrusted at the next opening, because of the failures since the last
+    /// one.
+    doubt: Mutex<Doubt>,
+    done: Completions,
+    commits: CommitTimes,
+}
+
+impl StorageThreads {
+    /// Opens the store, which blocks the caller, and starts its threads. They send their results to `done`.
+    ///
+    /// # Errors
+    /// `OpenError` if the store cannot be opened.
+    pub fn start<D: Disk>(
+        disk: D,
+        options: OpenOptions,
+        done: Completions,
+        commits: CommitTimes,
+    ) -> Result<(Self, Recovered), OpenError> {
+        let (engine, recovered) = Engine::open(&disk, &options)?;
+        let inboxes = Arc::new(Inboxes::default());
+        let (log, rows, reads) = lanes(engine, &inboxes);
+        let shared = Arc::new(ThreadState {
+            disk,
+            options,
+            inboxes: Arc::clone(&inboxes),
+            log: Mutex::new(Some(log)),
+            rows: Mutex::new(Some(rows)),
+            lists: Mutex::new(Some(reads.clone())),
+            reads: Mutex::new(Some(reads)),
+            doubt: Mutex::new(options.doubt),
+            done,
+            commits,
+        });
+
+        let for_log = Arc::clone(&shared);
+        let for_rows = Arc::clone(&shared);
+        let for_lists = Arc::clone(&shared);
+        let for_reads = shared;
+        let name = |lane: &str| format!("shoal-{lane}-{}", options.place.cell.0);
+        let threads = vec![
+            spawn(name("log"), move || for_log.run_log()),
+            spawn(name("rows"), move || for_rows.run(&for_rows.inboxes.rows, &for_rows.rows)),
+            spawn(name("reads"), move || for_reads.run(&for_reads.inboxes.reads, &for_reads.reads)),
+            spawn(name("lists"), move || for_lists.run(&for_lists.inboxes.lists, &for_lists.lists)),
+        ];
+        Ok((Self { inboxes, threads, added: Added::default() }, recovered))
+    }
+
+    /// Adds an effect, to be submitted by the next `submit`.
+    pub fn add(&mut self, effect: StoreEffect) {
+        match effect {
+            StoreEffect::Log(effect) => self.added.log.push(effect),
+            StoreEffect::Rows(effect) => self.added.rows.push(effect),
+            StoreEffect::Reads(effect @ (ReadEffect::Keys(_) | ReadEffect::Partitions | ReadEffect::Weigh { .. })) => {
+                self.added.lists.push(effect)
+            }
+            StoreEffect::Reads(effect) => self.added.reads.push(effect),
+            StoreEffect::Reopen => {
+                self.added = Added::default();
+                self.inboxes.rows.clear();
+                self.inboxes.reads.clear();
+                self.inboxes.lists.clear();
+                self.inboxes.log.reopen();
+            }
+        }
+    }
+
+    /// Submits the effects that were added, without blocking. `pressure` is the store's, and decides how long
+    /// a flush may pause.
+    pub fn submit(&mut self, pressure: f32) {
+        self.inboxes.pressure.store(pressure.to_bits(), Ordering::Relaxed);
+        let Added { log, rows, reads, lists } = &mut self.added;
+        if !log.is_empty() || !reads.is_empty() {
+            self.inboxes.foreground_count.fetch_add(1, Ordering::Relaxed);
+        }
+        self.inboxes.log.push(log);
+        self.inboxes.rows.push(rows);
+        self.inboxes.reads.push(reads);
+        self.inboxes.lists.push(lists);
+    }
+
+    /// Drops all work that has not begun, as if the process had been killed. Work that has begun may still be
+    /// completed.
+    pub fn abandon(&self) {
+        self.inboxes.log.forget();
+        self.inboxes.rows.forget();
+        self.inboxes.reads.forget();
+        self.inboxes.lists.forget();
+    }
+}
+
+impl Drop for StorageThreads {
+    fn drop(&mut self) {
+        self.inboxes.lists.stop();
+        self.inboxes.reads.stop();
+        self.inboxes.rows.stop();
+        self.inboxes.log.stop();
+        for thread in self.threads.drain(..) {
+            if thread.join().is_err() {
+                tracing::error!("a storage thread panicked");
+            }
+        }
+    }
+}
+
+impl<D: Disk> ThreadState<D> {
+    fn run_log(&self) {
+        let mut looked_at = Instant::now();
+        loop {
+            let idle_after = Some(IDLE_AFTER);
+            match self.inboxes.log.take(idle_after) {
+                Taken::Work(effects) => {
+                    let began = Instant::now();
+                    let is_heard = self.work(&self.log, |lane| lane.perform(effects));
+                    self.commits.0.observe(began.elapsed().as_secs_f64());
+                    if !is_heard || !self.work(&self.log, LogLane::keep_ahead) {
+                        return;
+                    }
+                    if began.duration_since(looked_at) >= LOOK_PERIOD {
+                        looked_at = began;
+                        self.work(&self.log, LogLane::look_at_space);
+                    }
+                }
+                Taken::Idle => {
+                    if !self.work(&self.log, Lane::idle) {
+                        return;
+                    }
+                }
+                Taken::Reopen => {
+                    if !self.reopen() {
+                        return;
+                    }
+                }
+                Taken::Stopped => {
+                    self.work(&self.log, Lane::idle);
+                    return;
+                }
+            }
+        }
+    }
+
+    fn run<L: Lane>(&self, inbox: &Inbox<L::Effect>, lane: &Mutex<Option<L>>) {
+        while let Taken::Work(effects) = inbox.take(None) {
+            if !self.work(lane, |lane| lane.perform(effects)) {
+                return;
+            }
+        }
+    }
+
+    /// Performs work and sends the results. Returns `false` if they have no receiver any more. While the
+    /// files are not open, the work is dropped, because the store has failed and does not expect results.
+    fn work<L>(&self, lane: &Mutex<Option<L>>, work: impl FnOnce(&mut L) -> Vec<StoreDone>) -> bool {
+        let mut lane = locked(lane);
+        let done = lane.as_mut().map(work).unwrap_or_default();
+        if let Some(StoreDone::Failed(failure)) = done.last() {
+            tracing::error!(store = %self.options.place, %failure, "storage stopped");
+            self.doubt(failure);
+        }
+        done.is_empty() || self.send_results(done)
+    }
+
+    /// Opens the files again. Returns `false` if the threads are stopped before that succeeds.
+    fn reopen(&self) -> bool {
+        let mut log = locked(&self.log);
+        let mut rows = locked(&self.rows);
+        let mut reads = locked(&self.reads);
+        let mut lists = locked(&self.lists);
+        (*log, *rows, *reads, *lists) = (None, None, None, None);
+
+        let mut wait = REOPEN_WAIT_MIN;
+        loop {
+            let doubt = *locked(&self.doubt);
+            match Engine::reopen(&self.disk, &OpenOptions { doubt, ..self.options }) {
+                Ok((engine, recovered)) => {
+                    tracing::info!(store = %self.options.place, "storage reopened");
+                    *locked(&self.doubt) = self.options.doubt;
+                    let (log_lane, rows_lane, read_lane) = lanes(engine, &self.inboxes);
+                    *lists = Some(read_lane.clone());
+                    (*log, *rows, *reads) = (Some(log_lane), Some(rows_lane), Some(read_lane));
+                    return self.send_results(vec![StoreDone::Reopened(Box::new(recovered))]);
+                }
+                Err(error) => {
+                    tracing::error!(store = %self.options.place, %error, "storage does not reopen");
+                    if let OpenError::Disk(failure) = &error {
+                        self.doubt(failure);
+                    }
+                }
+            }
+
+            if self.inboxes.log.is_stopped_within(wait) {
+                return false;
+            }
+            wait = (wait * 2).min(REOPEN_WAIT_MAX);
+        }
+    }
+
+    /// Sends results. Returns whether they have a receiver.
+    fn send_results(&self, done: Vec<StoreDone>) -> bool {
+        self.done.send((self.options.place.cell, done)).is_ok()
+    }
+
+    fn doubt(&self, failure: &StoreFailure) {
+        let mut doubt = locked(&self.doubt);
+        *doubt = failure.doubt().max(*doubt);
+    }
+}
+
+fn lanes<D: Disk>(engine: Engine<D>, inboxes: &Arc<Inboxes>) -> (LogLane<D>, RowsLane, ReadLane) {
+    let (log, rows, reads) = engine.into_lanes();
+    (log, rows.resting(rest(Arc::clone(inboxes))), reads)
+}
+
+/// Creates the function that a flush calls between two chunks. While memory is plentiful, it pauses twice as long as
+/// writing the chunk took. Otherwise the pause is at most as long as that, and the shorter the fuller the memtables are. If no other
+/// work was submitted, or if the flush is urgent, there is none.
+fn rest(inboxes: Arc<Inboxes>) -> Rest {
+    let mut since = Instant::now();
+    let mut foreground_count = 0;
+    Box::new(move |chunk| {
+        let before = std::mem::replace(&mut foreground_count, inboxes.foreground_count.load(Ordering::Relaxed));
+        if before == foreground_count {
+            since = Instant::now();
+            return;
+        }
+        // The duration of a flush's first chunk is unknown, so there is no pause after it.
+        let took = if chunk.is_first || chunk.is_urgent { Duration::ZERO } else { since.elapsed() };
+        let pressure = f32::from_bits(inboxes.pressure.load(Ordering::Relaxed));
+        let factor = if pressure > 0.0 { (1.0 - pressure).max(0.0) } else { 2.0 };
+        inboxes.rows.is_stopped_within(took.mul_f32(factor));
+        since = Instant::now();
+    })
+}
+
+/// Locks a mutex, also after a panic: no code leaves the values half changed.
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn spawn(name: String, run: impl FnOnce() + Send + 'static) -> JoinHandle<()> {
+    thread::Builder::new().name(name).spawn(run).expect("a process that just started can start a few threads")
+}
+
+const REOPEN_WAIT_MIN: Duration = Duration::from_secs(1);
+const REOPEN_WAIT_MAX: Duration = Duration::from_secs(30);
+/// After this time without work, the log thread completes the last group of the log and checks the free disk
+/// space.
+const IDLE_AFTER: Duration = Duration::from_secs(1);
+/// How often the log thread checks the free disk space while it has work. A full disk takes only deletes, which write little.
+const LOOK_PERIOD: Duration = Duration::from_secs(1);
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::id::{Class, Partition};
+    use shoal_protocol::repair::KeyPaging;
+    use shoal_storage::{KeysId, KeysRequest};
+
+    use super::*;
+
+    #[test]
+    fn a_list_of_keys_or_partitions_does_not_use_the_thread_for_reads() {
+        let mut threads = StorageThreads { inboxes: Arc::default(), threads: Vec::new(), added: Added::default() };
+        let (partition, paging) = (Partition { class: Class { n: 3, r: 0, w: 0 }, index: 0 }, KeyPaging::FirstPage);
+        let list = KeysRequest { id: KeysId(1), partition, buckets: [0].into(), after: None, paging, bytes_max: 1 };
+        threads.add(StoreEffect::Reads(ReadEffect::Keys(list)));
+        threads.add(StoreEffect::Reads(ReadEffect::Partitions));
+        threads.add(StoreEffect::Reads(ReadEffect::Load { keys: Vec::new() }));
+        assert!(matches!(threads.added.reads[..], [ReadEffect::Load { .. }]));
+        assert!(matches!(threads.added.lists[..], [ReadEffect::Keys(_), ReadEffect::Partitions]));
+    }
+}

@@ -1,0 +1,400 @@
+//! Dials other nodes, and keeps one outgoing connection of an event loop to every known node.
+//!
+//! Shape: one task for each seed finds the node at its addresses. One task for each known node keeps a link
+//! to it. Names are resolved again at each attempt, and all their addresses are tried, because addresses
+//! change. Gossip reports nodes that no seed has named, and requests connections of its own. The address book
+//! keeps the nodes on disk, so a node needs a seed only for its first contact.
+//! Source: docs/design/membership.md#addresses.
+//! Invariants:
+//! - Certificate and hello must belong to the node for which a link is meant.
+//! - A seed that is this node itself is recognized, and no link to it is kept.
+//! - A known node is dialed again and again. The pauses are random and grow from 20 ms to 2 s.
+//! - An error that does not end by itself, such as another secret or cluster, is logged once, and the node is
+//!   still dialed.
+
+pub(crate) mod address_book;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use quinn::{ConnectError, Connecting, Connection, ConnectionError, Endpoint};
+use rand_chacha::ChaCha8Rng;
+use rand_core::{Rng, SeedableRng};
+use shoal_core::node::Input;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::NodeId;
+use shoal_protocol::member::Member;
+use tokio::net::lookup_host;
+use tokio::sync::Notify;
+use tokio::task::spawn_local;
+use tokio::time::timeout;
+use tracing::{debug, info, warn};
+
+use self::address_book::{AddressBook, Addresses};
+use crate::config::ADDRESSES_COUNT_MAX;
+use crate::connection::closing::close;
+use crate::connection::event::{Event, EventSender};
+use crate::connection::gossip::{Opened, gossip};
+use crate::connection::links::{DialPurpose, call_peer};
+use crate::connection::outbox::LinkEnd;
+use crate::quic::endpoint::DialerSides;
+use crate::tls::{NODE_SERVER_NAME, PeerIdentity, untrusted};
+
+/// The known nodes, and what is needed to dial them.
+pub(crate) struct PeerLinks {
+    dialer: Dialer,
+    own: NodeId,
+    known: BTreeMap<NodeId, Rc<KnownPeer>>,
+    /// Only the first loop keeps it.
+    book: Option<AddressBook>,
+    rng: ChaCha8Rng,
+}
+
+/// A node that this process or an earlier one has connected to, or has heard of by gossip.
+#[derive(Default)]
+struct KnownPeer {
+    /// The latest description of the node, from itself or from others.
+    member: RefCell<Option<Member>>,
+    /// Its addresses in the address book, until this process learns newer ones.
+    remembered: RefCell<Vec<String>>,
+    /// The seed at which the node answered, in case the node does not know its own address.
+    found_at: RefCell<Option<String>>,
+    /// Notified when there is a reason to dial now.
+    wake: Notify,
+}
+
+impl PeerLinks {
+    /// Begins to keep links to the nodes that were `remembered` in the address book.
+    pub(crate) fn new(
+        dialer: Dialer,
+        own: NodeId,
+        seed: [u8; 32],
+        remembered: Addresses,
+        book: Option<AddressBook>,
+    ) -> Self {
+        let known = BTreeMap::new();
+        let rng = ChaCha8Rng::from_seed(seed);
+        let mut peers = Self { dialer, own, known, book, rng };
+        for (node, addresses) in remembered.into_iter().filter(|(node, _)| *node != own) {
+            peers.know(node).remembered.replace(addresses);
+        }
+        peers
+    }
+
+    /// Begins to look for a node at a seed's address. The search never ends, because another node may use the
+    /// address later.
+    pub(crate) fn find(&mut self, seed: String) {
+        let dialer = self.dialer.clone();
+        let waits = self.waits();
+        spawn_local(find(dialer, seed, waits));
+    }
+
+    /// Notes the description of a node. Begins to keep a link to it, or dials it at once if there is no link.
+    pub(crate) fn learn(&mut self, member: &Member, found_at: Option<&str>) {
+        if member.node == self.own {
+            return;
+        }
+        let known = self.know(member.node);
+        if known.member.replace(Some(member.clone())).is_none() && self.book.is_some() {
+            info!(node = %member.node, name = member.name, addresses = ?member.advertise_peer, "found a node");
+        }
+        known.remembered.take();
+        if found_at.is_some() {
+            known.found_at.replace(found_at.map(str::to_owned));
+        }
+        known.wake.notify_one();
+        if let Some(book) = &mut self.book {
+            book.note(member.node, known.addresses());
+        }
+    }
+
+    /// Returns the entry of a node. If it is new, begins to keep a link to the node.
+    fn know(&mut self, node: NodeId) -> Rc<KnownPeer> {
+        if let Some(known) = self.known.get(&node) {
+            return Rc::clone(known);
+        }
+        let known = Rc::<KnownPeer>::default();
+        self.known.insert(node, Rc::clone(&known));
+        let dialer = self.dialer.clone();
+        let waits = self.waits();
+        spawn_local(keep(dialer, node, Rc::clone(&known), waits));
+        known
+    }
+
+    /// Opens a gossip connection to a node. The event loop learns the result by an event. Returns `false` if
+    /// the node is unknown.
+    pub(crate) fn dial_for_gossip(&self, node: NodeId) -> bool {
+        let known = self.known.get(&node).map(Rc::clone);
+        known.map(|known| spawn_local(dial_for_gossip(self.dialer.clone(), node, known))).is_some()
+    }
+
+    /// Dials all nodes without a link now.
+    pub(crate) fn wake(&self) {
+        for known in self.known.values() {
+            known.wake.notify_one();
+        }
+    }
+
+    /// Uses another certificate for new connections.
+    pub(crate) fn renew(&self, sides: DialerSides) {
+        self.dialer.sides.replace(sides);
+    }
+
+    /// Returns the endpoint from which this loop dials.
+    pub(crate) const fn endpoint(&self) -> &Endpoint {
+        &self.dialer.endpoint
+    }
+
+    /// Stops dialing.
+    pub(crate) fn stop(&self) {
+        self.dialer.is_stopped.set(true);
+    }
+
+    fn waits(&mut self) -> Waits {
+        Waits { next: WAIT_MIN, rng: ChaCha8Rng::from_rng(&mut self.rng) }
+    }
+}
+
+impl KnownPeer {
+    /// Returns the addresses to try: those that the node advertises, then the seed where it was found, then
+    /// those in the address book.
+    fn addresses(&self) -> Vec<String> {
+        let mut addresses = self.member.borrow().as_ref().map_or_else(Vec::new, |member| member.advertise_peer.clone());
+        addresses.truncate(ADDRESSES_COUNT_MAX);
+        let others = self.found_at.borrow().iter().chain(self.remembered.borrow().iter()).cloned().collect::<Vec<_>>();
+        for address in others.into_iter().take(ADDRESSES_COUNT_MAX) {
+            if !addresses.contains(&address) {
+                addresses.push(address);
+            }
+        }
+        addresses
+    }
+}
+
+async fn find(dialer: Dialer, seed: String, mut waits: Waits) {
+    let mut told = None;
+    let mut complaint = Complaint::default();
+
+    loop {
+        let addresses = resolve(&seed).await;
+        let mut failure = addresses.is_empty().then(|| "its name has no address".to_owned());
+        for address in addresses {
+            let end = dialer.dial(address, DialPurpose::Find { seed: seed.clone() }).await;
+            debug!(seed, %address, %end, "looked for a node");
+            if matches!(end, LinkEnd::Closed) {
+                told = None;
+            } else {
+                complaint.note(&seed, &end);
+                failure = Some(end.to_string());
+            }
+        }
+
+        let Some(reason) = failure else {
+            waits.reset();
+            tokio::time::sleep(LOOK_AGAIN_AFTER).await;
+            continue;
+        };
+
+        if told.as_ref() != Some(&reason) {
+            told = Some(reason.clone());
+            // The send fails only if the node is stopping, which needs no handling.
+            let _ = dialer.sender.send(Event::Input(Input::SeedFailed { seed: seed.clone(), reason })).await;
+        }
+        tokio::time::sleep(waits.next()).await;
+    }
+}
+
+async fn dial_for_gossip(dialer: Dialer, node: NodeId, known: Rc<KnownPeer>) {
+    for name in known.addresses() {
+        for address in resolve(&name).await {
+            let (was_up, end) = dialer.gossip(address, node).await;
+            debug!(%node, %address, %end, "gossip ended");
+            if was_up {
+                return;
+            }
+        }
+    }
+    // The send fails only if the node is stopping, which needs no handling.
+    let _ = dialer.sender.send(Event::GossipUnreachable { node }).await;
+}
+
+/// Keeps a link to a node: dials again whenever an attempt fails or the link ends.
+async fn keep(dialer: Dialer, node: NodeId, known: Rc<KnownPeer>, mut waits: Waits) {
+    let mut complaint = Complaint::default();
+    loop {
+        for name in known.addresses() {
+            for address in resolve(&name).await {
+                let began = tokio::time::Instant::now();
+                let end = dialer.dial(address, DialPurpose::Link { node }).await;
+                debug!(%node, %address, %end, "link ended");
+                complaint.note(&name, &end);
+                if began.elapsed() > WAIT_MAX {
+                    waits.reset();
+                }
+            }
+        }
+        let _ = timeout(waits.next(), known.wake.notified()).await;
+    }
+}
+
+/// Resolves a name. Returns no addresses if that fails, because the caller tries again later anyway.
+async fn resolve(name: &str) -> Vec<SocketAddr> {
+    match lookup_host(name).await {
+        Ok(addresses) => addresses.take(ADDRESSES_COUNT_MAX).collect(),
+        Err(error) => {
+            debug!(name, %error, "name not resolved");
+            Vec::new()
+        }
+    }
+}
+
+/// Opens connections to other nodes. Clones share their settings, and stop together.
+#[derive(Clone)]
+pub(crate) struct Dialer {
+    endpoint: Endpoint,
+    sides: Rc<RefCell<DialerSides>>,
+    sender: EventSender,
+    is_stopped: Rc<Cell<bool>>,
+}
+
+impl Dialer {
+    pub(crate) fn new(endpoint: Endpoint, sides: DialerSides, sender: EventSender) -> Self {
+        Self { endpoint, sides: Rc::new(RefCell::new(sides)), sender, is_stopped: Rc::default() }
+    }
+
+    /// Exchanges gossip on a new connection until it ends. Returns whether the hellos succeeded.
+    async fn gossip(&self, address: SocketAddr, node: NodeId) -> (bool, LinkEnd) {
+        let side = self.sides.borrow().gossip.clone();
+        let connecting = self.endpoint.connect_with(side, address, NODE_SERVER_NAME);
+        let connection = match self.connect(connecting).await {
+            Ok(connection) => connection,
+            Err(end) => return (false, end),
+        };
+        let (was_up, end) = match connection.open_bi().await {
+            Ok((send, receive)) => gossip(&connection, send, receive, Opened::Here(node), &self.sender).await,
+            Err(error) => (false, failed(error)),
+        };
+        close(&connection, &end).await;
+        (was_up, end)
+    }
+
+    async fn connect(&self, connecting: Result<Connecting, ConnectError>) -> Result<Connection, LinkEnd> {
+        if self.is_stopped.get() {
+            return Err(LinkEnd::Stopping);
+        }
+        match timeout(DIAL_WITHIN, connecting.map_err(failed)?).await {
+            Ok(Ok(connection)) => Ok(connection),
+            Ok(Err(error)) => Err(refused(&error).unwrap_or_else(|| failed(error))),
+            Err(_) => Err(failed("no answer")),
+        }
+    }
+
+    async fn dial(&self, address: SocketAddr, purpose: DialPurpose) -> LinkEnd {
+        let side = self.sides.borrow().peer.clone();
+        let connecting = self.endpoint.connect_with(side, address, NODE_SERVER_NAME);
+        let connection = match self.connect(connecting).await {
+            Ok(connection) => connection,
+            Err(end) => return end,
+        };
+        let end = match connection.open_bi().await {
+            Ok((send, receive)) => call_peer(receive, send, PeerIdentity::of(&connection), purpose, &self.sender).await,
+            Err(error) => failed(error),
+        };
+        // The other end checks this node's certificate after this end has accepted the other's. Its verdict
+        // is the reason for which it closes the connection.
+        let end = connection.close_reason().as_ref().and_then(refused).unwrap_or(end);
+        if matches!(end, LinkEnd::Dismissed(RequestError::Doubled { .. })) {
+            // The send fails only if the node is stopping, which needs no handling.
+            let _ = self.sender.send(Event::Input(Input::Doubled)).await;
+        }
+        close(&connection, &end).await;
+        end
+    }
+}
+
+fn failed(error: impl ToString) -> LinkEnd {
+    LinkEnd::Failed(std::io::Error::other(error.to_string()))
+}
+
+/// Returns the reason if a connection failed because of a certificate.
+fn refused(error: &ConnectionError) -> Option<LinkEnd> {
+    untrusted(error).map(LinkEnd::Untrusted)
+}
+
+/// Logs errors that do not end by themselves, each once.
+#[derive(Default)]
+struct Complaint {
+    said: Option<String>,
+}
+
+impl Complaint {
+    fn note(&mut self, address: &str, end: &LinkEnd) {
+        let is_lasting = match end {
+            LinkEnd::Untrusted(_) => true,
+            LinkEnd::Refused(error) | LinkEnd::Dismissed(error) => {
+                matches!(error, RequestError::Incompatible { .. } | RequestError::Doubled { .. })
+            }
+            LinkEnd::Closed
+            | LinkEnd::Failed(_)
+            | LinkEnd::GoodbyeSaid
+            | LinkEnd::Dropped
+            | LinkEnd::SlowReader { .. }
+            | LinkEnd::StalledReader { .. }
+            | LinkEnd::Stopping => false,
+        };
+        let reason = is_lasting.then(|| end.to_string());
+        if reason.is_some() && self.said != reason {
+            warn!(address, reason, "cannot use the node at this address");
+            self.said = reason;
+        }
+    }
+}
+
+/// Pauses between attempts. They grow and are random.
+struct Waits {
+    next: Duration,
+    rng: ChaCha8Rng,
+}
+
+impl Waits {
+    fn reset(&mut self) {
+        self.next = WAIT_MIN;
+    }
+
+    /// Returns a duration between half of the current pause and all of it, and doubles the pause.
+    fn next(&mut self) -> Duration {
+        let wait = self.next;
+        self.next = (wait * 2).min(WAIT_MAX);
+        let half_us = u64::try_from(wait.as_micros() / 2).unwrap_or(u64::MAX);
+        Duration::from_micros(half_us + self.rng.next_u64() % (half_us + 1))
+    }
+}
+
+/// Pause after the first failed attempt.
+const WAIT_MIN: Duration = Duration::from_millis(20);
+/// Longest pause. A node that returns dials all others itself, so this only matters if that fails.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+/// Longest time of an attempt. A handshake takes one round trip; its first packet is repeated after 0.3, 0.9
+/// and 2.1 s.
+const DIAL_WITHIN: Duration = Duration::from_secs(3);
+/// Pause after all addresses of a seed have answered. Its name may have more addresses by then.
+const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(30);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waits_grow_to_their_limit_and_stay_jittered() {
+        let mut waits = Waits { next: WAIT_MIN, rng: ChaCha8Rng::from_seed([7; 32]) };
+        let drawn: Vec<Duration> = (0..12).map(|_| waits.next()).collect();
+        assert!(drawn[0] >= WAIT_MIN / 2 && drawn[0] <= WAIT_MIN);
+        assert!(drawn[8..].iter().all(|wait| *wait >= WAIT_MAX / 2 && *wait <= WAIT_MAX));
+        assert!(drawn[9] != drawn[10]);
+        waits.reset();
+        assert!(waits.next() <= WAIT_MIN);
+    }
+}

@@ -1,0 +1,6 @@
+//! The QUIC transport: the endpoint, and the limits on what handshakes and packets may cost.
+
+pub(crate) mod endpoint;
+pub(crate) mod handshakes;
+pub(crate) mod packets;
+pub(crate) mod windows;

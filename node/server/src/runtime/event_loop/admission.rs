@@ -1,0 +1,207 @@
+//! Admission of clients, HTTP callers and other nodes.
+//!
+//! Invariants: every client is authenticated by the `Authenticator`. Refused clients are in the audit log, and
+//! refused nodes in the log. A stopping node accepts no new connections, except for gossip.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use shoal_core::admission::Account;
+use shoal_core::node::{Caller, Input, LinkId, Principal};
+use shoal_protocol::access::Right;
+use shoal_protocol::client::{ClientHello, SessionGrant, Welcome};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::feature::Features;
+use shoal_protocol::id::{Actor, NodeId};
+use shoal_protocol::member::Member;
+use shoal_protocol::peer::PeerHello;
+use shoal_protocol::time::Now;
+use tracing::{debug, info, warn};
+
+use super::{EventLoop, StopStage, stopping};
+use crate::auth::PresentedCredentials;
+use crate::connection::gossip::GossipLink;
+use crate::connection::outbox::Outbox;
+use crate::runtime::mail::LoopOrder;
+
+impl EventLoop<'_> {
+    /// Authenticates a client that has sent its hello, and returns the answer to it.
+    pub(super) fn welcome(
+        &mut self,
+        now: Now,
+        hello: &ClientHello,
+        credentials: &PresentedCredentials,
+    ) -> Result<(Welcome, Arc<Principal>), RequestError> {
+        if self.stage != StopStage::Serving {
+            return Err(stopping());
+        }
+        let principal = self.recognize(now, credentials)?;
+        self.common.rates.admit_one(now.instant, &principal)?;
+        let welcome = self.node.whole(|node, now, _| node.welcome(now, hello, &principal))?;
+        Ok((welcome, principal))
+    }
+
+    /// Authenticates an HTTP caller, and checks the session that it presents.
+    pub(super) fn caller(&mut self, now: Now, credentials: &PresentedCredentials) -> Result<Caller, RequestError> {
+        let principal = self.recognize(now, credentials)?;
+        let session = match credentials.session {
+            Some(grant) => self.node.read().check_session(now, grant, &principal).map(|()| grant.actor)?,
+            // Session 0 stands for callers that do not bind operations.
+            None => Actor::session(0, 0),
+        };
+        Ok(Caller { session, principal, features: Features::OWN })
+    }
+
+    /// Grants a session to an HTTP caller.
+    pub(super) fn grant(&mut self, now: Now, credentials: &PresentedCredentials) -> Result<SessionGrant, RequestError> {
+        let principal = self.recognize(now, credentials)?;
+        self.common.rates.admit_one(now.instant, &principal)?;
+        self.node.whole(|node, now, _| node.grant_session(now, &principal))
+    }
+
+    /// Authenticates a client, and checks that its token has not expired or been revoked since.
+    pub(super) fn recognize(
+        &mut self,
+        now: Now,
+        credentials: &PresentedCredentials,
+    ) -> Result<Arc<Principal>, RequestError> {
+        let mut is_unknown = false;
+        let found = self.common.authenticator.recognize(
+            credentials,
+            |id| {
+                let known = self.node.read().credential(id);
+                is_unknown = known.is_none();
+                known
+            },
+            now.wall,
+        );
+        if is_unknown && let Err(not_serving) = self.node.read().knows_credentials() {
+            return Err(not_serving);
+        }
+        // The result may have been cached before the token expired.
+        let found = found.and_then(|principal| self.node.read().check_proof(now, &principal).map(|()| principal));
+        found
+            .inspect(|principal| credentials.belongs_to(principal))
+            .inspect_err(|error| self.audit.refused_unknown(now.instant, credentials.address(), error))
+    }
+
+    /// Checks that a caller has `right` on every keyspace, and returns its account. `None` only checks that
+    /// the caller is authenticated.
+    pub(super) fn authorize(
+        &mut self,
+        now: Now,
+        credentials: &PresentedCredentials,
+        right: Option<Right>,
+    ) -> Result<Account, RequestError> {
+        let known = self.recognize(now, credentials)?;
+        let account = self.node.read().budget().account(&known.name);
+        // An authentication-only check is followed by the real request, and that one is rate-limited.
+        let Some(right) = right else { return Ok(account) };
+        self.common.rates.admit_one(now.instant, &known)?;
+        let permitted = known.rights.check_everywhere(right);
+        permitted.inspect_err(|error| self.audit.refused(now.instant, &known, None, error))?;
+        Ok(account)
+    }
+
+    /// Returns this node's hello.
+    pub(super) fn hello(&mut self) -> PeerHello {
+        self.node.whole(|node, _, _| node.hello())
+    }
+
+    /// Accepts the link of a node that has dialed this one, and returns this node's hello.
+    pub(super) fn greet(
+        &mut self,
+        link: LinkId,
+        hello: &PeerHello,
+        outbox: Rc<Outbox>,
+    ) -> Result<PeerHello, RequestError> {
+        if !self.is_self(hello) {
+            self.admit(hello)?;
+            let Member { node, boot_nonce, .. } = hello.member;
+            self.connections.add_link(link, node, boot_nonce, outbox);
+            self.learn(hello.member.clone(), None);
+        }
+        Ok(self.hello())
+    }
+
+    /// Notes which node has answered at a seed's address.
+    pub(super) fn found(&mut self, hello: &PeerHello, seed: String) -> Result<(), RequestError> {
+        if !self.is_self(hello) {
+            self.check(hello)?;
+            self.learn(hello.member.clone(), Some(seed.clone()));
+        }
+        self.node.handle(Input::SeedFound { seed, node: hello.member.node });
+        Ok(())
+    }
+
+    /// Accepts a link that this loop has dialed. Requests can be sent once every loop has one.
+    pub(super) fn peer_up(&mut self, hello: PeerHello, outbox: Rc<Outbox>) -> Result<(), RequestError> {
+        // The check gathers the node, so the node hears of all links in the order in which they are counted.
+        self.admit(&hello)?;
+        let Member { node, boot_nonce, .. } = hello.member;
+        self.connections.add_peer(node, boot_nonce, outbox);
+        self.learn(hello.member.clone(), None);
+        if self.common.links.add(node, self.node.id(), boot_nonce) {
+            info!(%node, name = hello.member.name, "linked");
+            self.node.handle(Input::PeerUp { hello });
+        }
+        Ok(())
+    }
+
+    /// Handles the end of a link that this loop has dialed.
+    pub(super) fn peer_down(&mut self, node: NodeId) {
+        if self.connections.remove_peer(node) {
+            self.node.gather();
+            if self.common.links.remove(node, self.node.id()) {
+                self.order(LoopOrder::Unlink(node));
+                self.node.handle(Input::PeerDown { node });
+            }
+        }
+    }
+
+    /// Accepts a gossip connection. A stopping node does so, too, because it tells the others by gossip that
+    /// it leaves.
+    pub(super) fn gossip_up(&mut self, hello: &PeerHello, link: Rc<GossipLink>) -> Result<(), RequestError> {
+        if matches!(self.stage, StopStage::Parting(_)) {
+            return Err(stopping());
+        }
+        self.check_trust(hello)?;
+        let (to, own) = (hello.member.node, self.hello());
+        let bytes = self.gossip_links.add(to, &own, link);
+        self.node.handle(Input::PacketSize { to, bytes });
+        Ok(())
+    }
+
+    fn is_self(&self, hello: &PeerHello) -> bool {
+        (hello.member.node, hello.member.boot_nonce) == self.common.own
+    }
+
+    /// Admits a process, and closes the links with other processes of its node.
+    fn admit(&mut self, hello: &PeerHello) -> Result<(), RequestError> {
+        self.check(hello)?;
+        let Member { node, boot_nonce, .. } = hello.member;
+        self.order(LoopOrder::Supersede { node, boot_nonce });
+        Ok(())
+    }
+
+    fn check(&mut self, hello: &PeerHello) -> Result<(), RequestError> {
+        if self.stage != StopStage::Serving {
+            return Err(stopping());
+        }
+        self.check_trust(hello)
+    }
+
+    fn check_trust(&mut self, hello: &PeerHello) -> Result<(), RequestError> {
+        if self.cut.contains(&hello.member.node) {
+            return Err(RequestError::NotServing { reason: "cut off on purpose".to_owned() });
+        }
+        self.node.whole(|node, now, effects| node.greet(now, hello, effects)).inspect_err(|error| {
+            // The node tries again at once, so this is not worth a warning.
+            if matches!(error, RequestError::NotServing { .. }) {
+                debug!(node = %hello.member.node, %error, "put a node off");
+            } else {
+                warn!(node = %hello.member.node, %error, "refused a node");
+            }
+        })
+    }
+}

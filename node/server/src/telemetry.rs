@@ -1,0 +1,5 @@
+//! Telemetry: request latencies, traces and the audit log. `crate::http` serves the metrics.
+
+pub(crate) mod audit;
+pub(crate) mod request_times;
+pub(crate) mod tracer;

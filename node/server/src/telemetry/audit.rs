@@ -1,0 +1,316 @@
+//! The audit log: lines with the target `audit` for administrative changes and refused requests.
+//!
+//! Shape: each change of keyspaces, layout or credentials gets a line with its outcome, and so does each
+//! request that was refused for lack of rights. A principal's refusals and failed changes beyond `LINES_PER_S` are only
+//! counted, and its next such line contains their number. So an attacker cannot fill the disk.
+//! Invariant: the lines contain neither tokens nor data.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::num::NonZeroU32;
+use std::sync::Arc;
+
+use governor::state::keyed::HashMapStateStore;
+use governor::{Quota, RateLimiter};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::registry::Registry;
+use shoal_core::node::{ConnectionId, Principal};
+use shoal_protocol::access::Rights;
+use shoal_protocol::client::{AccessRequest, ClientRequest, ClientResponse, ClusterRequest, KeyspaceRequest};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::RequestId;
+use shoal_protocol::time::Instant;
+use shoal_storage::table::Table;
+use tracing::field::display;
+use tracing::{Value, info, warn};
+
+use crate::auth::Auth;
+use crate::limits::rates::{Limiter, ManualClock};
+
+/// The requests under way that may need a line once they are answered.
+#[derive(Debug)]
+pub(crate) struct Audit {
+    auth: Auth,
+    under_way: Table<(ConnectionId, RequestId), AuditedRequest>,
+    refusals: RefusalCounts,
+    /// Limits the lines of each principal separately, so that the refusals of one cannot hide those of
+    /// another.
+    lines: Limiter<String, HashMapStateStore<String>>,
+    /// For each principal, the refusals and failed changes without a line since its last line.
+    untold_counts: BTreeMap<String, u64>,
+}
+
+type RefusalCounts = Family<[(&'static str, &'static str); 1], Counter>;
+
+#[derive(Debug)]
+struct AuditedRequest {
+    by: Arc<Principal>,
+    /// Description of the change, if the request changes the cluster.
+    change: Option<String>,
+    /// The request's id over HTTP (`X-Request-Id`).
+    name: Option<Arc<str>>,
+}
+
+impl Audit {
+    /// Counts refusals in the metric `refusals`.
+    pub(crate) fn new(auth: Auth, registry: &mut Registry) -> Self {
+        let refusals = RefusalCounts::default();
+        // The counters exist from the start, so that monitoring notices the first refusal as an increase.
+        for code in ["forbidden", "unauthenticated"] {
+            refusals.get_or_create(&[("code", code)]).inc_by(0);
+        }
+        registry.register("refusals", "Refused connections and requests", refusals.clone());
+        Self::counting_in(auth, refusals)
+    }
+
+    /// Creates the audit of another event loop, which counts in the same metric.
+    pub(crate) fn another(&self) -> Self {
+        Self::counting_in(self.auth, self.refusals.clone())
+    }
+
+    fn counting_in(auth: Auth, refusals: RefusalCounts) -> Self {
+        let lines = RateLimiter::hashmap_with_clock(Quota::per_second(LINES_PER_S), ManualClock::default());
+        Self { auth, under_way: Table::default(), refusals, lines, untold_counts: BTreeMap::new() }
+    }
+
+    pub(crate) fn began(&mut self, of: (ConnectionId, RequestId), by: &Arc<Principal>, request: &ClientRequest) {
+        // A change that will be refused is not described, because its client may disconnect before the refusal.
+        let change = by.check_rights(request).ok().and_then(|()| change(request));
+        if change.is_some() || self.auth == Auth::On {
+            self.under_way.insert(of, AuditedRequest { by: Arc::clone(by), change, name: None });
+        }
+    }
+
+    /// Returns the principal of a request under way; without access control, only changes of the cluster have one.
+    pub(crate) fn principal(&self, of: (ConnectionId, RequestId)) -> Option<&Principal> {
+        self.under_way.get(&of).map(|heard| &*heard.by)
+    }
+
+    /// Sets the id that the request has over HTTP.
+    pub(crate) fn name(&mut self, of: (ConnectionId, RequestId), name: Arc<str>) {
+        if let Some(heard) = self.under_way.get_mut(&of) {
+            heard.name = Some(name);
+        }
+    }
+
+    pub(crate) fn answered(
+        &mut self,
+        of: (ConnectionId, RequestId),
+        result: &Result<ClientResponse, RequestError>,
+        now: Instant,
+    ) {
+        let Some(AuditedRequest { by: principal, change, name }) = self.under_way.remove(&of) else { return };
+        if change.is_none() && refusal(result).is_none() {
+            return;
+        }
+        // Requests of native clients are named by their connection and number.
+        let name = name.unwrap_or_else(|| format!("{}/{}", of.0.0, of.1.0).into());
+        let request = Some(&*name);
+        let (by, credential, address) = fields(&principal);
+        match (refusal(result), result, change) {
+            (Some(error), _, _) => self.refused(now, &principal, request, error),
+            (None, Ok(_), Some(change)) => info!(target: "audit", by, credential, address, request, "{change}"),
+            (None, Err(error), Some(change)) if error.may_have_happened() => {
+                info!(target: "audit", by, credential, address, request, %error, "{change}");
+            }
+            (None, Err(error), Some(change)) => match self.take_line(now, by) {
+                None => {}
+                Some(0) => info!(target: "audit", by, credential, address, request, %error, "{change}"),
+                Some(others) => info!(target: "audit", by, credential, address, request, %error, others, "{change}"),
+            },
+            (None, _, None) => {}
+        }
+    }
+
+    /// Ends the requests of a client that has disconnected. Their changes are logged nevertheless.
+    pub(crate) fn gone(&mut self, connections: &BTreeSet<ConnectionId>) {
+        for (_, AuditedRequest { by, change, name }) in self.under_way.extract(|(of, _), _| connections.contains(of)) {
+            if let Some(change) = change {
+                let (by, credential, address) = fields(&by);
+                let request = name.as_deref();
+                info!(target: "audit", by, credential, address, request, "{change}; the client disconnected before the answer");
+            }
+        }
+    }
+
+    /// Logs and counts the refusal of a client that is not authenticated.
+    pub(crate) fn refused_unknown(&mut self, now: Instant, address: Option<IpAddr>, error: &RequestError) {
+        let name = "unknown client".to_owned();
+        let by = Principal { name, rights: Rights::of(&[]), credential: None, expires_at: None, address };
+        self.refused(now, &by, None, error);
+    }
+
+    /// Logs and counts a refusal. `request` is the id of the request, if it has one.
+    pub(crate) fn refused(&mut self, now: Instant, by: &Principal, request: Option<&str>, error: &RequestError) {
+        self.refusals.get_or_create(&[("code", error.code())]).inc();
+        let (by, credential, address) = fields(by);
+        let Some(others) = self.take_line(now, by) else { return };
+        let error = excerpt(error);
+        if others == 0 {
+            warn!(target: "audit", by, credential, address, request, %error, "refused");
+        } else {
+            warn!(target: "audit", by, credential, address, request, %error, others, "refused; earlier ones were only counted");
+        }
+    }
+
+    /// Returns how many lines of a principal were left out since its last one; `None` if this line is left out, too.
+    fn take_line(&mut self, now: Instant, by: &str) -> Option<u64> {
+        self.lines.clock().set(now);
+        if self.lines.len() >= BUCKETS_COUNT_MAX {
+            self.lines.retain_recent();
+        }
+        if self.lines.check_key(&by.to_owned()).is_err() {
+            // Some principals never get another line. The metric still counts their refusals.
+            if self.untold_counts.len() >= BUCKETS_COUNT_MAX {
+                self.untold_counts.pop_first();
+            }
+            *self.untold_counts.entry(by.to_owned()).or_default() += 1;
+            return None;
+        }
+        Some(self.untold_counts.remove(by).unwrap_or(0))
+    }
+}
+
+/// Returns the beginning of an error's text, which can contain long names from the client.
+fn excerpt(error: &RequestError) -> String {
+    let text = error.to_string();
+    let end = text.floor_char_boundary(ERROR_BYTES_MAX);
+    if end < text.len() { format!("{}...", &text[..end]) } else { text }
+}
+
+/// Returns the name, the credential and the address by which a line identifies a client.
+fn fields(principal: &Principal) -> (&str, Option<impl Value>, Option<impl Value>) {
+    let name = if principal.name.is_empty() { "operator" } else { &principal.name };
+    (name, principal.credential.map(display), principal.address.map(|address| display(address.to_canonical())))
+}
+
+/// Returns the refusal in a result, if it is one. For a batch, this is the first refused item.
+fn refusal(result: &Result<ClientResponse, RequestError>) -> Option<&RequestError> {
+    let is_refusal =
+        |error: &&RequestError| matches!(error, RequestError::Forbidden { .. } | RequestError::Unauthenticated { .. });
+    if let Ok(ClientResponse::Batch(items)) = result {
+        return items.iter().filter_map(|item| item.as_ref().err()).find(is_refusal);
+    }
+    result.as_ref().err().filter(is_refusal)
+}
+
+fn change(request: &ClientRequest) -> Option<String> {
+    match request {
+        ClientRequest::Keyspace(request) => match request {
+            KeyspaceRequest::Create { name, .. } => Some(format!("create keyspace {name}")),
+            KeyspaceRequest::Set { name, .. } => Some(format!("change keyspace {name}")),
+            KeyspaceRequest::Drop { name } => Some(format!("drop keyspace {name}")),
+            KeyspaceRequest::Show { .. } | KeyspaceRequest::List => None,
+        },
+        ClientRequest::Access(request) => match request {
+            AccessRequest::Add(credential) => {
+                let grants: Vec<String> = credential.grants.iter().map(ToString::to_string).collect();
+                let id = credential.id();
+                let name = &credential.name;
+                Some(format!("register credential {id} ({name}): {}", grants.join(" ")))
+            }
+            AccessRequest::Revoke { id } => Some(format!("revoke credential {id}")),
+            AccessRequest::List => None,
+        },
+        ClientRequest::Cluster(ClusterRequest::ChangeLayout(change)) => Some(format!("change layout: {change:?}")),
+        ClientRequest::Cluster(ClusterRequest::Drain { node }) => Some(format!("drain node {node}")),
+        ClientRequest::Cluster(_) | ClientRequest::Data(_) | ClientRequest::Batch(_) => None,
+    }
+}
+
+/// When there are this many buckets, those of idle principals are removed.
+const BUCKETS_COUNT_MAX: usize = 1_024;
+/// Most bytes of a refusal in a line; enough for every text without a long name.
+const ERROR_BYTES_MAX: usize = 200;
+/// Lines about refusals and failed changes of one principal per second, and as many at once; guess: enough to identify the principal.
+const LINES_PER_S: NonZeroU32 = NonZeroU32::new(10).expect("ten is not zero");
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::access::{Credential, Proof};
+    use shoal_protocol::address::KeyspaceName;
+    use shoal_protocol::id::CredentialId;
+
+    use super::*;
+
+    #[test]
+    fn a_flood_of_refusals_is_counted_and_not_told_line_by_line() {
+        let mut registry = Registry::default();
+        let mut audit = Audit::new(Auth::On, &mut registry);
+        let error = RequestError::Unauthenticated { reason: "a token is needed".into() };
+        for ms in 0..3_000 {
+            audit.refused_unknown(Instant(ms * 1_000), None, &error);
+        }
+        let mut text = String::new();
+        prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
+        assert!(text.contains("refusals_total{code=\"unauthenticated\"} 3000\n"), "{text}");
+        assert_eq!(audit.take_line(Instant(3_000_000), "token ada"), Some(0), "the count belongs to its principal");
+        assert_eq!(audit.take_line(Instant(3_000_000), "unknown client"), Some(99), "ten lines a second");
+    }
+
+    #[test]
+    fn a_flood_of_failed_changes_is_counted_and_hides_no_change_that_was_made() {
+        let mut audit = Audit::new(Auth::On, &mut Registry::default());
+        let of = (ConnectionId(1), RequestId(1));
+        let drop = ClientRequest::Keyspace(KeyspaceRequest::Drop { name: KeyspaceName::new("app").unwrap() });
+        let failures = vec![Err(RequestError::Overloaded { retry_after_ms: 1 }); 100];
+        for result in failures.into_iter().chain([Ok(ClientResponse::Keyspaces(Vec::new()))]) {
+            audit.began(of, &Arc::new(Principal::operator()), &drop);
+            audit.answered(of, &result, Instant(0));
+        }
+        assert_eq!(audit.untold_counts["operator"], 100 - u64::from(LINES_PER_S.get()));
+    }
+
+    #[test]
+    fn the_line_of_a_refusal_names_the_credential_and_is_short() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let log = tracing_subscriber::fmt().with_writer(file.reopen().unwrap()).finish();
+        let error = RequestError::Forbidden { grant: format!("write:app/{}", "ö".repeat(10_000)) };
+        let mut audit = Audit::new(Auth::On, &mut Registry::default());
+        let ada = Principal { name: "token ada".into(), credential: Some(CredentialId(7)), ..Principal::operator() };
+        tracing::subscriber::with_default(log, || audit.refused(Instant(0), &ada, None, &error));
+        let line = std::fs::read_to_string(file).unwrap();
+        assert!(line.contains("write:app/ö") && line.len() < 1_000, "{line}");
+        assert!(line.contains(&CredentialId(7).to_string()), "{line}");
+    }
+
+    #[test]
+    fn a_refusal_within_a_batch_is_told() {
+        let mut registry = Registry::default();
+        let mut audit = Audit::new(Auth::On, &mut registry);
+        let of = (ConnectionId(1), RequestId(1));
+        let error = RequestError::Forbidden { grant: "write:app".into() };
+        audit.began(of, &Arc::new(Principal::operator()), &ClientRequest::Batch(Vec::new()));
+        let batch = vec![Err(RequestError::DiskFull), Err(error)];
+        audit.answered(of, &Ok(ClientResponse::Batch(batch)), Instant(0));
+        assert_eq!(audit.refusals.get_or_create(&[("code", "forbidden")]).get(), 1);
+    }
+
+    #[test]
+    fn a_change_without_the_right_is_not_kept_for_a_line() {
+        let mut audit = Audit::new(Auth::On, &mut Registry::default());
+        let of = (ConnectionId(1), RequestId(1));
+        let drop = ClientRequest::Keyspace(KeyspaceRequest::Drop { name: KeyspaceName::new("app").unwrap() });
+        for (grant, is_kept) in [("write:app", false), ("admin:app", true)] {
+            let rights = Rights::of(&[grant.parse().unwrap()]);
+            audit.began(of, &Arc::new(Principal { rights, ..Principal::operator() }), &drop);
+            assert_eq!(audit.under_way.remove(&of).unwrap().change.is_some(), is_kept, "{grant}");
+        }
+    }
+
+    #[test]
+    fn changes_are_named_and_questions_are_not() {
+        let name = KeyspaceName::new("app").unwrap();
+        let drop = ClientRequest::Keyspace(KeyspaceRequest::Drop { name: name.clone() });
+        assert_eq!(change(&drop).as_deref(), Some("drop keyspace app"));
+        assert_eq!(change(&ClientRequest::Keyspace(KeyspaceRequest::Show { name })), None);
+        assert_eq!(change(&ClientRequest::Cluster(ClusterRequest::Status)), None);
+        let grants = vec!["read:app".parse().unwrap()];
+        let added = Credential { name: "ci".into(), proof: Proof::Token([1; 32]), grants, expires_at: None };
+        assert_eq!(
+            change(&ClientRequest::Access(AccessRequest::Add(added))).as_deref(),
+            Some("register credential 0101010101010101 (ci): read:app")
+        );
+    }
+}

@@ -1,0 +1,162 @@
+//! Measures the duration and outcome of client requests for `/metrics`.
+//!
+//! Shape: the event loop reports the begin and the answer of each request. The results are shared with the
+//! code that exports them.
+//! Units: seconds, in buckets that double from 250 µs to 8 s.
+//! Invariants: labels are names of this program, never data of a client. A request is not counted if its
+//! client disconnects before the answer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use prometheus_client::registry::{Registry, Unit};
+use shoal_core::node::ConnectionId;
+use shoal_protocol::client::{ClientRequest, ClientResponse, ClusterRequest, DataRequest};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::RequestId;
+use shoal_protocol::time::Instant;
+use shoal_storage::table::Table;
+use tracing::debug;
+
+/// Durations by operation and outcome. Clones share them.
+#[derive(Clone, Debug)]
+pub(crate) struct RequestTimes(Family<Labels, Histogram>);
+
+type Labels = [(&'static str, &'static str); 2];
+
+impl RequestTimes {
+    pub(crate) fn new() -> Self {
+        Self(Family::new_with_constructor(|| Histogram::new(exponential_buckets(250e-6, 2.0, 16))))
+    }
+
+    /// Adds the metric `request_duration_seconds` to a registry.
+    pub(crate) fn register(&self, registry: &mut Registry) {
+        let help = "From a client's request to its answer";
+        registry.register_with_unit("request_duration", help, Unit::Seconds, self.0.clone());
+    }
+
+    /// Counts a request that was refused before it was decoded.
+    pub(crate) fn refused(&self, error: &RequestError) {
+        self.of("unread", error.code()).observe(0.0);
+    }
+
+    fn of(&self, operation: &'static str, outcome: &'static str) -> Histogram {
+        self.0.get_or_create_owned(&[("operation", operation), ("outcome", outcome)])
+    }
+}
+
+/// The open requests.
+#[derive(Debug)]
+pub(crate) struct Meter {
+    times: RequestTimes,
+    /// The histograms that were used so far, by operation and outcome. Finding one in `times` hashes both names.
+    used: BTreeMap<(&'static str, &'static str), Histogram>,
+    under_way: Table<(ConnectionId, RequestId), Request>,
+}
+
+#[derive(Debug)]
+struct Request {
+    operation: &'static str,
+    began: Instant,
+    /// The request's id over HTTP.
+    id: Option<Arc<str>>,
+}
+
+impl Meter {
+    pub(crate) fn new(times: RequestTimes) -> Self {
+        Self { times, used: BTreeMap::new(), under_way: Table::default() }
+    }
+
+    /// Notes that a request has arrived; `id` is its id over HTTP.
+    pub(crate) fn began(
+        &mut self,
+        of: (ConnectionId, RequestId),
+        request: &ClientRequest,
+        id: Option<Arc<str>>,
+        now: Instant,
+    ) {
+        self.under_way.insert(of, Request { operation: operation(request), began: now, id });
+    }
+
+    /// Measures a request that was answered.
+    pub(crate) fn answered(
+        &mut self,
+        of: (ConnectionId, RequestId),
+        result: &Result<ClientResponse, RequestError>,
+        now: Instant,
+    ) {
+        if let Some(Request { operation, began, id }) = self.under_way.remove(&of) {
+            let outcome = result.as_ref().map_or_else(RequestError::code, |_| "ok");
+            let took = now.since(began);
+            let times = self.used.entry((operation, outcome)).or_insert_with(|| self.times.of(operation, outcome));
+            times.observe(took.as_secs_f64());
+            let connection = of.0.0;
+            let request = of.1.0;
+            let took_us = took.as_micros() as u64;
+            debug!(target: "requests", request = id.as_deref(), connection, number = request, operation, outcome, took_us, "answered");
+        }
+    }
+
+    /// Drops the requests of a client that has disconnected.
+    pub(crate) fn gone(&mut self, connections: &BTreeSet<ConnectionId>) {
+        self.under_way.extract(|(of, _), _| connections.contains(of));
+    }
+}
+
+/// Returns the name of a request's operation in metrics, logs and traces.
+pub(crate) const fn operation(request: &ClientRequest) -> &'static str {
+    match request {
+        ClientRequest::Data(DataRequest::Get(_)) => "get",
+        ClientRequest::Data(DataRequest::Write(_)) => "write",
+        ClientRequest::Data(DataRequest::Operate(_) | DataRequest::OperateOnCopy(_)) => "operate",
+        ClientRequest::Data(DataRequest::Propose(proposal)) if proposal.write.is_some() => "conditional_write",
+        ClientRequest::Data(DataRequest::Propose(_)) => "get",
+        ClientRequest::Data(DataRequest::Scan(_)) => "scan",
+        ClientRequest::Data(DataRequest::Watch(_)) => "watch",
+        ClientRequest::Batch(_) => "batch",
+        ClientRequest::Keyspace(_) => "keyspaces",
+        ClientRequest::Cluster(
+            ClusterRequest::ChangeLayout(_) | ClusterRequest::Layouts | ClusterRequest::WeighLayouts,
+        ) => "layout",
+        ClientRequest::Cluster(_) | ClientRequest::Access(_) => "admin",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use shoal_protocol::client::KeyspaceRequest;
+
+    use super::*;
+
+    #[test]
+    fn requests_are_counted_by_operation_and_outcome_once_they_are_answered() {
+        let times = RequestTimes::new();
+        let mut meter = Meter::new(times.clone());
+        let [answered, failed, left] = [(1, 1), (1, 2), (2, 1)].map(|(c, r)| (ConnectionId(c), RequestId(r)));
+        for of in [answered, failed, left] {
+            meter.began(of, &ClientRequest::Keyspace(KeyspaceRequest::List), None, Instant(0));
+        }
+        let now = Instant(0) + Duration::from_millis(3);
+        meter.answered(answered, &Ok(ClientResponse::Keyspaces(Vec::new())), now);
+        let overloaded = RequestError::Overloaded { retry_after_ms: 1 };
+        meter.answered(failed, &Err(overloaded.clone()), now);
+        meter.gone(&[left.0].into());
+        meter.answered(left, &Err(overloaded.clone()), now);
+        times.refused(&overloaded);
+
+        let mut registry = Registry::default();
+        let mut text = String::new();
+        times.register(&mut registry);
+        prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
+        for (operation, outcome) in [("keyspaces", "ok"), ("keyspaces", "overloaded"), ("unread", "overloaded")] {
+            let labels = format!("{{operation=\"{operation}\",outcome=\"{outcome}\"}}");
+            assert!(text.contains(&format!("request_duration_seconds_count{labels} 1\n")), "{text}");
+        }
+        assert!(text.contains("sum{operation=\"keyspaces\",outcome=\"ok\"} 0.003\n"), "{text}");
+        assert!(meter.under_way.is_empty());
+    }
+}

@@ -1,0 +1,244 @@
+//! Traces of requests. A trace has a span for the client's request, one for each replica that is asked, and
+//! one for the work of that replica.
+//!
+//! Shape: the event loop reports begins and ends. Finished spans are sent to a collector (`export`). A
+//! request with the header `traceparent` is recorded if the header says so, and so is one in every `one_in` other
+//! requests. Before a request that belongs to a trace, the other node gets a frame with the trace's id.
+//! Invariants: without a collector nothing is recorded or sent. The node never waits for the collector, and
+//! drops the spans that the collector does not take in time.
+
+mod export;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rand_chacha::ChaCha8Rng;
+use rand_core::Rng;
+use shoal_core::node::{ConnectionId, LinkId, Traced};
+use shoal_protocol::id::{NodeId, RequestId};
+use shoal_protocol::peer::PeerResponse;
+use shoal_protocol::time::{Instant, Now};
+use shoal_protocol::trace::TraceParent;
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use crate::config::traces::TraceConfig;
+use crate::os::clock::Clock;
+
+/// Records traces if a collector is configured.
+#[derive(Debug, Default)]
+pub(crate) struct Tracer(Option<Recorder>);
+
+/// The name of a request, as its sender knows it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RequestName {
+    pub(crate) id: Arc<str>,
+    /// The span that the request belongs to, from the header `traceparent`.
+    pub(crate) trace: Option<TraceParent>,
+}
+
+#[derive(Debug)]
+struct Recorder {
+    node: NodeId,
+    one_in: u32,
+    /// Requests without `traceparent` since the last recorded one.
+    passed_over: u32,
+    ids: ChaCha8Rng,
+    requests: BTreeMap<(ConnectionId, RequestId), Span>,
+    /// Requests to replicas. Later ones have greater ids.
+    asks: BTreeMap<RequestId, Span>,
+    /// Requests of other nodes.
+    answers: BTreeMap<(LinkId, RequestId), Span>,
+    finished: mpsc::Sender<Span>,
+    export: JoinHandle<()>,
+}
+
+/// A span: a piece of work with its duration.
+#[derive(Debug)]
+struct Span {
+    own: TraceParent,
+    parent: Option<u64>,
+    kind: SpanKind,
+    name: String,
+    attributes: Vec<(&'static str, String)>,
+    began: Instant,
+    ended: Instant,
+    /// The reason for a failure.
+    failure: Option<&'static str>,
+}
+
+/// Kinds of spans, with the numbers of OpenTelemetry.
+#[derive(Clone, Copy, Debug)]
+enum SpanKind {
+    Internal = 1,
+    Server = 2,
+    Client = 3,
+}
+
+impl Tracer {
+    /// Starts recording, if a collector is configured. `node` and `name` are those of this node.
+    pub(crate) fn start(config: &TraceConfig, node: NodeId, name: &str, now: Now, ids: ChaCha8Rng) -> Self {
+        let start = |collector| {
+            let (finished, export) = export::start(collector, name, now);
+            let (requests, asks, answers) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+            let one_in = config.one_in;
+            Recorder { node, one_in, passed_over: one_in, ids, requests, asks, answers, finished, export }
+        };
+        Self(config.collector.clone().map(start))
+    }
+
+    /// Begins the span of a client's request. `name` is set for HTTP requests.
+    pub(crate) fn began(
+        &mut self,
+        of: (ConnectionId, RequestId),
+        operation: &str,
+        name: Option<&RequestName>,
+        now: Instant,
+    ) {
+        let Some(recorder) = &mut self.0 else { return };
+        let given = name.and_then(|name| name.trace);
+        if !recorder.records(given) {
+            return;
+        }
+        let mut span = recorder.span(given, SpanKind::Server, operation.to_owned(), now);
+        span.attributes.extend(name.map(|name| ("shoal.request_id", name.id.to_string())));
+        recorder.requests.insert(of, span);
+    }
+
+    /// Ends the span of a request that was answered. `failure` is the code of an error.
+    pub(crate) fn answered(&mut self, of: (ConnectionId, RequestId), failure: Option<&'static str>, now: Instant) {
+        let Some(recorder) = &mut self.0 else { return };
+        if let Some(span) = recorder.requests.remove(&of) {
+            recorder.finish(span, failure, now);
+        }
+    }
+
+    /// Ends the spans of a client that has disconnected.
+    pub(crate) fn client_gone(&mut self, connection: ConnectionId, now: Instant) {
+        let Some(recorder) = &mut self.0 else { return };
+        let all = (connection, RequestId(0))..=(connection, RequestId(u64::MAX));
+        let gone: Vec<_> = recorder.requests.extract_if(all, |_, _| true).collect();
+        gone.into_iter().for_each(|(_, span)| recorder.finish(span, Some("client_gone"), now));
+    }
+
+    /// Begins or ends the span of a request to a replica.
+    pub(crate) fn traced(&mut self, traced: Traced, now: Instant) {
+        let Some(recorder) = &mut self.0 else { return };
+        match traced {
+            Traced::Asked { ask, to, what, caller } => {
+                let Some(request) = recorder.requests.get(&caller) else { return };
+                let parent = request.own;
+                let kind = if to == recorder.node { SpanKind::Internal } else { SpanKind::Client };
+                let mut span = recorder.span(Some(parent), kind, format!("replica {what}"), now);
+                span.attributes.push(("shoal.node", to.to_string()));
+                recorder.asks.insert(ask, span);
+                recorder.give_up(now);
+            }
+            Traced::Answered { ask, is_refused } => {
+                if let Some(span) = recorder.asks.remove(&ask) {
+                    recorder.finish(span, is_refused.then_some("refused"), now);
+                }
+            }
+        }
+    }
+
+    /// Returns the span that another node gets with a request to it.
+    pub(crate) fn parent_of(&self, ask: RequestId) -> Option<TraceParent> {
+        self.0.as_ref()?.asks.get(&ask).map(|span| span.own)
+    }
+
+    /// Begins the span of another node's request, which it has announced as part of a trace.
+    pub(crate) fn peer_asked(&mut self, of: (LinkId, RequestId), parent: TraceParent, now: Instant) {
+        let Some(recorder) = &mut self.0 else { return };
+        if recorder.answers.len() >= ANSWERS_COUNT_MAX {
+            // Requests that were refused before they were decoded remain in the list until now.
+            recorder.answers.retain(|_, span| now.since(span.began) <= ANSWER_WITHIN);
+        }
+        if parent.is_sampled && recorder.answers.len() < ANSWERS_COUNT_MAX {
+            let span = recorder.span(Some(parent), SpanKind::Server, "answer".to_owned(), now);
+            recorder.answers.insert(of, span);
+        }
+    }
+
+    /// Ends the span of another node's request when its last answer is sent. `Admitted` is followed by
+    /// another one.
+    pub(crate) fn peer_answered(&mut self, of: (LinkId, RequestId), response: &PeerResponse, clock: &Clock) {
+        let Some(recorder) = &mut self.0 else { return };
+        if !matches!(response, PeerResponse::Admitted)
+            && let Some(span) = recorder.answers.remove(&of)
+        {
+            let is_refused = matches!(response, PeerResponse::Refused(_));
+            recorder.finish(span, is_refused.then_some("refused"), clock.now().instant);
+        }
+    }
+
+    /// Ends the span of another node's request that gets no answer.
+    pub(crate) fn peer_dropped(&mut self, of: (LinkId, RequestId), clock: &Clock) {
+        let Some(recorder) = &mut self.0 else { return };
+        if let Some(span) = recorder.answers.remove(&of) {
+            recorder.finish(span, Some("dropped"), clock.now().instant);
+        }
+    }
+
+    /// Sends the remaining spans to the collector.
+    pub(crate) async fn end(self) {
+        if let Some(Recorder { finished, export, .. }) = self.0 {
+            drop(finished);
+            // If the collector does not respond, the spans are lost.
+            let _ = timeout(END_WITHIN, export).await;
+        }
+    }
+
+    /// Drops the spans of a node that has disconnected.
+    pub(crate) fn link_gone(&mut self, link: LinkId) {
+        let Some(recorder) = &mut self.0 else { return };
+        let all = (link, RequestId(0))..=(link, RequestId(u64::MAX));
+        recorder.answers.extract_if(all, |_, _| true).for_each(drop);
+    }
+}
+
+impl Recorder {
+    fn records(&mut self, given: Option<TraceParent>) -> bool {
+        if let Some(given) = given {
+            return given.is_sampled;
+        }
+        self.passed_over += 1;
+        let is_due = self.passed_over >= self.one_in;
+        if is_due {
+            self.passed_over = 0;
+        }
+        is_due
+    }
+
+    fn span(&mut self, parent: Option<TraceParent>, kind: SpanKind, name: String, now: Instant) -> Span {
+        let mut id = || self.ids.next_u64().max(1);
+        let trace = parent.map_or_else(|| u128::from(id()) << 64 | u128::from(id()), |parent| parent.trace);
+        let own = TraceParent { trace, span: id(), is_sampled: true };
+        let parent = parent.map(|parent| parent.span);
+        Span { own, parent, kind, name, attributes: Vec::new(), began: now, ended: now, failure: None }
+    }
+
+    fn finish(&self, span: Span, failure: Option<&'static str>, now: Instant) {
+        // If the collector is too slow, the span is dropped.
+        let _ = self.finished.try_send(Span { ended: now, failure, ..span });
+    }
+
+    /// Ends the spans of old requests whose answers no longer matter.
+    fn give_up(&mut self, now: Instant) {
+        while let Some(oldest) = self.asks.first_entry()
+            && now.since(oldest.get().began) > ANSWER_WITHIN
+        {
+            let span = oldest.remove();
+            self.finish(span, Some("no_answer"), now);
+        }
+    }
+}
+
+/// Longest time in which an answer can arrive.
+const ANSWER_WITHIN: Duration = Duration::from_secs(120);
+/// Most requests of other nodes that are recorded at a time. Guess: more than a node has open.
+const ANSWERS_COUNT_MAX: usize = 50_000;
+/// How long a stopping node waits for the collector.
+const END_WITHIN: Duration = Duration::from_secs(1);

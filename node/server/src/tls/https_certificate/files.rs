@@ -1,0 +1,218 @@
+//! A certificate for HTTPS from files that can change while the node runs.
+//!
+//! Shape: the files are read every second and compared with their earlier content. That also works if files are
+//! replaced by links, as Kubernetes does, and needs no signal. A change is used after the content has stayed the
+//! same for a second, because two files are never written at the same moment.
+//! Invariant: if a new certificate cannot be used, the log says so once, and the node keeps the current one.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use rustls::Error;
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use rustls_pki_types::pem::{self, PemObject};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use tokio::task::{spawn_blocking, spawn_local};
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use crate::tls::{TlsError, provider, wrong};
+
+/// The files of a certificate for HTTPS.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HttpsFiles {
+    /// The certificate, then the intermediate certificates up to its CA (PEM).
+    pub certificate: PathBuf,
+    /// The certificate's private key (PEM).
+    pub key: PathBuf,
+}
+
+impl HttpsFiles {
+    /// Checks that the files contain a certificate with its key.
+    ///
+    /// # Errors
+    /// `TlsError::File`.
+    pub fn check(&self) -> Result<(), TlsError> {
+        self.parse(&self.read()?).map(drop)
+    }
+
+    /// Reads the certificate, and starts a task that follows its changes.
+    pub(crate) fn follow(&self) -> Result<Arc<Followed>, TlsError> {
+        let text = self.read()?;
+        let followed = Arc::new(Followed { files: self.clone(), shown: Mutex::new(Arc::new(self.parse(&text)?)) });
+        spawn_local(Arc::clone(&followed).follow(LastContent { text: Ok(text), is_judged: true }));
+        Ok(followed)
+    }
+
+    fn read(&self) -> Result<Text, TlsError> {
+        let read = |path: &Path| std::fs::read(path).map_err(|error| wrong(path, error));
+        Ok(Text { certificate: read(&self.certificate)?, key: read(&self.key)? })
+    }
+
+    fn parse(&self, text: &Text) -> Result<CertifiedKey, TlsError> {
+        let chain = CertificateDer::pem_slice_iter(&text.certificate).collect::<Result<Vec<_>, _>>();
+        let chain = chain.map_err(|error| wrong(&self.certificate, error))?;
+        if chain.is_empty() {
+            return Err(wrong(&self.certificate, "no certificate in it"));
+        }
+
+        let key = PrivateKeyDer::from_pem_slice(&text.key).map_err(|error| {
+            let is_missing = matches!(error, pem::Error::NoItemsFound);
+            let reason =
+                if is_missing { "no private key in it, or one with a passphrase".into() } else { error.to_string() };
+            wrong(&self.key, reason)
+        })?;
+
+        CertifiedKey::from_der(chain, key, &provider()).map_err(|error| {
+            let certificate = &self.certificate;
+            if matches!(error, Error::InconsistentKeys(_)) {
+                wrong(&self.key, format_args!("not the key of the certificate in {}", certificate.display()))
+            } else {
+                let file = if matches!(error, Error::InvalidCertificate(_)) { certificate } else { &self.key };
+                wrong(file, error)
+            }
+        })
+    }
+}
+
+/// The content of both files.
+#[derive(PartialEq, Eq)]
+struct Text {
+    certificate: Vec<u8>,
+    key: Vec<u8>,
+}
+
+/// The content at the last reading, or the reason why the files could not be read.
+struct LastContent {
+    text: Result<Text, String>,
+    is_judged: bool,
+}
+
+impl LastContent {
+    /// Notes a new reading. Returns whether it must be checked: once for each change, when two readings in a row
+    /// are equal.
+    fn settles(&mut self, text: Result<Text, String>) -> bool {
+        if text != self.text {
+            *self = Self { text, is_judged: false };
+            return false;
+        }
+        !std::mem::replace(&mut self.is_judged, true)
+    }
+}
+
+/// The last certificate that could be used.
+#[derive(Debug)]
+pub(crate) struct Followed {
+    files: HttpsFiles,
+    shown: Mutex<Arc<CertifiedKey>>,
+}
+
+impl Followed {
+    async fn follow(self: Arc<Self>, mut seen: LastContent) {
+        loop {
+            sleep(READ_AGAIN_AFTER).await;
+            let files = self.files.clone();
+            // Another thread reads the files, because a disk that hangs must not stop the node.
+            let read = spawn_blocking(move || files.read().map_err(|error| error.to_string())).await;
+            if read.is_ok_and(|text| seen.settles(text)) {
+                self.take(&seen.text);
+            }
+        }
+    }
+
+    fn take(&self, text: &Result<Text, String>) {
+        let text = text.as_ref().map_err(String::clone);
+        match text.and_then(|text| self.files.parse(text).map_err(|error| error.to_string())) {
+            Ok(certificate) => {
+                *self.shown.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(certificate);
+                info!(file = %self.files.certificate.display(), "HTTPS uses the new certificate");
+            }
+            Err(error) => warn!(%error, "HTTPS keeps its certificate, because the new one cannot be used"),
+        }
+    }
+
+    fn shown(&self) -> Arc<CertifiedKey> {
+        Arc::clone(&self.shown.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+impl ResolvesServerCert for Followed {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.shown())
+    }
+}
+
+/// Interval of readings. Reading two small files each second costs nothing that can be measured.
+const READ_AGAIN_AFTER: Duration = Duration::from_secs(1);
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, KeyPair};
+
+    use super::*;
+
+    /// Creates a self-signed certificate and its key.
+    fn pair() -> (String, String) {
+        let key = KeyPair::generate().unwrap();
+        let params = CertificateParams::new(["db.example".to_owned()]).unwrap();
+        (params.self_signed(&key).unwrap().pem(), key.serialize_pem())
+    }
+
+    fn text() -> Text {
+        let (certificate, key) = pair();
+        Text { certificate: certificate.into(), key: key.into() }
+    }
+
+    #[test]
+    fn a_change_is_judged_once_when_two_readings_agree_on_it() {
+        let read = |text: &str| Ok(Text { certificate: text.into(), key: Vec::new() });
+        let mut seen = LastContent { text: read("a"), is_judged: true };
+        let readings = [("a", false), ("b", false), ("c", false), ("c", true), ("c", false), ("a", false), ("a", true)];
+        for (index, (text, is_due)) in readings.into_iter().enumerate() {
+            assert_eq!(seen.settles(read(text)), is_due, "reading {index}");
+        }
+        assert!(!seen.settles(Err("gone".to_owned())) && seen.settles(Err("gone".to_owned())));
+    }
+
+    #[test]
+    fn a_pair_that_cannot_be_used_leaves_the_last_one() {
+        let files = HttpsFiles { certificate: "cert.pem".into(), key: "key.pem".into() };
+        let first = text();
+        let followed = Followed { shown: Mutex::new(Arc::new(files.parse(&first).unwrap())), files };
+        let shown = followed.shown();
+        followed.take(&Ok(Text { certificate: text().certificate, key: text().key }));
+        followed.take(&Err("gone".to_owned()));
+        assert!(Arc::ptr_eq(&shown, &followed.shown()));
+        followed.take(&Ok(text()));
+        assert_ne!(shown.cert, followed.shown().cert);
+    }
+
+    #[test]
+    fn a_pair_that_cannot_be_used_is_refused_with_the_file_at_fault() {
+        let directory = tempfile::tempdir().unwrap();
+        let [certificate, key] = ["cert.pem", "key.pem"].map(|name| directory.path().join(name));
+        let files = HttpsFiles { certificate, key };
+        let ((certificate, key), (_, other_key)) = (pair(), pair());
+        let half = &certificate[..certificate.len() / 2];
+
+        for (certificate, key, said) in [
+            (&*certificate, &*key, None),
+            (&certificate, &other_key, Some("key.pem: not the key of the certificate in")),
+            (half, &key, Some("cert.pem: ")),
+            ("", &key, Some("cert.pem: no certificate in it")),
+            (&certificate, "", Some("key.pem: no private key in it")),
+            (&certificate, &certificate, Some("key.pem: no private key in it")),
+        ] {
+            std::fs::write(&files.certificate, certificate).unwrap();
+            std::fs::write(&files.key, key).unwrap();
+            let refused = files.check().err().map(|error| error.to_string());
+            assert_eq!(refused.is_some(), said.is_some(), "{refused:?}");
+            assert!(refused.unwrap_or_default().contains(said.unwrap_or_default()), "{said:?}");
+        }
+
+        std::fs::remove_file(&files.key).unwrap();
+        assert!(files.check().unwrap_err().to_string().contains("key.pem: No such file"));
+    }
+}

@@ -1,0 +1,144 @@
+//! The keys of a benchmark: `bench-00000000` and on, in collections `bench-0` and on if the keyspace has
+//! collections. They are not deleted afterwards.
+
+use std::borrow::Cow;
+use std::cell::Cell;
+
+use futures_util::future::try_join_all;
+use shoal_client::{Client, Collection, Condition, Element, Error, Key, Keyspace, Value, Version, value};
+use shoal_protocol::client::KeyspaceLayout;
+use shoal_protocol::object::{Conflict, Operation};
+
+use super::Args;
+use super::mix::{BenchAction, Content, Mix};
+use crate::terminal::failure::Failure;
+
+/// The keys of one mix, used over one connection to each node.
+pub(super) struct Keys {
+    keyspace: Keyspace,
+    /// Empty if the keyspace has no collections.
+    collections: Vec<Collection>,
+    /// Counters and sets have a different prefix than registers.
+    prefix: &'static str,
+    /// The requested `r` and `w`.
+    replies: (Option<u8>, Option<u8>),
+    /// The keys that exist from the start, by number.
+    first: Vec<Key>,
+    /// The last version of each of these keys that this connection knows.
+    versions: Vec<Cell<Option<Version>>>,
+}
+
+impl Keys {
+    pub(super) async fn open(client: &Client, mix: Mix, args: &Args) -> Result<Self, Failure> {
+        let keyspace = client.keyspace(args.keyspace.as_str()).await?;
+        let spec = keyspace.info().spec;
+        let other = |wrong: &str| {
+            Failure::usage(format!("`{}` {wrong}", args.keyspace))
+                .hint("`shoal keyspace create NAME --conflict lww` creates a suitable one")
+        };
+        if matches!(mix, Mix::Replace | Mix::Add | Mix::Update) && !spec.is_consistent() {
+            return Err(Failure::usage(format!("`{}` is not a consistent keyspace", args.keyspace)));
+        } else if spec.is_consistent() && !matches!(mix, Mix::Replace | Mix::Add | Mix::Update | Mix::Get | Mix::C) {
+            return Err(other("is consistent, and takes only the mixes replace, add, update, get and c"));
+        } else if spec.conflict == Conflict::Siblings {
+            return Err(other("keeps siblings, where a put is a read and a write"));
+        }
+
+        let collections = match spec.layout {
+            KeyspaceLayout::Collection => {
+                let names = (0..args.collections).map(|n| keyspace.collection(format!("bench-{n}")));
+                names.collect::<Result<_, _>>()?
+            }
+            KeyspaceLayout::Key
+                if args.collections > 1 || mix.shares().iter().any(|(of, _)| *of == BenchAction::Scan) =>
+            {
+                return Err(other("has no collections"));
+            }
+            KeyspaceLayout::Key => Vec::new(),
+        };
+
+        let prefix = match mix.content() {
+            Content::Register => "bench",
+            Content::Counter => "bench-counter",
+            Content::Set => "bench-set",
+            Content::Number => "bench-number",
+        };
+        let mut keys = Self {
+            keyspace,
+            collections,
+            prefix,
+            replies: (args.r, args.w),
+            first: Vec::new(),
+            versions: vec![Cell::new(None); args.keys as usize],
+        };
+        keys.first = (0..u64::from(args.keys)).map(|n| keys.make(n)).collect::<Result<_, _>>()?;
+        Ok(keys)
+    }
+
+    pub(super) fn key(&self, number: u64) -> Result<Cow<'_, Key>, Error> {
+        match self.first.get(number as usize) {
+            Some(key) => Ok(Cow::Borrowed(key)),
+            None => self.make(number).map(Cow::Owned),
+        }
+    }
+
+    /// Writes a value if the key still has the version of the last write. The version is read first if it is not known.
+    pub(super) async fn replace(&self, number: u64, value: Value) -> Result<(), Error> {
+        let (key, known) = (self.first[number as usize].versioned(), &self.versions[number as usize]);
+        let version = match known.take() {
+            Some(version) => Some(version),
+            None => key.read().await?.version(),
+        };
+        known.set(Some(key.put_value(value, version.map_or(Condition::Absent, Condition::Version)).await?));
+        Ok(())
+    }
+
+    /// Returns the collection of a key; `None` if the keyspace has no collections.
+    pub(super) fn collection(&self, number: u64) -> Option<&Collection> {
+        self.collections.get(number as usize % self.collections.len().max(1))
+    }
+
+    fn make(&self, number: u64) -> Result<Key, Error> {
+        let name = format!("{}-{number:08}", self.prefix);
+        let key = match self.collection(number) {
+            Some(collection) => collection.key(name)?,
+            None => self.keyspace.key(name)?,
+        };
+        let key = self.replies.0.map_or_else(|| key.clone(), |r| key.r(r));
+        Ok(self.replies.1.map_or_else(|| key.clone(), |w| key.w(w)))
+    }
+
+    /// Writes all initial keys without measuring, so that every get finds a value and every set has its
+    /// elements.
+    pub(super) async fn write_all(&self, mix: Mix, args: &Args) -> Result<(), Failure> {
+        let content: Vec<Operation> = match mix.content() {
+            Content::Register => vec![Operation::Put { value: value::bytes(vec![0; args.value_bytes as usize]) }],
+            Content::Number => Vec::new(),
+            Content::Counter => vec![Operation::CounterAdd { by: 1 }],
+            Content::Set => {
+                let elements = (0..i64::from(args.elements)).map(Element::Int);
+                elements.map(|element| Operation::SetAdd { element }).collect()
+            }
+        };
+        let lane_count = self.first.len().div_ceil(LANES).max(1);
+        let lanes =
+            self.first.chunks(lane_count).zip(self.versions.chunks(lane_count)).map(async |(lane, versions)| {
+                for (key, version) in lane.iter().zip(versions) {
+                    for operation in &content {
+                        match operation.value().filter(|_| self.keyspace.info().spec.is_consistent()) {
+                            Some(value) => {
+                                version.set(Some(key.versioned().put_value(value.clone(), Condition::Always).await?))
+                            }
+                            None => drop(key.operate(operation.clone()).await?),
+                        }
+                    }
+                }
+                Ok::<(), Error>(())
+            });
+        try_join_all(lanes).await?;
+        Ok(())
+    }
+}
+
+/// Concurrent requests while the initial keys are written.
+const LANES: usize = 64;

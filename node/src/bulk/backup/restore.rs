@@ -1,0 +1,307 @@
+//! `shoal restore`: writes the records of a backup into empty keyspaces or, with `--as-new`, over existing
+//! data.
+//!
+//! Shape: all files are checked first. Then each file is one import, and its progress is stored beside the
+//! sessions until the restore is complete. Invariants: without `--as-new`, only a keyspace that is empty, or
+//! that holds an interrupted restore of the same backup, is written to; `ttl` is set last, because it would
+//! otherwise apply to values that have none.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use serde_json::json;
+use shoal_client::{Client, Keyspace, KeyspaceChange, KeyspaceInfo, KeyspaceSpec};
+use shoal_protocol::address::KeyspaceName;
+use shoal_server::os::private_files;
+
+use super::directory::BackupDirectory;
+use super::manifest::{Manifest, Saved};
+use super::verify;
+use crate::bulk::import::{Import, LineCounts};
+use crate::cluster::keyspace::name;
+use crate::connection::Connect;
+use crate::connection::session_file::state_dir;
+use crate::terminal::failure::{BACKUP, CONFIG, Failure, IMPORT, INCOMPLETE, NOT_EMPTY};
+use crate::terminal::output::{Output, note, plural, plural_as};
+use crate::terminal::progress;
+
+/// Write a backup into keyspaces that do not exist yet or are empty.
+///
+/// The cluster can have any number of nodes. To continue an interrupted restore, run the same command again.
+/// Let clients write only after it has ended.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The backup directory.
+    dir: PathBuf,
+    /// Restore only this keyspace; can be given several times.
+    #[arg(long = "keyspace", value_name = "NAME", value_parser = name)]
+    keyspaces: Vec<KeyspaceName>,
+    /// Restore the chosen keyspace under this name.
+    #[arg(long, value_name = "KEYSPACE", value_parser = name)]
+    into: Option<KeyspaceName>,
+    /// Write into a keyspace that is in use. For keys of the backup, values are replaced and counters are set
+    /// to the saved number; newer set elements and map fields stay, as do all other keys. Try --dry-run
+    /// first.
+    #[arg(long, requires = "into")]
+    as_new: bool,
+    /// Check everything and print what would be done, without writing.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// The state of the keyspace to restore into.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum TargetState {
+    Nothing,
+    Empty,
+    /// It contains an interrupted restore of the same backup.
+    Begun,
+    /// It contains data of clients, and `--as-new` allows writing over it.
+    Living,
+}
+
+/// A saved keyspace and the keyspace to write it into.
+struct RestoreTarget<'a> {
+    saved: &'a Saved,
+    into: &'a KeyspaceName,
+    there: TargetState,
+    /// Number of records that differ from the current data; counted only in a dry run.
+    differing: Option<u64>,
+}
+
+/// A running restore.
+struct Restore<'a> {
+    connect: &'a Connect,
+    client: Client,
+    directory: BackupDirectory,
+    /// Directory with the progress of the restore.
+    memory: PathBuf,
+    /// Whether the restore writes into a keyspace in use.
+    as_new: bool,
+}
+
+pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+    let directory = BackupDirectory::new(args.dir.clone());
+    let manifest = directory.whole()?;
+    let chosen = args.chosen(&manifest)?;
+    verify(&directory, &chosen)?;
+
+    // Check all target keyspaces before anything is written.
+    let memory = args.memory(connect, &manifest)?;
+    let restore = Restore { connect, client: connect.open().await?, directory, memory, as_new: args.as_new };
+    let mut targets = Vec::new();
+    for saved in chosen {
+        let into = args.into.as_ref().unwrap_or(&saved.name);
+        let there = restore.look(saved, into).await?;
+        let differing = if args.dry_run && args.as_new { Some(restore.differing(saved, into).await?) } else { None };
+        targets.push(RestoreTarget { saved, into, there, differing });
+    }
+    if args.dry_run {
+        return print(&targets, out);
+    }
+
+    let mut all = LineCounts::default();
+    for RestoreTarget { saved, into, there, differing: _ } in targets {
+        let tally = restore.restore(saved, into, there).await?;
+        let LineCounts { imported, failed, .. } = tally;
+        if out.is_json() {
+            out.document(&json!({ "keyspace": saved.name, "into": into, "records": imported, "failed": failed }))?;
+        } else {
+            note(format_args!("restored {} of {} into {into}", plural(imported, "record"), saved.name));
+        }
+        if KeyspaceSpec::from(saved.settings).is_consistent() {
+            note(format_args!(
+                "note: the backup has no locks, and its sequences repeat the numbers that were taken since; \
+                 stop earlier holders and advance the sequences before clients use {into}"
+            ));
+        }
+        all = all.and(tally);
+    }
+
+    // The progress is deleted only at the end: until then the same command needs it to recognise its own
+    // writes. An empty backup has none.
+    if restore.memory.exists() {
+        forget(&restore.memory).map_err(|error| Failure::file(&restore.memory, &error))?;
+    }
+
+    let LineCounts { lines, failed, .. } = all;
+    if failed == 0 {
+        Ok(())
+    } else {
+        Err(Failure::new(IMPORT, format!("{failed} of {} could not be restored", plural(lines, "record"))))
+    }
+}
+
+impl Args {
+    /// Returns the keyspaces to restore.
+    fn chosen<'a>(&self, manifest: &'a Manifest) -> Result<Vec<&'a Saved>, Failure> {
+        let all = manifest.keyspaces();
+        if let Some(name) = self.keyspaces.iter().find(|name| !all.iter().any(|saved| saved.name == **name)) {
+            return Err(Failure::new(BACKUP, format!("this backup does not contain `{name}`")));
+        }
+        let is_chosen = |saved: &&Saved| self.keyspaces.is_empty() || self.keyspaces.contains(&saved.name);
+        let chosen: Vec<_> = all.iter().filter(is_chosen).collect();
+        if self.into.is_some() && chosen.len() != 1 {
+            return Err(Failure::usage("--into needs exactly one keyspace; choose it with --keyspace"));
+        }
+        Ok(chosen)
+    }
+
+    /// Returns the directory for the progress, whose name depends on the cluster, the backup and the options.
+    fn memory(&self, connect: &Connect, manifest: &Manifest) -> Result<PathBuf, Failure> {
+        let mut hash = blake3::Hasher::new();
+        hash.update(connect.url()?.ca.to_string().as_bytes()).update(&manifest.encode()?);
+        let names: BTreeSet<&KeyspaceName> = self.keyspaces.iter().collect();
+        hash.update(format!("{names:?} {:?} {}", self.into, self.as_new).as_bytes());
+        let name: String = hash.finalize().to_hex().chars().take(NAME_DIGITS).collect();
+        Ok(state_dir()?.join("restores").join(name))
+    }
+}
+
+impl Restore<'_> {
+    /// Determines the state of the keyspace to restore into, and fails if the restore must not write to it.
+    async fn look(&self, saved: &Saved, into: &KeyspaceName) -> Result<TargetState, Failure> {
+        let info = match self.client.show_keyspace(into.as_str()).await {
+            Err(error) if error.code() == "unknown_keyspace" && !self.as_new => return Ok(TargetState::Nothing),
+            found => found?,
+        };
+        if self.memory_of(&info).exists() {
+            return Ok(TargetState::Begun);
+        }
+
+        if self.as_new {
+            if info.spec.ttl_s.is_some() && info.spec.ttl_max_s.is_none() {
+                let failure = format!("`{into}` has a default ttl, so restored values without an expiry would get one");
+                let hint = format!("`shoal keyspace set {into} --ttl none` removes it; set it again after the restore");
+                return Err(Failure::new(CONFIG, failure).hint(hint));
+            }
+            let is_same = info.spec.layout == KeyspaceSpec::from(saved.settings).layout;
+            let failure =
+                || Failure::new(CONFIG, format!("`{into}` and the saved `{}` have different layouts", saved.name));
+            return if is_same { Ok(TargetState::Living) } else { Err(failure()) };
+        }
+
+        // An existing keyspace must be empty, and have matching settings.
+        let elsewhere =
+            "`--keyspace NAME --into OTHER` restores it under another name; `--as-new` writes over the existing data";
+        let count = self.client.keyspace(into.as_str()).await?.scan().limit(1).count().await?;
+        if count.rows > 0 {
+            return Err(Failure::new(NOT_EMPTY, format!("`{into}` is not empty")).hint(elsewhere));
+        }
+        if !count.complete {
+            return Err(Failure::new(
+                INCOMPLETE,
+                format!("too few replicas answered to check whether `{into}` is empty"),
+            ));
+        }
+
+        let here = info.spec;
+        let there = KeyspaceSpec::from(saved.settings);
+        // A default ttl would shorten the life of values without an expiry. An expiring keyspace has no such values.
+        let is_ttl_right = here.ttl_max_s == there.ttl_max_s && (here.ttl_s.is_none() || here.ttl_max_s.is_some());
+        if (here.layout, here.conflict) != (there.layout, there.conflict) || !is_ttl_right {
+            let failure = format!("`{into}` is empty, but its layout, conflict mode or ttl differs from the backup");
+            return Err(
+                Failure::new(CONFIG, failure).hint("drop it; the restore then creates it with the saved settings")
+            );
+        }
+        Ok(TargetState::Empty)
+    }
+
+    /// Writes all records of a keyspace.
+    async fn restore(&self, saved: &Saved, into: &KeyspaceName, there: TargetState) -> Result<LineCounts, Failure> {
+        let settings = KeyspaceSpec::from(saved.settings);
+        match there {
+            TargetState::Nothing => {
+                self.client.create_keyspace(into.as_str(), KeyspaceSpec { ttl_s: None, ..settings }).await?;
+            }
+            TargetState::Empty | TargetState::Living => {}
+            TargetState::Begun => note(format_args!("note: continuing the interrupted restore into {into}")),
+        }
+
+        let keyspace = self.client.keyspace(into.as_str()).await?;
+        let memory = self.memory_of(keyspace.info());
+        private_files::make_directory(&memory).map_err(|error| Failure::file(&memory, &error))?;
+
+        let mut all = LineCounts::default();
+        for (number, part) in saved.parts.iter().enumerate() {
+            let file = saved.file(number);
+            let mut import = self.import(&keyspace, &memory.join(&file))?;
+            import.bar = progress::bytes(Some(part.bytes)).with_message(file.clone());
+            import.source = format!("{file}, ");
+            all = all.and(import.run(self.directory.lines(saved, number)?).await?);
+        }
+
+        if !self.as_new {
+            let change = KeyspaceChange { quorum: Some(settings.quorum), ttl_s: Some(settings.ttl_s) };
+            self.client.set_keyspace(into.as_str(), change).await?;
+        }
+        Ok(all)
+    }
+
+    /// Counts the records that differ from the current data.
+    async fn differing(&self, saved: &Saved, into: &KeyspaceName) -> Result<u64, Failure> {
+        let keyspace = self.client.keyspace(into.as_str()).await?;
+        let nothing = tempfile::tempdir()?;
+        let import = self.import(&keyspace, &nothing.path().join("memory"))?;
+        let mut count = 0;
+        for number in 0..saved.parts.len() {
+            count += import.differing(self.directory.lines(saved, number)?).await?;
+        }
+        Ok(count)
+    }
+
+    fn import(&self, keyspace: &Keyspace, memory: &Path) -> Result<Import<'_>, Failure> {
+        let mut import = Import::open(self.connect, self.client.clone(), keyspace.clone(), memory)?;
+        if self.as_new {
+            import.set_counters();
+        }
+        Ok(import)
+    }
+
+    /// Returns the directory with the progress for one keyspace.
+    fn memory_of(&self, into: &KeyspaceInfo) -> PathBuf {
+        self.memory.join(into.id.to_string())
+    }
+}
+
+/// Renames the progress before deleting it: a restore that found half of it would apply the other half twice.
+fn forget(memory: &Path) -> io::Result<()> {
+    let forgotten = memory.with_extension("done");
+    std::fs::rename(memory, &forgotten)?;
+    std::fs::remove_dir_all(forgotten)
+}
+
+fn print(targets: &[RestoreTarget<'_>], out: &mut Output) -> Result<(), Failure> {
+    let word = |there| match there {
+        TargetState::Nothing => "new",
+        TargetState::Empty => "empty",
+        TargetState::Begun => "begun",
+        TargetState::Living => "in use",
+    };
+
+    if out.is_json() {
+        return targets.iter().try_for_each(|RestoreTarget { saved, into, there, differing }| {
+            let records = saved.total().records;
+            let state = word(*there);
+            let name = &saved.name;
+            out.document(
+                &json!({ "keyspace": name, "into": into, "records": records, "state": state, "differing": differing }),
+            )
+        });
+    }
+
+    let head = ["KEYSPACE", "RECORDS", "INTO", "STATE"].map(str::to_owned).to_vec();
+    let rows = targets.iter().map(|RestoreTarget { saved, into, there, differing }| {
+        let differing = differing
+            .map_or_else(String::new, |count| format!(", {}", plural_as(count, "record differs", "records differ")));
+        let state = format!("{}{differing}", word(*there));
+        vec![saved.name.to_string(), saved.total().records.to_string(), into.to_string(), state]
+    });
+    out.table(&std::iter::once(head).chain(rows).collect::<Vec<_>>())?;
+    note("dry run: nothing was written");
+    Ok(())
+}
+
+const NAME_DIGITS: usize = 32;

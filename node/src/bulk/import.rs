@@ -1,0 +1,387 @@
+//! `shoal import`: writes the records of a file into a keyspace.
+//!
+//! Shape: `input` converts the file into lines of NDJSON. Lines are parsed and grouped into chunks of at most `CHUNK_LINES` different keys. `IN_FLIGHT`
+//! chunks are applied concurrently, and their outcomes are processed in file order. An invalid or refused
+//! line is reported with its number, and the import continues. If the cluster does not answer for
+//! `RETRY_FOR`, the import ends, and the same command continues it.
+//! Invariants: lines of one key are applied in file order; repeating an import, interrupted or not, counts
+//! nothing twice (see `ledger`).
+
+mod apply;
+mod columns;
+mod decoding;
+mod formats;
+mod input;
+mod ledger;
+mod lines;
+mod plan;
+mod preview;
+mod quotes;
+mod survey;
+
+use std::cell::RefCell;
+use std::collections::{BTreeSet, VecDeque};
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesOrdered;
+use indicatif::ProgressBar;
+use serde_json::json;
+use shoal_client::{Client, Condition, Keyspace, KeyspaceLayout};
+use shoal_protocol::address::KeyspaceName;
+
+use crate::cluster::keyspace::name;
+use crate::connection::Connect;
+use crate::terminal::failure::{CONFIG, Failure, IMPORT};
+use crate::terminal::output::{Output, note, plural};
+use crate::terminal::progress;
+use apply::{Applier, LineEffect, LineOutcome, ValidLine};
+use columns::Columns;
+use formats::{InputFormat, LineForm};
+use input::Input;
+use ledger::{ImportProgress, Ledger};
+use lines::Lines;
+use plan::Counters;
+use survey::InputSurvey;
+
+/// Write the rows of a CSV, TSV, JSON or NDJSON file into a keyspace.
+///
+/// With --key, each row becomes the JSON value of one key. Without it, the input consists of records as `shoal export`
+/// prints them. The input can be compressed with gzip or zstd, and be UTF-8 or UTF-16. Run the same command again to
+/// continue an interrupted import. Importing a file a second time writes its registers again, but does not add to
+/// counters again.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The keyspace to write to.
+    #[arg(value_parser = name)]
+    keyspace: KeyspaceName,
+    /// The file to read; `-` is standard input.
+    #[arg(default_value = "-")]
+    file: PathBuf,
+    /// The collection for records without one.
+    #[arg(long, value_name = "NAME")]
+    collection: Option<String>,
+    #[command(flatten)]
+    columns: Columns,
+    /// The format of the input [default: recognized by its first line].
+    #[arg(long, value_enum)]
+    format: Option<InputFormat>,
+    /// Write nothing: check the whole input, and print its first records.
+    #[arg(long)]
+    dry_run: bool,
+    /// Write only keys that are absent, and skip the others. Needs a consistent keyspace.
+    #[arg(long)]
+    if_absent: bool,
+    /// Stop at the first line that cannot be imported. Some of the following lines may already have been
+    /// imported.
+    #[arg(long)]
+    strict: bool,
+    /// File that stores the progress [default: a file beside the stored sessions, chosen by the content].
+    /// With this option, a stream such as standard input is imported as it arrives; without it, the stream is
+    /// first read to its end.
+    #[arg(long, value_name = "FILE")]
+    resume: Option<PathBuf>,
+}
+
+/// The number of lines processed so far.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LineCounts {
+    pub(crate) lines: u64,
+    pub(crate) imported: u64,
+    pub(crate) skipped: u64,
+    pub(crate) failed: u64,
+}
+
+pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+    let client = connect.open().await?;
+    let keyspace = client.keyspace(args.keyspace.as_str()).await?;
+    check_collection(&args, &keyspace)?;
+    if args.if_absent && !keyspace.info().spec.is_consistent() {
+        return Err(Failure::usage(format!(
+            "--if-absent needs a consistent keyspace, and `{}` is not one",
+            args.keyspace
+        )));
+    }
+    if args.dry_run {
+        return preview::run(&args, &keyspace, out);
+    }
+    let (input, ledger) = Input::open(&args, &scope(connect, &keyspace)?)?;
+    let mut import = Import::open(connect, client, keyspace, &ledger)?;
+    import.form = input.form;
+    import.bar = progress::bytes(input.length);
+    import.collection = args.collection.clone().map(Bytes::from);
+    import.is_strict = args.strict;
+    import.applier.condition = if args.if_absent { Condition::Absent } else { Condition::Always };
+    if let Some(LineCounts { lines, failed, .. }) = import.resumed() {
+        let unit = input.form.unit;
+        note(format_args!("note: continuing after {unit} {lines}; {} failed so far", plural(failed, unit)));
+    }
+    import.survey = Some(RefCell::new(InputSurvey::new(&args, input.form, import.resumed().is_none())));
+    let tally = import.run(input.lines).await?;
+    import.finish()?;
+    if let Some(survey) = &import.survey {
+        survey.borrow().notes().iter().for_each(note);
+    }
+    report(&args, &tally, out)
+}
+
+/// Checks that a user's rows, which name no collection, get one if the keyspace needs it.
+fn check_collection(args: &Args, keyspace: &Keyspace) -> Result<(), Failure> {
+    match (keyspace.info().spec.layout, &args.collection) {
+        _ if args.columns.keys.is_empty() => Ok(()),
+        (KeyspaceLayout::Collection, Some(name)) => Ok(keyspace.collection(name.clone()).map(drop)?),
+        (KeyspaceLayout::Key, None) => Ok(()),
+        (KeyspaceLayout::Collection, None) => {
+            Err(Failure::usage(format!("`{}` keeps its keys in collections", args.keyspace))
+                .hint("add --collection NAME"))
+        }
+        (KeyspaceLayout::Key, Some(_)) => {
+            Err(Failure::usage(format!("`{}` has no collections", args.keyspace)).hint("omit --collection"))
+        }
+    }
+}
+
+/// Identifies the cluster and keyspace of an import.
+fn scope(connect: &Connect, keyspace: &Keyspace) -> Result<String, Failure> {
+    Ok(format!("{} {}", connect.url()?.ca, keyspace.info().id))
+}
+
+fn report(args: &Args, tally: &LineCounts, out: &mut Output) -> Result<(), Failure> {
+    let LineCounts { lines, imported, skipped, failed } = *tally;
+    if out.is_json() {
+        out.document(&json!({ "lines": lines, "imported": imported, "skipped": skipped, "failed": failed }))?;
+    } else if args.if_absent {
+        note(format_args!(
+            "imported {imported} records into {}, and skipped {skipped} whose keys exist",
+            args.keyspace
+        ));
+    } else {
+        note(format_args!("imported {} into {}", plural(imported, "record"), args.keyspace));
+    }
+    if failed == 0 {
+        Ok(())
+    } else {
+        Err(Failure::new(IMPORT, format!("{failed} of {} could not be imported", plural(lines, "line"))))
+    }
+}
+
+/// An import into one keyspace.
+pub(crate) struct Import<'a> {
+    applier: Applier<'a>,
+    /// Shows how many bytes have been processed.
+    pub(crate) bar: ProgressBar,
+    /// Printed before the number of a line that was not imported.
+    pub(crate) source: String,
+    /// The collection for records without one.
+    collection: Option<Bytes>,
+    is_strict: bool,
+    form: LineForm,
+    /// A restore has none.
+    survey: Option<RefCell<InputSurvey>>,
+}
+
+impl<'a> Import<'a> {
+    /// Starts or continues the import whose progress is stored in `memory`.
+    pub(crate) fn open(
+        connect: &'a Connect,
+        client: Client,
+        keyspace: Keyspace,
+        memory: &Path,
+    ) -> Result<Self, Failure> {
+        let ledger = Ledger::open(memory, &scope(connect, &keyspace)?)?;
+        let applier = Applier::new(connect, client, keyspace, ledger);
+        Ok(Self {
+            applier,
+            bar: ProgressBar::hidden(),
+            source: String::new(),
+            collection: None,
+            is_strict: false,
+            form: LineForm::RECORDS,
+            survey: None,
+        })
+    }
+
+    /// Sets existing counters to the record's value instead of adding it.
+    pub(crate) const fn set_counters(&mut self) {
+        self.applier.counters = Counters::Set;
+    }
+
+    /// Counts the records that differ from the current data, without writing.
+    pub(crate) async fn differing(&self, bytes: impl Read) -> Result<u64, Failure> {
+        let mut lines = Lines::new(bytes);
+        let mut count = 0;
+        loop {
+            let chunk = self.chunk(&mut lines)?;
+            if chunk.lines.is_empty() && chunk.bad.is_empty() {
+                return Ok(count);
+            }
+            count += self.applier.differing(chunk).await?;
+        }
+    }
+
+    /// Returns the counts of the interrupted import, if this one continues it.
+    fn resumed(&self) -> Option<LineCounts> {
+        self.applier.ledger().progress().map(LineCounts::from)
+    }
+
+    /// Imports the records that are not yet processed. Until `finish`, calling it again with the same bytes
+    /// imports nothing twice.
+    pub(crate) async fn run(&self, bytes: impl Read) -> Result<LineCounts, Failure> {
+        let mut lines = Lines::new(bytes);
+        let resumed = self.applier.ledger().progress();
+        let mut tally = resumed.map(LineCounts::from).unwrap_or_default();
+        if let Some(progress) = resumed {
+            lines.skip(&progress)?;
+        }
+        let done = self.rest(lines, &mut tally).await;
+        self.bar.finish_and_clear();
+        done.map(|()| tally)
+    }
+
+    /// Ends the import: the same content would start from its beginning again. The counter increments stay
+    /// recorded.
+    pub(crate) fn finish(&self) -> Result<(), Failure> {
+        self.applier.ledger().finish()
+    }
+
+    async fn rest<R: Read>(&self, mut lines: Lines<R>, tally: &mut LineCounts) -> Result<(), Failure> {
+        let mut flight = FuturesOrdered::new();
+        let mut keys_in_flight = VecDeque::new();
+        loop {
+            let chunk = self.chunk(&mut lines)?;
+            let is_last = chunk.lines.is_empty() && chunk.bad.is_empty();
+
+            let waits = |keys_in_flight: &VecDeque<BTreeSet<_>>| {
+                let must_be_empty = is_last || keys_in_flight.iter().any(|keys| !keys.is_disjoint(&chunk.keys));
+                keys_in_flight.len() >= if must_be_empty { 1 } else { IN_FLIGHT }
+            };
+            while waits(&keys_in_flight)
+                && let Some(outcomes) = flight.next().await
+            {
+                keys_in_flight.pop_front();
+                self.settle(outcomes, tally)?;
+            }
+
+            if is_last {
+                return Ok(());
+            }
+            keys_in_flight.push_back(chunk.keys.clone());
+            flight.push_back(self.applier.apply(chunk));
+        }
+    }
+
+    /// Reads the next chunk; no two of its lines have the same key.
+    fn chunk<R: Read>(&self, lines: &mut Lines<R>) -> Result<LineChunk, Failure> {
+        let mut chunk = LineChunk::default();
+        let mut bytes = 0;
+
+        while chunk.lines.len() + chunk.bad.len() < CHUNK_LINES && bytes < CHUNK_BYTES {
+            let Some(line) = lines.next()? else { break };
+            bytes += line.text.as_ref().map_or(0, String::len);
+            let record = line.text.and_then(|text| Ok(((self.form.parse)(&text)?, hash(&text))));
+            match record {
+                Ok((mut record, hash)) => {
+                    if record.collection.is_none() {
+                        record.collection.clone_from(&self.collection);
+                    }
+                    let key = (record.collection.clone().unwrap_or_default(), record.key.clone());
+                    if !chunk.keys.insert(key) {
+                        lines.put_back();
+                        break;
+                    }
+                    if let Some(survey) = &self.survey {
+                        survey.borrow_mut().add(line.number, &record);
+                    }
+                    chunk.lines.push(ValidLine { number: line.number, hash, record });
+                }
+                Err(reason) => chunk.bad.push((line.number, reason)),
+            }
+            chunk.end = lines.progress();
+        }
+        Ok(chunk)
+    }
+
+    /// Reports the outcomes of a chunk and stores the progress.
+    fn settle(
+        &self,
+        outcomes: Result<(ImportProgress, Vec<LineOutcome>), Failure>,
+        tally: &mut LineCounts,
+    ) -> Result<(), Failure> {
+        let (mut progress, outcomes) = outcomes.map_err(|failure| match failure.code() {
+            "config" => failure,
+            _ => failure.hint("nothing is lost; run the same command again to continue"),
+        })?;
+        for (line, outcome) in outcomes {
+            match outcome {
+                Ok(LineEffect::Imported) => tally.imported += 1,
+                Ok(LineEffect::Skipped) => tally.skipped += 1,
+                Err(reason) => {
+                    tally.failed += 1;
+                    self.bar.suspend(|| note(format_args!("{}{} {line}: {reason}", self.source, self.form.unit)));
+                    if self.is_strict {
+                        return Err(Failure::new(IMPORT, format!("{} {line} was not imported", self.form.unit)));
+                    }
+                }
+            }
+        }
+        tally.lines = progress.line;
+        progress.imported = tally.imported;
+        progress.skipped = tally.skipped;
+        progress.failed = tally.failed;
+        self.bar.set_position(progress.offset);
+        self.applier.ledger().advance(&progress)
+    }
+}
+
+impl LineCounts {
+    /// Adds the counts of both.
+    pub(crate) const fn and(self, other: Self) -> Self {
+        Self {
+            lines: self.lines + other.lines,
+            imported: self.imported + other.imported,
+            skipped: self.skipped + other.skipped,
+            failed: self.failed + other.failed,
+        }
+    }
+}
+
+impl From<ImportProgress> for LineCounts {
+    fn from(ImportProgress { line, imported, skipped, failed, .. }: ImportProgress) -> Self {
+        Self { lines: line, imported, skipped, failed }
+    }
+}
+
+/// Lines that are applied together.
+#[derive(Default)]
+struct LineChunk {
+    lines: Vec<ValidLine>,
+    keys: BTreeSet<(Bytes, Bytes)>,
+    /// Invalid lines, each with the reason.
+    bad: Vec<(u64, String)>,
+    /// The position after the last line.
+    end: ImportProgress,
+}
+
+fn hash(text: &str) -> [u8; 16] {
+    let mut hash = [0; 16];
+    hash.copy_from_slice(&blake3::hash(text.as_bytes()).as_bytes()[..16]);
+    hash
+}
+
+/// Creates the error for stored progress that belongs to another import.
+fn another(path: &Path) -> Failure {
+    Failure::new(CONFIG, format!("{} belongs to the import of another file or keyspace", path.display()))
+        .hint("choose another file with --resume, or delete this one")
+}
+
+/// Lines per request: enough to share its cost, few enough for an answer within milliseconds.
+const CHUNK_LINES: usize = 100;
+/// A chunk is closed after this many bytes; even with the longest line it fits into a frame of 16 MiB.
+const CHUNK_BYTES: usize = 1 << 20;
+/// Number of chunks applied concurrently.
+const IN_FLIGHT: usize = 4;
+/// The longest time that the import retries without an answer from the cluster.
+const RETRY_FOR: Duration = Duration::from_secs(60);

@@ -1,0 +1,428 @@
+//! Applies a chunk of lines: one request reads the keys, the next writes them, and counter operations are
+//! sent one by one.
+//!
+//! Lines that may succeed later are retried, starting with the read: writes that were applied in the meantime
+//! are then visible and not repeated. Counter operations are repeated byte for byte.
+
+use std::cell::{RefCell, RefMut};
+use std::ops::Not;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use shoal_client::session::{BindError, Intent, Observed, Session, Verdict};
+use shoal_client::{Batch, BatchAnswer, BoundOperation, Client, Error, Key, Keyspace, Snapshot, StoredSession};
+use shoal_protocol::address::Place;
+use shoal_protocol::client::{BATCH_COUNT_MAX, SessionGrant};
+use shoal_protocol::conditional::{Condition, Unmet};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::object::{Conflict, Operation, View};
+use shoal_protocol::time::{Instant, Now};
+use shoal_server::json::record::JsonRecord;
+use tokio::sync::Mutex;
+use tokio::time::sleep;
+
+use super::ledger::{CountId, Counted, ImportProgress, Ledger};
+use super::plan::{Counters, ImportStep, is_blind, steps};
+use super::{LineChunk, RETRY_FOR};
+use crate::connection::Connect;
+use crate::terminal::failure::{CONFIG, Failure};
+
+/// A line with a valid record.
+#[derive(Clone, Debug)]
+pub(super) struct ValidLine {
+    pub(super) number: u64,
+    pub(super) hash: [u8; 16],
+    pub(super) record: JsonRecord,
+}
+
+/// The number of a line, and the reason if it was not imported.
+pub(super) type LineOutcome = (u64, Result<LineEffect, String>);
+
+/// What a valid line has led to.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum LineEffect {
+    Imported,
+    /// Its key was to be absent, and was not.
+    Skipped,
+}
+
+/// Applies chunks, several concurrently.
+pub(super) struct Applier<'a> {
+    connect: &'a Connect,
+    client: Client,
+    keyspace: Keyspace,
+    pub(super) counters: Counters,
+    /// The condition of writes to a consistent keyspace.
+    pub(super) condition: Condition,
+    ledger: RefCell<Ledger>,
+    /// The session for counter operations; nothing else uses it.
+    counting: RefCell<Option<Session>>,
+    /// Held while a new session is opened.
+    renewing: Mutex<()>,
+}
+
+/// A line that is not yet applied, and its key.
+struct PendingLine {
+    line: ValidLine,
+    key: Key,
+    place: Place,
+}
+
+/// The result of one attempt at a line.
+enum Tried {
+    Done(LineEffect),
+    /// The line itself is wrong; retrying would not help.
+    Bad(String),
+    /// A later attempt may succeed.
+    Again(Error),
+}
+
+impl<'a> Applier<'a> {
+    pub(super) fn new(connect: &'a Connect, client: Client, keyspace: Keyspace, ledger: Ledger) -> Self {
+        Self {
+            connect,
+            client,
+            keyspace,
+            counters: Counters::Add,
+            condition: Condition::Always,
+            ledger: RefCell::new(ledger),
+            counting: RefCell::new(None),
+            renewing: Mutex::default(),
+        }
+    }
+
+    /// Borrows the ledger; the borrow must not be held across an await.
+    pub(super) fn ledger(&self) -> RefMut<'_, Ledger> {
+        self.ledger.borrow_mut()
+    }
+
+    /// Applies every valid line of a chunk.
+    ///
+    /// # Errors
+    /// The cluster did not answer for `RETRY_FOR`, or an error would affect other lines as well.
+    pub(super) async fn apply(&self, chunk: LineChunk) -> Result<(ImportProgress, Vec<LineOutcome>), Failure> {
+        let mut outcomes: Vec<LineOutcome> = chunk.bad.into_iter().map(|(number, why)| (number, Err(why))).collect();
+        let mut open = self.open(chunk.lines, &mut outcomes);
+        let mut waited = Duration::ZERO;
+        let mut pause = PAUSE_FIRST;
+
+        loop {
+            let tried = self.attempt(&open).await?;
+            let (mut left, open_count) = (Vec::new(), open.len());
+            let mut reason = None;
+            for (open, tried) in open.into_iter().zip(tried) {
+                match tried {
+                    Tried::Done(effect) => outcomes.push((open.line.number, Ok(effect))),
+                    Tried::Bad(why) => outcomes.push((open.line.number, Err(why))),
+                    Tried::Again(error) => {
+                        reason = Some(error);
+                        left.push(open);
+                    }
+                }
+            }
+            open = left;
+
+            match reason {
+                None => break,
+                // The cluster answers, and only slows the import down.
+                Some(error) if open.len() < open_count || error.code() == "rate_limited" => waited = Duration::ZERO,
+                Some(error) if waited >= RETRY_FOR => return Err(error.into()),
+                Some(_) => {}
+            }
+            sleep(pause).await;
+            waited += pause;
+            pause = (pause * 2).min(PAUSE_LONGEST);
+        }
+
+        outcomes.sort_by_key(|(number, _)| *number);
+        Ok((chunk.end, outcomes))
+    }
+
+    /// Counts the lines of a chunk that differ from the current data or cannot be applied, without writing.
+    pub(super) async fn differing(&self, chunk: LineChunk) -> Result<u64, Failure> {
+        let mut refused = Vec::new();
+        let open = self.open(chunk.lines, &mut refused);
+        let mut count = (chunk.bad.len() + refused.len()) as u64;
+        let mut batch = self.client.batch();
+        open.iter().for_each(|open| batch.read(&open.key));
+        for (open, answer) in open.iter().zip(send(batch).await?) {
+            let BatchAnswer::Read(there) = answer? else { continue };
+            let steps = steps(&open.line.record.view, there.view(), self.keyspace.info().spec.conflict, self.counters);
+            count += u64::from(steps.is_ok_and(|steps| steps.is_empty()).not());
+        }
+        Ok(count)
+    }
+
+    /// Finds the key of each line. A line without a valid key is added to `refused`.
+    fn open(&self, lines: Vec<ValidLine>, refused: &mut Vec<LineOutcome>) -> Vec<PendingLine> {
+        let mut open = Vec::new();
+        for line in lines {
+            match self.key(&line.record) {
+                Ok((key, place)) => open.push(PendingLine { line, key, place }),
+                Err(error) => refused.push((line.number, Err(coded(&error)))),
+            }
+        }
+        open
+    }
+
+    fn key(&self, record: &JsonRecord) -> Result<(Key, Place), Error> {
+        let key = match &record.collection {
+            Some(collection) => self.keyspace.collection(collection.clone())?.key(record.key.clone())?,
+            None => self.keyspace.key(record.key.clone())?,
+        };
+        let place = key.address().place(self.keyspace.info().id);
+        Ok((key, place))
+    }
+
+    /// Tries to apply every line, in order.
+    async fn attempt(&self, lines: &[PendingLine]) -> Result<Vec<Tried>, Failure> {
+        let conflict = self.keyspace.info().spec.conflict;
+        if conflict == Conflict::Refuse {
+            return join_all(lines.iter().map(|open| put_versioned(open, self.condition))).await.into_iter().collect();
+        }
+
+        let mut tried: Vec<Option<Tried>> = lines.iter().map(|_| None).collect();
+        let snapshots = self.read(lines, &mut tried).await?;
+
+        let mut batched = Vec::new();
+        let mut counts = Vec::new();
+        for (at, open) in lines.iter().enumerate().filter(|(at, _)| tried[*at].is_none()).collect::<Vec<_>>() {
+            let there = snapshots[at].as_ref().map_or(&View::Absent, Snapshot::view);
+            match steps(&open.line.record.view, there, conflict, self.counters) {
+                Err(why) => tried[at] = Some(Tried::Bad(why)),
+                Ok(steps) => {
+                    for step in steps {
+                        match step.count_index {
+                            None => batched.push((at, step)),
+                            Some(index) => counts.push((at, open.count_id(index), step)),
+                        }
+                    }
+                }
+            }
+        }
+
+        // The operations of a line can be far longer than the line, so only those of one request are built at a time.
+        for some in batched.chunks(BATCH_COUNT_MAX) {
+            let mut batch = self.client.batch();
+            for (at, step) in some {
+                add(&mut batch, &lines[*at].key, snapshots[*at].as_ref(), step.operation());
+            }
+            for ((at, _), answer) in some.iter().zip(send(batch).await?) {
+                note_error(&mut tried[*at], answer.err())?;
+            }
+        }
+        self.count(lines, counts, &mut tried).await?;
+        Ok(tried.into_iter().map(|tried| tried.unwrap_or(Tried::Done(LineEffect::Imported))).collect())
+    }
+
+    /// Reads the keys of lines that depend on the current data.
+    async fn read(&self, lines: &[PendingLine], tried: &mut [Option<Tried>]) -> Result<Vec<Option<Snapshot>>, Failure> {
+        let conflict = self.keyspace.info().spec.conflict;
+        let mut snapshots: Vec<Option<Snapshot>> = lines.iter().map(|_| None).collect();
+        let to_read = lines.iter().enumerate().filter(|(_, open)| !is_blind(&open.line.record.view, conflict));
+        let to_read: Vec<usize> = to_read.map(|(at, _)| at).collect();
+        let mut batch = self.client.batch();
+        to_read.iter().for_each(|at| batch.read(&lines[*at].key));
+        for (at, answer) in to_read.into_iter().zip(send(batch).await?) {
+            match answer {
+                Ok(BatchAnswer::Read(snapshot)) => snapshots[at] = Some(*snapshot),
+                Ok(BatchAnswer::Written(_)) => {
+                    note_error(
+                        &mut tried[at],
+                        Some(Error::Protocol { reason: "the answer to a read describes a write".into() }),
+                    )?;
+                }
+                Err(error) => note_error(&mut tried[at], Some(error))?,
+            }
+        }
+        Ok(snapshots)
+    }
+
+    /// Sends the counter operations. Those of one line are sent one after the other, because each needs the
+    /// outcome of the previous one.
+    async fn count(
+        &self,
+        lines: &[PendingLine],
+        counts: Vec<(usize, CountId, ImportStep<'_>)>,
+        tried: &mut [Option<Tried>],
+    ) -> Result<(), Failure> {
+        let rounds = counts.iter().map(|(_, id, _)| id.index + 1).max().unwrap_or(0);
+        for round in 0..rounds {
+            let of_round = counts.iter().filter(|(at, id, _)| id.index == round && tried[*at].is_none());
+            let mut sending = Vec::new();
+            let mut fresh = Vec::new();
+            for (at, id, step) in of_round.collect::<Vec<_>>() {
+                let known = self.ledger().counted(id).cloned();
+                match known {
+                    Some(Counted::Done) => {}
+                    Some(Counted::Bound(bound)) => sending.push((*at, *id, *bound)),
+                    None => match self.bind(&lines[*at].place, &step.operation()).await? {
+                        Ok(bound) => {
+                            fresh.push((*id, bound.clone()));
+                            sending.push((*at, *id, bound));
+                        }
+                        Err(why) => tried[*at] = Some(Tried::Bad(why)),
+                    },
+                }
+            }
+            self.ledger().bind(fresh)?;
+
+            let answers = join_all(sending.iter().map(|(_, _, bound)| self.client.offer(bound))).await;
+            let mut done = Vec::new();
+            for ((at, id, bound), answer) in sending.into_iter().zip(answers) {
+                let verdict = if answer.is_ok() { Verdict::Applied } else { Verdict::Unknown };
+                if let Some(session) =
+                    self.counting.borrow_mut().as_mut().filter(|session| session.grant() == bound.grant)
+                {
+                    session.verdict(bound.dot, verdict);
+                }
+                match answer {
+                    Ok(_) => done.push(id),
+                    Err(Error::Request(RequestError::SessionExpired | RequestError::ForeignSession)) => {
+                        return Err(foreign_session());
+                    }
+                    // An earlier attempt may be stored, and later totals of the session include this addition.
+                    Err(error) if is_the_lines(&error) => {
+                        tried[at] = Some(Tried::Bad(format!("{}; the addition counts at most once", coded(&error))))
+                    }
+                    Err(error) => note_error(&mut tried[at], Some(error))?,
+                }
+            }
+            self.ledger().done(&done)?;
+        }
+        Ok(())
+    }
+
+    /// Binds a counter operation in the shared session. The inner error means that the line is wrong.
+    async fn bind(&self, place: &Place, operation: &Operation) -> Result<Result<BoundOperation, String>, Failure> {
+        let now = Now { instant: Instant::default(), wall: self.client.time() };
+        let spec = &self.keyspace.info().spec;
+        let observed = &Observed::default();
+        for _ in 0..SESSIONS_TRIED {
+            let mut over = None;
+            if let Some(session) = self.counting.borrow_mut().as_mut() {
+                let intent = Intent { place, spec, operation, observed, w: None, quorum: None };
+                match session.bind(now, &intent) {
+                    Ok(bound) => return Ok(Ok(bound)),
+                    // The session is too old or has no room for another counter.
+                    Err(BindError::SessionOver) => over = Some(session.grant()),
+                    Err(error) => return Ok(Err(error.to_string())),
+                }
+            }
+            self.renew(over).await?;
+        }
+        Ok(Err("cannot open a session for counters".into()))
+    }
+
+    /// Opens a new session for counters unless another chunk has just done so. If two chunks replaced each
+    /// other's session, the first would never learn the outcomes of its operations.
+    async fn renew(&self, over: Option<SessionGrant>) -> Result<(), Failure> {
+        let _renewing = self.renewing.lock().await;
+        if self.counting.borrow().as_ref().map(Session::grant) != over {
+            return Ok(());
+        }
+        let stored = loop {
+            match self.connect.open().await {
+                Err(failure) if failure.code() == "rate_limited" => sleep(PAUSE_FIRST).await,
+                opened => break opened?.suspend(),
+            }
+        };
+        *self.counting.borrow_mut() = stored.map(StoredSession::resume);
+        Ok(())
+    }
+}
+
+impl PendingLine {
+    fn count_id(&self, index: u32) -> CountId {
+        CountId { line: self.line.number, hash: self.line.hash, index }
+    }
+}
+
+/// Returns the value of a record, or the reason why a consistent keyspace does not take it.
+pub(super) fn versioned_value(record: &JsonRecord) -> Result<&shoal_client::Value, String> {
+    let values = if let View::Register { values } = &record.view { &values[..] } else { &[] };
+    match values {
+        [value] if value.expires_at.is_none() => Ok(value),
+        _ => Err("a consistent keyspace takes only records with one plain value that does not expire".into()),
+    }
+}
+
+/// Writes the value of a line into a consistent keyspace.
+async fn put_versioned(open: &PendingLine, condition: Condition) -> Result<Tried, Failure> {
+    let value = match versioned_value(&open.line.record) {
+        Ok(value) => value,
+        Err(reason) => return Ok(Tried::Bad(reason)),
+    };
+
+    let error = open.key.versioned().put_value(value.clone(), condition).await.err();
+    if matches!(error, Some(Error::Unmet(Unmet::Exists { .. }))) {
+        return Ok(Tried::Done(LineEffect::Skipped));
+    }
+    let mut tried = None;
+    note_error(&mut tried, error)?;
+    Ok(tried.unwrap_or(Tried::Done(LineEffect::Imported)))
+}
+
+fn add(batch: &mut Batch, key: &Key, snapshot: Option<&Snapshot>, operation: Operation) {
+    match snapshot {
+        Some(snapshot) => batch.operate_on(key, snapshot, operation),
+        None => batch.operate(key, operation),
+    }
+}
+
+/// Sends a batch and returns the answers; an empty batch is not sent.
+async fn send(batch: Batch) -> Result<Vec<Result<BatchAnswer, Error>>, Failure> {
+    if batch.is_empty() {
+        return Ok(Vec::new());
+    }
+    let count = batch.len();
+    match batch.send().await {
+        Ok(answers) => Ok(answers),
+        Err(error) if may_pass(&error) => Ok(vec![Err(error); count]),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Records an error for a line. Errors of the line itself are final, temporary ones are retried, and any
+/// other ends the import.
+fn note_error(tried: &mut Option<Tried>, error: Option<Error>) -> Result<(), Failure> {
+    let Some(error) = error else { return Ok(()) };
+    if is_the_lines(&error) {
+        *tried = Some(Tried::Bad(coded(&error)));
+    } else if may_pass(&error) {
+        if !matches!(tried, Some(Tried::Bad(_))) {
+            *tried = Some(Tried::Again(error));
+        }
+    } else {
+        return Err(error.into());
+    }
+    Ok(())
+}
+
+/// Creates the error for increments of an earlier run that this one cannot repeat.
+fn foreign_session() -> Failure {
+    Failure::new(CONFIG, "the cluster refuses the session in which the interrupted import has changed counters")
+        .hint("continue with a token of the same name as before; a session lasts for two days")
+}
+
+fn coded(error: &Error) -> String {
+    format!("error[{}]: {error}", error.code())
+}
+
+/// Whether the error concerns only this line. It must not end the import: the writer of one key could then stop every restore.
+fn is_the_lines(error: &Error) -> bool {
+    let of_the_record = ["wrong_type", "type_conflict", "limit", "value", "bad_request", "config", "forbidden"];
+    let of_the_key = ["context_lost", "context_invalid", "context_mismatch", "forged_context", "crowded"];
+    of_the_record.contains(&error.code()) || of_the_key.contains(&error.code())
+}
+
+/// Whether a later attempt may succeed.
+fn may_pass(error: &Error) -> bool {
+    ["unavailable", "overloaded", "rate_limited", "hints_full", "not_serving", "timeout", "connect", "unknown", "stale"]
+        .contains(&error.code())
+}
+
+const PAUSE_FIRST: Duration = Duration::from_millis(100);
+const PAUSE_LONGEST: Duration = Duration::from_secs(5);
+/// Enough, even if a session ends between its creation and its first use.
+const SESSIONS_TRIED: u32 = 3;

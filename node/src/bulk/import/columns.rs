@@ -1,0 +1,203 @@
+//! Makes a record from a user's row: a line of a table, or a JSON object.
+//!
+//! Shape: a row becomes a register with the whole row as its JSON value. If a column is a counter, set or flag, the row
+//! becomes a map instead, with one field for each column.
+//! Invariant: the order of columns, and the digits of numbers, stay as they were written.
+
+use std::fmt;
+
+use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+use shoal_server::json::minify::compact;
+use shoal_server::json::record::said;
+
+use crate::terminal::output::excerpt;
+
+/// The options that describe a user's rows.
+#[derive(Clone, Debug, Default, clap::Args)]
+pub(super) struct Columns {
+    /// The column or JSON member that is the key of each row. Several are joined by `:`. Without this option, the input
+    /// consists of records as `shoal export` prints them.
+    #[arg(long = "key", value_name = "COLUMN")]
+    pub(super) keys: Vec<String>,
+    /// The type of a column: text, number, bool or json; or counter, set or flag, which make each row a map. Can be
+    /// repeated [default: cells that look like numbers, true or false become those, and empty ones null].
+    #[arg(long = "type", value_name = "COLUMN=TYPE", value_parser = column_type, requires = "keys")]
+    pub(super) types: Vec<(String, ColumnType)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum ColumnType {
+    Text,
+    Number,
+    Bool,
+    Json,
+    Counter,
+    Set,
+    Flag,
+}
+
+/// The content of one column in one row.
+#[derive(Clone, Copy)]
+pub(super) enum RowCell<'a> {
+    /// A cell of a table, which has no type yet.
+    Text(&'a str),
+    /// Compact JSON.
+    Json(&'a str),
+}
+
+impl Columns {
+    /// Returns the record for a JSON object.
+    pub(super) fn record_of_object(&self, text: &str) -> Result<String, String> {
+        let text = compact(text).map_err(|error| format!("this is not JSON: {}", said(&error)))?;
+        let ObjectMembers(members) = serde_json::from_str(&text).map_err(|_| "expected a JSON object".to_owned())?;
+        let cells: Vec<_> = members.iter().map(|(name, value)| (name.as_str(), RowCell::Json(value.get()))).collect();
+        self.record(&cells)
+    }
+
+    /// Returns the record for a row, as one line of JSON.
+    pub(super) fn record(&self, cells: &[(&str, RowCell<'_>)]) -> Result<String, String> {
+        let parts = self.keys.iter().map(|name| key_part(name, cells));
+        let key = Value::from(parts.collect::<Result<Vec<_>, _>>()?.join(":"));
+        let is_map = self.types.iter().any(|(_, kind)| kind.merges());
+
+        let mut members = Vec::new();
+        for (name, cell) in cells {
+            let kind = self.types.iter().rfind(|(typed, _)| typed == name).map(|(_, kind)| *kind);
+            let content = match kind {
+                Some(kind) => kind.convert(*cell).map_err(|expected| {
+                    let found = excerpt(&cell.text(), EXCERPT_CHARS);
+                    format!("column `{name}`: `{found}` is not {expected}; correct it, or choose another --type")
+                })?,
+                None => cell.guessed(),
+            };
+            let name = Value::from(*name);
+            match kind.filter(|kind| kind.merges()) {
+                Some(_) if content == "null" => {}
+                Some(_) => members.push(format!("{name}:{content}")),
+                None if is_map => members.push(format!(r#"{name}:{{"value":{{"json":{content}}}}}"#)),
+                None => members.push(format!("{name}:{content}")),
+            }
+        }
+        let members = members.join(",");
+        Ok(if is_map {
+            format!(r#"{{"key":{key},"type":"map","value":{{{members}}}}}"#)
+        } else {
+            format!(r#"{{"key":{key},"value":{{"json":{{{members}}}}}}}"#)
+        })
+    }
+}
+
+impl ColumnType {
+    /// Returns whether this is a data type of its own, which needs a field of a map.
+    const fn merges(self) -> bool {
+        matches!(self, Self::Counter | Self::Set | Self::Flag)
+    }
+
+    /// Returns the JSON for a cell, or what the cell should have been.
+    fn convert(self, cell: RowCell<'_>) -> Result<String, &'static str> {
+        let whole = cell.text();
+        let text = whole.trim();
+        if matches!(cell, RowCell::Json("null")) || (text.is_empty() && self != Self::Text) {
+            return Ok("null".to_owned());
+        }
+        let field = |kind: &str, value: Value| json!({ "type": kind, "value": value }).to_string();
+        let truth = match text.to_ascii_lowercase().as_str() {
+            "true" | "yes" | "1" => Ok(true),
+            "false" | "no" | "0" => Ok(false),
+            _ => Err("true, false, yes, no, 1 or 0"),
+        };
+        Ok(match self {
+            Self::Text => Value::from(whole).to_string(),
+            Self::Number if is_number(text) => text.to_owned(),
+            Self::Number => return Err("a number such as -1.5"),
+            Self::Bool => truth?.to_string(),
+            Self::Json => compact(text).map_err(|_| "JSON")?,
+            Self::Counter => field("counter", text.parse::<i64>().map_err(|_| "a whole number of 64 bits")?.into()),
+            Self::Flag => field("flag", truth?.into()),
+            Self::Set if text.starts_with('[') => field("set", serde_json::from_str(text).map_err(|_| "a JSON array")?),
+            Self::Set => field("set", text.split([',', ';']).map(str::trim).filter(|one| !one.is_empty()).collect()),
+        })
+    }
+}
+
+impl RowCell<'_> {
+    /// Returns the text of a table's cell or of a JSON string, and any other JSON as it is written.
+    fn text(self) -> String {
+        match self {
+            Self::Text(text) => text.to_owned(),
+            Self::Json(json) => serde_json::from_str(json).unwrap_or_else(|_| json.to_owned()),
+        }
+    }
+
+    /// Returns the JSON for a cell without a `--type`.
+    fn guessed(self) -> String {
+        // A long run of digits is an id, and one such as `12e34` a code. Many readers of JSON would round them.
+        let is_amount = |text: &str| {
+            is_number(text) && !text.contains(['e', 'E']) && (text.contains('.') || text.len() <= DIGITS_MAX)
+        };
+        match self {
+            Self::Text("") => "null".to_owned(),
+            Self::Json(json) | Self::Text(json @ ("true" | "false")) => json.to_owned(),
+            Self::Text(text) if is_amount(text) => text.to_owned(),
+            Self::Text(text) => Value::from(text).to_string(),
+        }
+    }
+}
+
+fn key_part(name: &str, cells: &[(&str, RowCell<'_>)]) -> Result<String, String> {
+    let Some((_, cell)) = cells.iter().find(|(column, _)| *column == name) else {
+        return Err(format!("no `{name}` for --key; there are {}", listed(cells.iter().map(|(name, _)| *name))));
+    };
+    let is_plain = !matches!(cell, RowCell::Json(json) if json.starts_with(['{', '[', 'n']));
+    let text = Some(cell.text()).filter(|text| is_plain && !text.is_empty());
+    text.ok_or_else(|| {
+        format!("column `{name}`: a key must be a text or a number, and not empty; choose another --key")
+    })
+}
+
+/// Lists names of columns for a message.
+pub(super) fn listed<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    excerpt(&names.map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", "), 5 * EXCERPT_CHARS)
+}
+
+fn is_number(text: &str) -> bool {
+    text.trim() == text && serde_json::from_str::<serde_json::Number>(text).is_ok()
+}
+
+fn column_type(text: &str) -> Result<(String, ColumnType), String> {
+    let typed = text
+        .rsplit_once('=')
+        .and_then(|(name, kind)| Some((name.to_owned(), clap::ValueEnum::from_str(kind, true).ok()?)));
+    typed.ok_or_else(|| "expected COLUMN=TYPE, with text, number, bool, json, counter, set or flag".to_owned())
+}
+
+/// The members of a JSON object, in their order.
+pub(super) struct ObjectMembers(pub(super) Vec<(String, Box<RawValue>)>);
+
+impl<'de> Deserialize<'de> for ObjectMembers {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_map(Self(Vec::new()))
+    }
+}
+
+impl<'de> Visitor<'de> for ObjectMembers {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a JSON object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some(member) = map.next_entry()? {
+            self.0.push(member);
+        }
+        Ok(self)
+    }
+}
+
+/// Every whole number of this many digits is exact as a double.
+const DIGITS_MAX: usize = 15;
+/// Longest excerpt of a cell in a message.
+const EXCERPT_CHARS: usize = 60;

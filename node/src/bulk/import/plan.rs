@@ -1,0 +1,244 @@
+//! Computes the operations that make a key match its record.
+//!
+//! An import adds and replaces, but never removes what the record does not mention: existing elements and
+//! fields stay, as do concurrent values of other clients. A register that already has the record's values is
+//! not written.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use shoal_client::nested;
+use shoal_protocol::object::{Conflict, Operation, Path, Value, View};
+
+/// One operation on a record's key. It borrows the names of its fields, because each element of a set repeats them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct ImportStep<'a> {
+    path: Rc<[&'a str]>,
+    innermost: Operation,
+    /// Set for an operation on a counter, which counts again if it is bound again. The number identifies it within the
+    /// record, independently of the current data. Other operations can be repeated without harm.
+    pub(super) count_index: Option<u32>,
+}
+
+impl ImportStep<'_> {
+    pub(super) fn operation(&self) -> Operation {
+        let path: Path = self.path.iter().map(|field| (*field).to_owned()).collect();
+        nested::wrap(&path, self.innermost.clone())
+    }
+}
+
+/// The effect of a record on an existing counter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Counters {
+    /// The record's value is added to the counter.
+    Add,
+    /// The counter is set to the record's value.
+    Set,
+}
+
+/// Whether the record can be written without reading its key first.
+pub(super) fn is_blind(record: &View, conflict: Conflict) -> bool {
+    conflict == Conflict::Lww && matches!(record, View::Register { .. })
+}
+
+/// Returns the steps from the current content `there` to the record's content.
+pub(super) fn steps<'a>(
+    record: &'a View,
+    there: &View,
+    conflict: Conflict,
+    counters: Counters,
+) -> Result<Vec<ImportStep<'a>>, String> {
+    let mut planner = Planner { conflict, counters, counts: 0, steps: Vec::new() };
+    let there = nested::views_at(there.clone(), &Path::new()).map_err(|error| error.to_string())?;
+    planner.plan(record, &Rc::default(), &there)?;
+    Ok(planner.steps)
+}
+
+struct Planner<'a> {
+    conflict: Conflict,
+    counters: Counters,
+    /// Number of counter operations so far.
+    counts: u32,
+    steps: Vec<ImportStep<'a>>,
+}
+
+impl<'a> Planner<'a> {
+    fn plan(&mut self, record: &'a View, path: &Rc<[&'a str]>, there: &[View]) -> Result<(), String> {
+        let one = expect(record, there)?;
+        match (record, one) {
+            (View::Register { values }, one) => self.register(values, path, one)?,
+            (View::Flag(true), Some(View::Flag(true))) | (View::Flag(false), None) => {}
+            (View::Flag(true), _) => self.operate(path, Operation::Enable),
+            (View::Flag(false), _) => self.operate(path, Operation::Disable),
+            (View::Set(elements), one) => {
+                let known = if let Some(View::Set(known)) = one { &known[..] } else { &[] };
+                let known: BTreeSet<_> = known.iter().collect();
+                for element in elements.iter().filter(|element| !known.contains(element)) {
+                    self.operate(path, Operation::SetAdd { element: element.clone() });
+                }
+            }
+            (View::Counter(value), one) => self.counter(*value, path, one),
+            (View::Map(fields), one) => {
+                for (field, views) in fields {
+                    let path = path.iter().copied().chain([field.as_str()]).collect();
+                    let there = if let Some(View::Map(known)) = one { known.get(field) } else { None };
+                    for view in views {
+                        self.plan(view, &path, there.map_or(&[], Vec::as_slice))?;
+                    }
+                }
+            }
+            (View::Absent | View::Conflict(_), _) => {}
+        }
+        Ok(())
+    }
+
+    fn register(&mut self, values: &[Value], path: &Rc<[&'a str]>, there: Option<&View>) -> Result<(), String> {
+        let shown: BTreeSet<&Value> =
+            if let Some(View::Register { values }) = there { values.iter().collect() } else { BTreeSet::new() };
+        if values.iter().collect::<BTreeSet<_>>() == shown {
+            return Ok(());
+        }
+        match (self.conflict, values) {
+            (Conflict::Lww | Conflict::Refuse, [value]) => self.operate(path, Operation::Put { value: value.clone() }),
+            (Conflict::Lww | Conflict::Refuse, several) => {
+                return Err(format!("the record has {} values, but the keyspace keeps one", several.len()));
+            }
+            (Conflict::Siblings, values) => {
+                for (at, value) in values.iter().cloned().enumerate() {
+                    let operation =
+                        if at == 0 { Operation::Replace { value } } else { Operation::AddSibling { value } };
+                    self.operate(path, operation);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn counter(&mut self, value: i64, path: &Rc<[&'a str]>, there: Option<&View>) {
+        let known = if let (Counters::Set, Some(View::Counter(known))) = (self.counters, there) { *known } else { 0 };
+        let by = match (value.saturating_sub(known), there) {
+            (0, Some(_)) => [0, 0],
+            // A counter that exists with value 0 differs from an absent one, and adding 0 would not create
+            // it.
+            (0, None) => [1, -1],
+            (by, _) => [by, 0],
+        };
+        for by in by {
+            if by != 0 {
+                let (path, innermost) = (Rc::clone(path), Operation::CounterAdd { by });
+                self.steps.push(ImportStep { path, innermost, count_index: Some(self.counts) });
+            }
+            self.counts += 1;
+        }
+    }
+
+    fn operate(&mut self, path: &Rc<[&'a str]>, operation: Operation) {
+        self.steps.push(ImportStep { path: Rc::clone(path), innermost: operation, count_index: None });
+    }
+}
+
+/// Returns the current value if it has the record's type.
+fn expect<'a>(record: &View, there: &'a [View]) -> Result<Option<&'a View>, String> {
+    let Some(wanted) = nested::tag(record) else { return Ok(None) };
+    match there {
+        [] => Ok(None),
+        [one] if nested::tag(one) == Some(wanted) => Ok(Some(one)),
+        [one] => Err(format!("error[wrong_type]: the key holds a {}, not a {wanted}", name(one))),
+        several => {
+            let names: Vec<_> = several.iter().map(name).collect();
+            Err(format!("error[type_conflict]: several types are live: {}", names.join(", ")))
+        }
+    }
+}
+
+fn name(view: &View) -> String {
+    nested::tag(view).map_or_else(|| "nothing".to_owned(), |tag| tag.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::object::Element;
+    use shoal_protocol::sorted::SortedMap;
+
+    use super::*;
+
+    fn register(values: &[&'static str]) -> View {
+        View::Register { values: values.iter().map(|text| Value::json(*text)).collect() }
+    }
+
+    /// Returns the operations, each with its index if it counts.
+    fn planned(record: &View, there: &View, counters: Counters) -> Vec<(Option<u32>, Operation)> {
+        let steps = steps(record, there, Conflict::Siblings, counters).unwrap();
+        steps.iter().map(|step| (step.count_index, step.operation())).collect()
+    }
+
+    fn siblings(record: &View, there: &View) -> Vec<(Option<u32>, Operation)> {
+        planned(record, there, Counters::Add)
+    }
+
+    #[test]
+    fn content_that_matches_the_record_is_not_written() {
+        let map = View::Map(SortedMap::from([("f".to_owned(), vec![register(&["1"])])]));
+        let set = View::Set(vec![Element::Int(1)]);
+        for view in [register(&["1", "2"]), View::Flag(true), set, map] {
+            assert_eq!(siblings(&view, &view), [], "{view:?}");
+        }
+        assert_eq!(siblings(&register(&["2", "1"]), &register(&["1", "2"])), [], "siblings have no order");
+    }
+
+    #[test]
+    fn the_first_value_replaces_the_current_ones_and_the_others_become_siblings() {
+        let operate = |operation| (None, operation);
+        let value = Value::json;
+        let expected =
+            [operate(Operation::Replace { value: value("1") }), operate(Operation::AddSibling { value: value("2") })];
+        assert_eq!(siblings(&register(&["1", "2"]), &register(&["1"])), expected);
+        let refused = steps(&register(&["1", "2"]), &View::Absent, Conflict::Lww, Counters::Add).unwrap_err();
+        assert!(refused.contains("keeps one"), "{refused}");
+    }
+
+    #[test]
+    fn nested_counters_are_imported() {
+        let map = View::Map(SortedMap::from([("n".to_owned(), vec![View::Counter(3)])]));
+        let path: Path = vec!["n".into()];
+        let expected = nested::wrap(&path, Operation::CounterAdd { by: 3 });
+        assert_eq!(siblings(&map, &map), [(Some(0), expected)]);
+        let count = |number, by| (Some(number), Operation::CounterAdd { by });
+        assert_eq!(siblings(&View::Counter(0), &View::Absent), [count(0, 1), count(1, -1)], "zero is not absent");
+        assert_eq!(siblings(&View::Counter(0), &View::Counter(7)), []);
+    }
+
+    #[test]
+    fn setting_a_counter_adds_the_difference() {
+        let set = |value, there| planned(&View::Counter(value), &there, Counters::Set);
+        let count = |number, by| (Some(number), Operation::CounterAdd { by });
+        assert_eq!(set(5, View::Counter(7)), [count(0, -2)]);
+        assert_eq!(set(7, View::Counter(7)), []);
+        assert_eq!(set(5, View::Absent), [count(0, 5)]);
+    }
+
+    /// The ledger identifies a counter operation by its number, so a changed number would count twice or not
+    /// at all.
+    #[test]
+    fn a_counter_operation_keeps_its_number_when_earlier_ones_are_done() {
+        let counters = |first, second| {
+            let fields = [("a", first), ("b", second)].map(|(name, n)| (name.to_owned(), vec![View::Counter(n)]));
+            View::Map(SortedMap::from(fields))
+        };
+        let numbers = |steps: &[(Option<u32>, Operation)]| steps.iter().map(|(index, _)| index.unwrap()).collect();
+        let [before, after]: [Vec<u32>; 2] =
+            [View::Absent, counters(0, 0)].map(|there| numbers(&siblings(&counters(0, 5), &there)));
+        assert_eq!((&before[..], &after[..]), (&[0, 1, 2][..], &[2][..]));
+    }
+
+    #[test]
+    fn a_record_of_another_type_is_refused_with_its_error_code() {
+        let refused =
+            |record: &View, there: &View| steps(record, there, Conflict::Siblings, Counters::Add).unwrap_err();
+        assert!(refused(&View::Counter(1), &View::Flag(true)).contains("[wrong_type]"));
+        let several = View::Conflict(vec![View::Flag(true), View::Counter(1)]);
+        assert!(refused(&View::Counter(1), &several).contains("[type_conflict]"));
+        let record = View::Map(SortedMap::from([("f".to_owned(), vec![View::Flag(true), View::Counter(1)])]));
+        assert_eq!(siblings(&record, &View::Absent).len(), 2, "the cluster refuses the second operation");
+    }
+}

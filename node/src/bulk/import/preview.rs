@@ -1,0 +1,67 @@
+//! `shoal import --dry-run`: reads the whole input, prints its first records, and reports what is wrong with it.
+//!
+//! Invariant: nothing is written, neither to the cluster nor to this machine. So the preview cannot tell whether a key
+//! already holds another type.
+
+use bytes::Bytes;
+use shoal_client::Keyspace;
+use shoal_server::json::record::{self, JsonRecord};
+
+use super::Args;
+use super::apply::versioned_value;
+use super::input::Input;
+use super::lines::Lines;
+use super::survey::InputSurvey;
+use crate::terminal::failure::{Failure, IMPORT, INPUT};
+use crate::terminal::output::{Output, note, plural};
+
+pub(super) fn run(args: &Args, keyspace: &Keyspace, out: &mut Output) -> Result<(), Failure> {
+    let Input { lines, form, .. } = Input::stream(args)?;
+    let mut lines = Lines::new(lines);
+    let (mut valid, mut failed) = (0_usize, 0_usize);
+    let mut survey = InputSurvey::new(args, form, true);
+    while let Some(line) = lines.next().map_err(|failure| Failure::new(INPUT, failure.message()))? {
+        match line.text.and_then(|text| (form.parse)(&text)).and_then(|record| placed(record, args, keyspace)) {
+            Ok(record) => {
+                valid += 1;
+                survey.add(line.number, &record);
+                if valid <= SHOWN_COUNT {
+                    let collection = record.collection.unwrap_or_default();
+                    record::lines(&collection, &record.key, &record.view)?
+                        .iter()
+                        .try_for_each(|line| out.line(line))?;
+                }
+            }
+            Err(reason) => {
+                failed += 1;
+                note(format_args!("{} {}: {reason}", form.unit, line.number));
+            }
+        }
+    }
+
+    out.flush()?;
+    survey.notes().iter().for_each(note);
+    let bound = if args.if_absent { "at most " } else { "" };
+    note(format_args!("would import {bound}{} into {}; nothing was written", plural(valid, "record"), args.keyspace));
+    if failed == 0 {
+        Ok(())
+    } else {
+        Err(Failure::new(IMPORT, format!("{} would not be imported", plural(failed, form.unit))))
+    }
+}
+
+/// Returns a record with its collection, if its address and its kind are valid in the keyspace.
+fn placed(record: JsonRecord, args: &Args, keyspace: &Keyspace) -> Result<JsonRecord, String> {
+    if keyspace.info().spec.is_consistent() {
+        versioned_value(&record)?;
+    }
+    let collection = record.collection.clone().or_else(|| args.collection.clone().map(Bytes::from));
+    let key = match &collection {
+        Some(name) => keyspace.collection(name.clone()).and_then(|collection| collection.key(record.key.clone())),
+        None => keyspace.key(record.key.clone()),
+    };
+    key.map(|_| JsonRecord { collection, ..record }).map_err(|error| error.to_string())
+}
+
+/// Records that are printed.
+const SHOWN_COUNT: usize = 5;

@@ -1,0 +1,139 @@
+//! The scan of a whole keyspace, for an export or a backup.
+//!
+//! Saving a row takes longer than writing it, so a writer could add keys ahead of the cursor for ever. Listing keys is
+//! faster than both. So a scan that stays long in one partition lists the rest of its keys, and then leaves out newer ones.
+//! Invariant: a row is left out only if a complete page found its key absent after the scan had begun.
+
+use std::hash::{BuildHasher, RandomState};
+
+use bytes::Bytes;
+use shoal_client::{Cursor, Error, Keyspace, Page, Row, Scan};
+use shoal_protocol::client::SCAN_LIMIT_MAX;
+
+/// A scan of all partitions of a keyspace.
+pub(crate) struct WholeScan {
+    scan: Scan,
+    /// False in a consistent keyspace, where a listing reads each key and is no faster than the scan.
+    can_list: bool,
+    /// Pages read in this partition since the last listing.
+    pages_count: usize,
+    listing: Option<Listing>,
+}
+
+/// The keys that a partition had ahead of the cursor.
+#[derive(Default)]
+struct Listing {
+    hasher: RandomState,
+    /// Sorted hashes of collection and key. A collision only keeps a newer row.
+    hashes: Vec<u64>,
+    /// The last collection and key that the listing covers; `None` for the end of the partition.
+    end: Option<(Bytes, Bytes)>,
+}
+
+impl WholeScan {
+    /// Starts at `cursor`, or at the first key. `r` is the number of replies to wait for.
+    pub(crate) fn new(keyspace: &Keyspace, r: Option<u8>, cursor: Option<Cursor>) -> Self {
+        let mut scan = keyspace.scan();
+        if let Some(r) = r {
+            scan = scan.r(r);
+        }
+        if let Some(cursor) = cursor {
+            scan = scan.from_cursor(cursor);
+        }
+        Self { scan, can_list: !keyspace.info().spec.is_consistent(), pages_count: 0, listing: None }
+    }
+
+    /// Returns the next rows to save. The last page has no cursor.
+    pub(crate) async fn page(&mut self) -> Result<Page, Error> {
+        if self.can_list && self.listing.is_none() && self.pages_count >= UNLISTED_PAGES_MAX {
+            self.listing = Some(Listing::read(self.scan.clone()).await?);
+            self.pages_count = 0;
+        }
+
+        let mut page = self.scan.page().await?;
+        self.pages_count += 1;
+        if let Some(listing) = &self.listing {
+            page.rows.retain(|row| !listing.is_newer(row));
+        }
+        self.listing.take_if(|listing| page.rows.last().is_some_and(|row| listing.ends_before(row)));
+        // A lock that came back without its lease would stay taken for ever.
+        page.rows.retain(|row| row.lease.is_none());
+
+        if let Some(cursor) = &page.cursor {
+            self.scan = self.scan.clone().from_cursor(cursor.clone());
+            if cursor.begins_partition() {
+                (self.pages_count, self.listing) = (0, None);
+            }
+        }
+        Ok(page)
+    }
+}
+
+impl Listing {
+    /// Lists the keys from the cursor of `scan` to the end of its partition, or as far as pages are complete and memory allows.
+    async fn read(scan: Scan) -> Result<Self, Error> {
+        let mut scan = scan.keys_only().page_rows(SCAN_LIMIT_MAX);
+        let mut listing = Self { end: Some(Default::default()), ..Self::default() };
+        while listing.hashes.len() < LISTED_KEYS_MAX {
+            let page = scan.page().await?;
+            if !page.complete {
+                break;
+            }
+            listing.add(&page.rows);
+            let Some(cursor) = page.cursor.filter(|cursor| !cursor.begins_partition()) else {
+                listing.end = None;
+                break;
+            };
+            scan = scan.from_cursor(cursor);
+        }
+        listing.hashes.sort_unstable();
+        Ok(listing)
+    }
+
+    fn add(&mut self, rows: &[Row]) {
+        for row in rows {
+            self.hashes.push(self.hash(row));
+        }
+        if let Some(last) = rows.last() {
+            self.end = Some((last.collection.clone(), last.key.clone()));
+        }
+    }
+
+    /// Returns whether the key of `row` was absent when it was listed.
+    fn is_newer(&self, row: &Row) -> bool {
+        !self.ends_before(row) && self.hashes.binary_search(&self.hash(row)).is_err()
+    }
+
+    fn ends_before(&self, row: &Row) -> bool {
+        self.end.as_ref().is_some_and(|(collection, key)| (collection, key) < (&row.collection, &row.key))
+    }
+
+    fn hash(&self, row: &Row) -> u64 {
+        self.hasher.hash_one((&row.collection, &row.key))
+    }
+}
+
+/// Pages after which a partition is listed. A listing makes the replicas read its rows twice, which small partitions are spared.
+const UNLISTED_PAGES_MAX: usize = 32;
+/// Keys after which a listing stops. Their hashes take about 32 MB.
+const LISTED_KEYS_MAX: usize = 4_000_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn row(collection: &'static str, key: &'static str) -> Row {
+        Row { collection: collection.into(), key: key.into(), view: None, context: None, version: None, lease: None }
+    }
+
+    #[test]
+    fn a_listing_that_stopped_early_leaves_out_no_row_after_its_last_key() {
+        let mut listing = Listing::default();
+        listing.add(&[row("a", "2"), row("b", "2")]);
+        listing.add(&[]);
+        listing.hashes.sort_unstable();
+
+        let rows = [row("a", "2"), row("a", "3"), row("b", "1"), row("b", "2"), row("b", "3"), row("c", "1")];
+        assert_eq!(rows.map(|row| listing.is_newer(&row)), [false, true, true, false, false, false]);
+    }
+}

@@ -1,0 +1,13 @@
+//! Commands for operators: membership, layouts, keyspaces, credentials, repair and the state of nodes.
+
+pub(crate) mod drain;
+pub(crate) mod explain;
+pub(crate) mod keyspace;
+pub(crate) mod layout;
+pub(crate) mod locate;
+pub(crate) mod members;
+pub(crate) mod repair;
+pub(crate) mod status;
+pub(crate) mod store;
+pub(crate) mod token;
+pub(crate) mod transfer;

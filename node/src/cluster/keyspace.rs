@@ -1,0 +1,238 @@
+//! `shoal keyspace`: creates, lists, changes and drops keyspaces.
+
+use std::fmt;
+
+use clap::ValueEnum;
+use shoal_protocol::address::KeyspaceName;
+use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceLayout, KeyspaceSpec, QuorumMode};
+use shoal_protocol::id::Class;
+use shoal_protocol::object::Conflict;
+use shoal_server::json::reports::KeyspaceDocument;
+
+use crate::connection::Connect;
+use crate::terminal::failure::Failure;
+use crate::terminal::output::Output;
+
+/// Create, list, show, change or drop keyspaces.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Create a keyspace. Only --quorum and --ttl can be changed later.
+    Create(CreateArgs),
+    /// List all keyspaces.
+    List,
+    /// Show one keyspace.
+    Show {
+        /// Name of the keyspace.
+        #[arg(value_parser = name)]
+        name: KeyspaceName,
+    },
+    /// Change the settings that can be changed.
+    Set(SetArgs),
+    /// Drop a keyspace with all of its data.
+    Drop {
+        /// Name of the keyspace.
+        #[arg(value_parser = name)]
+        name: KeyspaceName,
+    },
+}
+
+/// Create a keyspace. Only --quorum and --ttl can be changed later.
+#[derive(Debug, clap::Args)]
+pub(crate) struct CreateArgs {
+    /// Name: 1 to 64 of a-z 0-9 _ -
+    #[arg(value_parser = name)]
+    name: KeyspaceName,
+    /// How concurrent writes to a register are resolved: keep all values as siblings, keep the last one, or be consistent:
+    /// a majority decides on each write, and refuses those whose condition does not hold.
+    #[arg(long, value_enum, required_unless_present = "consistent")]
+    conflict: Option<ConflictArg>,
+    /// Create a consistent keyspace, for unique names, locks and stock. The same as `--conflict consistent`.
+    #[arg(long, conflicts_with = "conflict")]
+    consistent: bool,
+    /// How keys are distributed: all keys of a collection together and in order, or each key separately.
+    #[arg(long, value_enum, default_value_t = LayoutArg::Collection)]
+    layout: LayoutArg,
+    /// Number of replicas of each key.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
+    n: u8,
+    /// Replies that a read waits for [default: a majority].
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
+    r: Option<u8>,
+    /// Acks that a write waits for [default: a majority].
+    #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
+    w: Option<u8>,
+    /// Which acks count: strict, only those of the key's replicas; sloppy, also those of other nodes that
+    /// stand in.
+    #[arg(long, value_enum, default_value_t = QuorumArg::Strict)]
+    quorum: QuorumArg,
+    /// Seconds until a register's value expires, unless the write sets its own expiry [default: never].
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
+    ttl: Option<u32>,
+    /// Longest life of a value. The keyspace then takes only registers, and its expired and deleted keys leave nothing
+    /// behind. Needs `--conflict lww`; is also the default of --ttl.
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
+    ttl_max: Option<u32>,
+}
+
+/// Change the settings that can be changed.
+#[derive(Debug, clap::Args)]
+#[group(required = true, multiple = true)]
+pub(crate) struct SetArgs {
+    /// Name of the keyspace.
+    #[arg(value_parser = name, group = "named")]
+    name: KeyspaceName,
+    /// Which acks count: strict, only those of the key's replicas; sloppy, also those of other nodes that
+    /// stand in.
+    #[arg(long, value_enum)]
+    quorum: Option<QuorumArg>,
+    /// Seconds until a register's value expires, unless the write sets its own expiry; `none` for never.
+    #[arg(long, value_name = "SECONDS", value_parser = ttl)]
+    ttl: Option<Ttl>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum ConflictArg {
+    Siblings,
+    Lww,
+    #[value(alias = "refuse")]
+    Consistent,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum LayoutArg {
+    Collection,
+    Key,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum QuorumArg {
+    Strict,
+    Sloppy,
+}
+
+/// A default expiry; `None` means never.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Ttl(Option<u32>);
+
+impl QuorumArg {
+    const fn mode(self) -> QuorumMode {
+        match self {
+            Self::Strict => QuorumMode::Strict,
+            Self::Sloppy => QuorumMode::Sloppy,
+        }
+    }
+}
+
+impl CreateArgs {
+    fn spec(&self) -> KeyspaceSpec {
+        KeyspaceSpec {
+            class: Class { n: self.n, r: self.r.unwrap_or(MAJORITY), w: self.w.unwrap_or(MAJORITY) },
+            layout: match self.layout {
+                LayoutArg::Collection => KeyspaceLayout::Collection,
+                LayoutArg::Key => KeyspaceLayout::Key,
+            },
+            conflict: match self.conflict {
+                Some(ConflictArg::Siblings) => Conflict::Siblings,
+                Some(ConflictArg::Lww) => Conflict::Lww,
+                Some(ConflictArg::Consistent) | None => Conflict::Refuse,
+            },
+            quorum: self.quorum.mode(),
+            ttl_s: self.ttl,
+            ttl_max_s: self.ttl_max,
+        }
+    }
+}
+
+pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+    let client = connect.open().await?;
+    let keyspaces = match command {
+        Command::Create(create) => vec![client.create_keyspace(create.name.as_str(), create.spec()).await?],
+        Command::List => client.list_keyspaces().await?,
+        Command::Show { name } => vec![client.show_keyspace(name.as_str()).await?],
+        Command::Set(SetArgs { name, quorum, ttl }) => {
+            let change = KeyspaceChange { quorum: quorum.map(QuorumArg::mode), ttl_s: ttl.map(|ttl| ttl.0) };
+            vec![client.set_keyspace(name.as_str(), change).await?]
+        }
+        Command::Drop { name } => vec![client.drop_keyspace(name.as_str()).await?],
+    };
+    print(&keyspaces, out)
+}
+
+fn print(keyspaces: &[KeyspaceInfo], out: &mut Output) -> Result<(), Failure> {
+    if out.is_json() {
+        return keyspaces.iter().try_for_each(|info| out.document(&KeyspaceDocument::from(info)));
+    }
+    let head = ["NAME", "N", "R", "W", "LAYOUT", "CONFLICT", "QUORUM", "TTL", "ID"].map(str::to_owned).to_vec();
+    let rows = keyspaces.iter().map(|info| {
+        let class = info.spec.class;
+        vec![
+            info.name.to_string(),
+            class.n.to_string(),
+            QuorumText(class.r).to_string(),
+            QuorumText(class.w).to_string(),
+            layout(info).to_owned(),
+            conflict(info).to_owned(),
+            quorum(info).to_owned(),
+            lifetime(info),
+            info.id.to_string(),
+        ]
+    });
+    out.table(&std::iter::once(head).chain(rows).collect::<Vec<_>>())
+}
+
+fn lifetime(info: &KeyspaceInfo) -> String {
+    match (info.spec.ttl_s, info.spec.ttl_max_s) {
+        (Some(ttl), Some(max)) => format!("{ttl} s, at most {max} s"),
+        (Some(ttl), None) => format!("{ttl} s"),
+        (None, _) => "never".to_owned(),
+    }
+}
+
+const fn layout(info: &KeyspaceInfo) -> &'static str {
+    match info.spec.layout {
+        KeyspaceLayout::Collection => "collection",
+        KeyspaceLayout::Key => "key",
+    }
+}
+
+const fn conflict(info: &KeyspaceInfo) -> &'static str {
+    match info.spec.conflict {
+        Conflict::Siblings => "siblings",
+        Conflict::Lww => "lww",
+        Conflict::Refuse => "consistent",
+    }
+}
+
+const fn quorum(info: &KeyspaceInfo) -> &'static str {
+    match info.spec.quorum {
+        QuorumMode::Strict => "strict",
+        QuorumMode::Sloppy => "sloppy",
+    }
+}
+
+/// Formats the size of a quorum.
+struct QuorumText(u8);
+
+impl fmt::Display for QuorumText {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.0 == MAJORITY { f.write_str("majority") } else { self.0.fmt(f) }
+    }
+}
+
+/// Parses a keyspace name from the command line.
+pub(crate) fn name(text: &str) -> Result<KeyspaceName, String> {
+    KeyspaceName::new(text).map_err(|error| error.to_string())
+}
+
+fn ttl(text: &str) -> Result<Ttl, String> {
+    match text {
+        "none" => Ok(Ttl(None)),
+        seconds => match seconds.parse() {
+            Ok(seconds @ 1..) => Ok(Ttl(Some(seconds))),
+            Ok(0) | Err(_) => Err("must be a positive number of seconds, or `none`".into()),
+        },
+    }
+}
+
+/// The value that stands for a majority in `Class`.
+const MAJORITY: u8 = 0;

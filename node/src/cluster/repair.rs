@@ -1,0 +1,171 @@
+//! `shoal repair status`: shows the repair of replicas, node by node.
+//!
+//! It answers four questions: how long ago was each partition last equal on two of its holders (*compared*);
+//! which writes does a node still have to deliver (*owed*: hints, and writes that another node missed); which
+//! writes were missing on a node, and which mechanism found them (*repaired*); which partitions are moving
+//! because the layout changed (*pulling*).
+
+use indicatif::HumanBytes;
+use shoal_protocol::healing::{Amount, Compared, Owed, RepairCause, RepairReport, RepairView};
+use shoal_server::json::reports::{self, Names, Transfer};
+
+use super::transfer::line;
+use crate::connection::Connect;
+use crate::terminal::failure::Failure;
+use crate::terminal::output::{Output, plural, plural_as};
+use crate::terminal::progress::span;
+
+/// Show the repair of replicas.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Print when partitions were last compared, which writes are still owed, what was repaired, and which
+    /// data is moving.
+    Status(Args),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Print every partition that two nodes share, and when both copies were last equal.
+    #[arg(long)]
+    partitions: bool,
+}
+
+pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
+    let Command::Status(args) = command;
+    let mut views = connect.open().await?.repair().await?;
+    views.sort_by(|one, other| one.name.cmp(&other.name));
+    let names = Names::of(&views);
+
+    if out.is_json() {
+        return out.document(&reports::repair(&views));
+    }
+    if args.partitions {
+        return out.table(&partitions_table(&views, &names));
+    }
+
+    out.table(&nodes_table(&views))?;
+    let owed = owed_table(&views, &names);
+    out.line("")?;
+    if owed.len() > 1 {
+        out.table(&owed)?
+    } else {
+        out.line(nothing_owed(&views))?
+    }
+
+    out.line("")?;
+    out.table(&repaired_table(&views))?;
+
+    let pulling = reports(&views).filter(|(_, report)| report.pulls.left > 0);
+    let lines: Vec<String> = pulling
+        .map(|(name, report)| format!("{name} pulls {}", line(&Transfer::of_one(&report.pulls), out.is_terminal())))
+        .collect();
+    if !lines.is_empty() {
+        out.line("")?;
+    }
+    lines.iter().try_for_each(|line| out.line(line))
+}
+
+/// Formats the line for the case that no node reports owed writes; it says so if nodes did not answer.
+fn nothing_owed(views: &[RepairView]) -> String {
+    let silent: Vec<&str> = views.iter().filter(|view| view.report.is_none()).map(|view| view.name.as_str()).collect();
+    let unsettled: u64 = reports(views).map(|(_, report)| report.unsettled_count).sum();
+    match (unsettled, &silent[..]) {
+        (0, []) => "Nothing is owed: no hints, no missed writes.".to_owned(),
+        (0, silent) => format!("It is unknown whether writes are owed: no answer from {}.", silent.join(", ")),
+        (writes, _) => {
+            let wait = plural_as(writes, "write waits", "writes wait");
+            format!("It is unknown whether writes are owed: {wait} for a replica. Try again in a few seconds.")
+        }
+    }
+}
+
+/// Returns the reports of the nodes that answered.
+fn reports(views: &[RepairView]) -> impl Iterator<Item = (&str, &RepairReport)> {
+    views.iter().filter_map(|view| Some((view.name.as_str(), view.report.as_ref()?)))
+}
+
+fn nodes_table(views: &[RepairView]) -> Vec<Vec<String>> {
+    let head = ["NODE", "COMPARED AND EQUAL", "LONGEST AGO", "DAMAGED ROWS"];
+    let row = |view: &RepairView| {
+        let Some(report) = &view.report else {
+            return vec![view.name.clone(), "no answer".to_owned()];
+        };
+        let clean = report.compared.iter().filter_map(|compared| compared.clean_s);
+        vec![
+            view.name.clone(),
+            format!("{} of {}", clean.clone().count(), report.compared.len()),
+            clean.max().map_or_else(|| "-".to_owned(), span),
+            report.damaged_rows.to_string(),
+        ]
+    };
+    with_head(&head, views.iter().map(row))
+}
+
+fn owed_table(views: &[RepairView], names: &Names) -> Vec<Vec<String>> {
+    let row = |by: &str, owed: &Owed| {
+        let Owed { target, hints, hints_oldest_s, partitions } = owed;
+        let oldest = if hints.keys > 0 { span(*hints_oldest_s) } else { "-".to_owned() };
+        let missed = match partitions.len() {
+            0 => "-".to_owned(),
+            count => format!("in {}", plural(count, "partition")),
+        };
+        vec![names.name(*target), by.to_owned(), missed, counted(*hints), oldest]
+    };
+    let rows = reports(views).flat_map(|(by, report)| report.owed.iter().map(move |owed| row(by, owed)));
+    with_head(&["OWED TO", "BY", "MISSED WRITES", "HINTS", "OLDEST HINT"], rows)
+}
+
+fn repaired_table(views: &[RepairView]) -> Vec<Vec<String>> {
+    let head = ["REPAIRED AT", "READ REPAIR", "HANDOFF", "EXCHANGE", "TRANSFER", "HEAL"];
+    let row = |(name, report): (&str, &RepairReport)| {
+        let amount = |wanted| report.repaired.iter().find(|(cause, _)| *cause == wanted).map(|(_, amount)| *amount);
+        let cells = CAUSES.map(|cause| counted(amount(cause).unwrap_or_default()));
+        std::iter::once(name.to_owned()).chain(cells).collect()
+    };
+    with_head(&head, reports(views).map(row))
+}
+
+fn partitions_table(views: &[RepairView], names: &Names) -> Vec<Vec<String>> {
+    let row = |name: &str, compared: &Compared| {
+        let Compared { partition, peer, clean_s, held_s } = compared;
+        let clean = clean_s.map_or_else(|| format!("not in {}", span(*held_s)), |ago| format!("{} ago", span(ago)));
+        vec![name.to_owned(), names.name(*peer), partition.class.to_string(), partition.index.to_string(), clean]
+    };
+    let rows = reports(views).flat_map(|(name, report)| report.compared.iter().map(move |one| row(name, one)));
+    with_head(&["NODE", "WITH", "CLASS", "PARTITION", "LAST EQUAL"], rows)
+}
+
+fn with_head(head: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Vec<Vec<String>> {
+    std::iter::once(head.iter().map(|&word| word.to_owned()).collect()).chain(rows).collect()
+}
+
+fn counted(amount: Amount) -> String {
+    if amount == Amount::default() { "0".to_owned() } else { format!("{} ({})", amount.keys, HumanBytes(amount.bytes)) }
+}
+
+/// The causes in the order of the table's columns.
+const CAUSES: [RepairCause; 5] =
+    [RepairCause::ReadRepair, RepairCause::Handoff, RepairCause::Exchange, RepairCause::Transfer, RepairCause::Heal];
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::id::{Class, NodeId, Partition};
+
+    use super::*;
+
+    #[test]
+    fn partitions_that_were_never_equal_and_silent_nodes_are_marked() {
+        let partition = Partition { class: Class { n: 3, r: 0, w: 2 }, index: 7 };
+        let one = |clean_s| Compared { partition, peer: NodeId(2), clean_s, held_s: 40 };
+        let report = RepairReport { compared: vec![one(Some(5)), one(None)], ..RepairReport::default() };
+        let view = |n, name: &str, report| RepairView { node: NodeId(n), name: name.into(), report };
+        let views = [view(1, "a", Some(report)), view(2, "b", None)];
+        let names = Names::of(&views);
+        assert_eq!(nodes_table(&views)[1..], [vec!["a", "1 of 2", "5 s", "0"], vec!["b", "no answer"]]);
+        let table = partitions_table(&views, &names);
+        assert_eq!(table[1], ["a", "b", "n=3 r=majority w=2", "7", "5 s ago"]);
+        assert_eq!(table[2][4], "not in 40 s");
+        assert_eq!(owed_table(&views, &names).len(), 1);
+        assert_eq!(reports::repair(&views)[1]["answered"], false);
+    }
+}

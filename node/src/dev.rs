@@ -1,0 +1,189 @@
+//! `shoal dev`: runs a cluster on this machine, each node in a child process.
+//!
+//! Shape: a directory holds the cluster secret, the data and log of each node and, while the cluster runs,
+//! `connect-info`, which the other commands find by themselves. `control` brings orders to stop, start, add and remove
+//! nodes. Invariants: a child ends when its standard input closes, so no child outlives this process; at a stop every
+//! node finishes its acknowledged writes; the same directory starts the same cluster.
+
+mod child;
+mod commands;
+mod control;
+mod directory;
+mod greeting;
+pub(crate) mod joining;
+mod nodes;
+mod readiness;
+
+use std::path::{Path, PathBuf};
+use std::pin::{Pin, pin};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until};
+
+use crate::connection::{DEV_DIR_DEFAULT, DevInfo};
+use crate::terminal::failure::{ENDED, Failure};
+use crate::terminal::output::Output;
+use crate::terminal::signals::stop_ordered;
+use control::DevControl;
+use directory::DevDirectory;
+use nodes::DevNodes;
+use shoal_server::auth::Auth;
+use shoal_server::config::{CELLS_COUNT_MAX, WORKERS_COUNT_MAX};
+
+/// Run a cluster on this machine, for development.
+#[derive(Debug, clap::Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Option<commands::NodeCommand>,
+    /// Directory for data, logs and the cluster secret; created if missing.
+    #[arg(long, global = true, value_name = "DIR", default_value = DEV_DIR_DEFAULT)]
+    data_dir: PathBuf,
+    /// Number of nodes of a new cluster [default: 3].
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
+    nodes: Option<u16>,
+    /// Number of stores per node; fixed when its data directory is created, and not needed later.
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=i64::from(CELLS_COUNT_MAX)))]
+    stores: Option<u8>,
+    /// Number of event loops per node [default: 1].
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=i64::from(WORKERS_COUNT_MAX)))]
+    processors: Option<u8>,
+    /// Port of the first node; the others use the following ports.
+    #[arg(long, default_value_t = shoal_server::config::PORT_DEFAULT, value_parser = clap::value_parser!(u16).range(1..))]
+    port_base: u16,
+    /// Directory with files for browsers, which override those in the program.
+    #[arg(long, value_name = "DIR")]
+    web_dir: Option<PathBuf>,
+    /// Seconds until a node that has ended is started again; `never` leaves it stopped.
+    #[arg(long, value_name = "SECONDS", default_value = "5", value_parser = restart)]
+    restart_after: Restart,
+    /// Whether clients need a token, as they do in every other cluster. Commands in this directory need none.
+    #[arg(long, value_name = "on|off", default_value = "off")]
+    auth: Auth,
+    /// Log filter of the nodes, such as `info` or `shoal_node=debug`.
+    #[arg(long, env = "SHOAL_LOG", default_value = "info", value_name = "FILTER")]
+    log: String,
+}
+
+/// The delay before a node that has ended is started again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Restart(Option<Duration>);
+
+/// A running development cluster.
+struct Dev {
+    nodes: DevNodes,
+    control: DevControl,
+    restart_after: Option<Duration>,
+}
+
+pub(crate) async fn run(args: Args, out: &mut Output) -> Result<(), Failure> {
+    if let Some(command) = args.command {
+        return commands::run(command, &args.data_dir, out).await;
+    }
+    let control = DevControl::listen().await?;
+    let directory = DevDirectory::open(&args.data_dir, args.nodes)?;
+    let nodes = DevNodes::new(directory, args.port_base, args.common());
+    let mut dev = Dev { nodes, control, restart_after: args.restart_after.0 };
+
+    let mut stop = pin!(stop_ordered());
+    let started = tokio::select! {
+        started = dev.start() => started.map(Some),
+        ordered = &mut stop => ordered.map(|()| None).map_err(Failure::from),
+    };
+    let info = match started {
+        Ok(Some(info)) => info,
+        Ok(None) => return dev.nodes.stop_all().await,
+        Err(failure) => {
+            // The first failure is the one that explains the others.
+            let _ = dev.nodes.stop_all().await;
+            dev.nodes.directory.discard_if_new();
+            return Err(failure);
+        }
+    };
+
+    // A failed print is ignored: the reader may have gone, and the cluster runs anyway.
+    let _ = greeting::print(&dev.nodes.directory, &info, out);
+    let run = dev.watch(stop).await;
+    run.and(dev.nodes.stop_all().await)
+}
+
+impl Args {
+    /// Returns the arguments that all nodes get.
+    fn common(&self) -> Vec<String> {
+        let path = |path: &Path| path.to_string_lossy().into_owned();
+        let settings = [
+            ("--log", Some(self.log.clone())),
+            ("--stores", self.stores.map(|stores| stores.to_string())),
+            ("--processors", self.processors.map(|count| count.to_string())),
+            ("--web-dir", self.web_dir.as_deref().map(path)),
+            ("--auth", Some(if self.auth == Auth::On { "on" } else { "off" }.to_owned())),
+            ("--web-origins", Some(DEVELOPERS_ORIGINS.to_owned())),
+        ];
+        let given = settings.into_iter().filter_map(|(option, value)| Some([option.to_owned(), value?]));
+        given.flatten().collect()
+    }
+}
+
+impl Dev {
+    /// Starts every node, waits until all of them serve, and creates the keyspaces of a new cluster.
+    async fn start(&mut self) -> Result<DevInfo, Failure> {
+        self.nodes.start_all().await?;
+        let url = self.nodes.url()?;
+        let token = self.nodes.directory.token();
+        tokio::select! {
+            name = self.nodes.any_ended() => {
+                let name = name?;
+                return Err(Failure::new(ENDED, format!("{name} did not start"))
+                    .hint(directory::last_lines(self.nodes.directory.path(), &name)));
+            }
+            ready = readiness::of_cluster(&url, &token) => ready?,
+        }
+        self.announce()
+    }
+
+    /// Carries out orders, and reports and restarts nodes that end, until a stop is ordered.
+    async fn watch(&mut self, mut stop: Pin<&mut impl Future<Output = std::io::Result<()>>>) -> Result<(), Failure> {
+        loop {
+            let next = self.nodes.next_restart();
+            tokio::select! {
+                ordered = &mut stop => return Ok(ordered?),
+                ended = self.nodes.any_ended() => self.nodes.mourn(&ended?, self.restart_after),
+                () = sleep_until(next.unwrap_or_else(Instant::now)), if next.is_some() => {
+                    self.nodes.restart_due()?;
+                    self.announce()?;
+                }
+                Some((order, answer)) = self.control.next() => {
+                    let done = self.nodes.obey(&order).await;
+                    let info = if order == control::NodeOrder::List { self.info() } else { self.announce() };
+                    // The caller may have gone.
+                    let _ = answer.send(done.and(info.map(|info| info.nodes)));
+                }
+            }
+        }
+    }
+
+    fn info(&self) -> Result<DevInfo, Failure> {
+        let control = Some(self.control.access().clone());
+        Ok(DevInfo { url: self.nodes.url()?.to_string(), nodes: self.nodes.infos(), control })
+    }
+
+    /// Tells the other commands which nodes there are.
+    fn announce(&self) -> Result<DevInfo, Failure> {
+        let info = self.info()?;
+        self.nodes.directory.announce(&info)?;
+        Ok(info)
+    }
+}
+
+fn restart(text: &str) -> Result<Restart, String> {
+    if text == "never" { Ok(Restart(None)) } else { crate::connection::seconds(text).map(Some).map(Restart) }
+}
+
+/// The name of every development cluster.
+const CLUSTER_NAME: &str = "dev";
+/// Origins of web pages served from this machine, on any port.
+const DEVELOPERS_ORIGINS: &str =
+    "http://localhost:*,http://127.0.0.1:*,http://[::1]:*,https://localhost:*,https://127.0.0.1:*,https://[::1]:*";
+/// Enough for one machine.
+const NODES_MAX: u16 = 32;
+const POLL_EVERY: Duration = Duration::from_millis(50);

@@ -1,0 +1,144 @@
+//! One node of a development cluster, in a child process that ends when its standard input closes.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use shoal_server::os::private_files;
+use tokio::process::{ChildStdin, Command};
+use tokio::time::{Instant, timeout};
+
+use super::{CLUSTER_NAME, DevDirectory};
+use crate::connection::DevNode;
+use crate::terminal::failure::{ENDED, Failure};
+
+/// A node, running or stopped.
+pub(super) struct Child {
+    pub(super) name: String,
+    pub(super) address: SocketAddr,
+    /// When the node is started again, if it has ended by itself.
+    pub(super) restart_at: Option<Instant>,
+    program: PathBuf,
+    arguments: Vec<String>,
+    log: PathBuf,
+    running: Option<Running>,
+    pid: u32,
+    status: Option<ExitStatus>,
+}
+
+struct Running {
+    process: tokio::process::Child,
+    /// Closing it tells the child to stop.
+    stdin: Option<ChildStdin>,
+}
+
+impl Child {
+    /// Prepares the node with this number and address; `common` holds the arguments of all nodes.
+    pub(super) fn new(
+        directory: &DevDirectory,
+        number: u16,
+        address: SocketAddr,
+        common: &[String],
+    ) -> Result<Self, Failure> {
+        let name = format!("n{number}");
+        let text = |path: PathBuf| path.to_string_lossy().into_owned();
+
+        let mut arguments: Vec<String> =
+            ["server", "--until-stdin-closes", "--cluster", CLUSTER_NAME].map(str::to_owned).into();
+        let settings = [
+            ("--name", name.clone()),
+            ("--zone", name.clone()),
+            ("--listen", address.to_string()),
+            ("--data-dir", text(directory.data(&name))),
+            ("--secret-file", text(directory.secret_file())),
+        ];
+        arguments.extend(settings.into_iter().flat_map(|(option, value)| [option.to_owned(), value]));
+        arguments.extend_from_slice(common);
+
+        let log = directory.log(&name);
+        let program = std::env::current_exe()?;
+        Ok(Self { name, address, restart_at: None, program, arguments, log, running: None, pid: 0, status: None })
+    }
+
+    /// Starts the process in its own process group, so that ctrl-C reaches only the parent, which then stops
+    /// all nodes. `addresses` are those of all nodes, and the first two are the seeds: if one loses its data, it
+    /// learns from the other that there is a cluster (docs/design/layouts.md#formation).
+    pub(super) fn spawn(&mut self, addresses: &[SocketAddr]) -> Result<(), Failure> {
+        let log = private_files::open(private_files::options().append(true), &self.log);
+        let log = log.map_err(|error| Failure::file(&self.log, &error))?;
+        let mut command = Command::new(&self.program);
+        for (name, _) in std::env::vars_os() {
+            // Short days let a user watch how deleted keys are forgotten.
+            if name.to_string_lossy().starts_with("SHOAL_") && name != "SHOAL_DAY_MS" {
+                command.env_remove(name);
+            }
+        }
+        command.args(&self.arguments).stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
+        command.args(["--expect", &addresses.len().to_string()]);
+        match addresses {
+            [] | [_] => command.arg("--found-alone"),
+            [first, second, ..] => command.args(["--seeds", &format!("{first},{second}")]),
+        };
+        #[cfg(unix)]
+        command.process_group(0);
+        let mut process = command.spawn().map_err(|error| Failure::file(&self.program, &error))?;
+        let stdin = process.stdin.take();
+        self.pid = process.id().unwrap_or(0);
+        self.restart_at = None;
+        self.running = Some(Running { process, stdin });
+        Ok(())
+    }
+
+    pub(super) const fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
+    pub(super) const fn pid(&self) -> u32 {
+        self.pid
+    }
+
+    pub(super) fn info(&self) -> DevNode {
+        DevNode {
+            name: self.name.clone(),
+            address: self.address.to_string(),
+            pid: self.pid,
+            running: self.is_running(),
+        }
+    }
+
+    /// Waits until the process ends and returns the node's name.
+    pub(super) async fn ended(&mut self) -> Result<String, Failure> {
+        if let Some(running) = &mut self.running {
+            self.status = Some(running.process.wait().await?);
+            self.running = None;
+        }
+        Ok(self.name.clone())
+    }
+
+    pub(super) fn how_it_ended(&self) -> String {
+        self.status.map_or_else(|| "unknown".to_owned(), |status| status.to_string())
+    }
+
+    pub(super) fn order_stop(&mut self) {
+        if let Some(running) = &mut self.running {
+            running.stdin = None;
+        }
+    }
+
+    /// Waits until the process ends after `order_stop`, and kills it after `within`.
+    pub(super) async fn stopped(&mut self, within: Duration) -> Result<(), Failure> {
+        let Some(running) = &mut self.running else { return Ok(()) };
+        let Ok(status) = timeout(within, running.process.wait()).await else {
+            running.process.kill().await?;
+            self.running = None;
+            return Err(Failure::new(ENDED, format!("{} did not stop within {} s", self.name, within.as_secs())));
+        };
+        let status = status?;
+        self.running = None;
+        if status.success() {
+            return Ok(());
+        }
+        Err(Failure::new(ENDED, format!("{} has ended with {status}; see {}", self.name, self.log.display())))
+    }
+}

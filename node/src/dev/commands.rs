@@ -1,0 +1,114 @@
+//! `shoal dev stop`, `start`, `add` and `remove`: change the nodes of a running development cluster.
+//!
+//! Shape: the running `shoal dev` only stops and starts processes. These commands do the waiting, so that it stays
+//! free for other orders. Invariant: the data of a node is deleted only after the cluster has let the node go.
+
+use std::path::Path;
+
+use serde_json::json;
+use shoal_client::Client;
+use shoal_client::url::ClusterUrl;
+
+use super::control::{NodeOrder, give};
+use super::{directory, nodes, readiness};
+use crate::cluster::layout;
+use crate::connection::{ControlAccess, DevInfo, DevNode, dev_does_not_run};
+use crate::terminal::failure::{ENDED, Failure};
+use crate::terminal::output::{Output, note};
+
+/// Change the nodes of the `shoal dev` that runs in another terminal.
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum NodeCommand {
+    /// Stop a node; its data stays.
+    Stop {
+        /// Name of the node, such as n3.
+        node: String,
+    },
+    /// Start a stopped node, and wait until it serves.
+    Start {
+        /// Name of the node, such as n3.
+        node: String,
+    },
+    /// Start a new node on the next port, and wait until it has joined. Its share of the data follows.
+    Add,
+    /// Move the data of a node to the others, then stop the node and delete its directory.
+    Remove {
+        /// Name of the node, such as n3.
+        node: String,
+    },
+}
+
+/// A running `shoal dev`, as another process sees it.
+struct RunningDev<'a> {
+    path: &'a Path,
+    url: ClusterUrl,
+    token: String,
+    access: ControlAccess,
+}
+
+pub(super) async fn run(command: NodeCommand, path: &Path, out: &mut Output) -> Result<(), Failure> {
+    let info = DevInfo::read(path)?.ok_or_else(dev_does_not_run)?;
+    let access = info.control.ok_or_else(dev_does_not_run)?;
+    let dev = RunningDev { path, url: info.url.parse()?, token: directory::token_in(path)?, access };
+
+    let (node, state) = match command {
+        NodeCommand::Stop { node } => {
+            (named(&node, &give(&dev.access, &NodeOrder::Stop(node.clone())).await?)?, "stopped")
+        }
+        NodeCommand::Start { node } => {
+            let nodes = give(&dev.access, &NodeOrder::Start(node.clone())).await?;
+            (dev.serving(named(&node, &nodes)?).await?, "serving")
+        }
+        NodeCommand::Add => {
+            let added = give(&dev.access, &NodeOrder::Add).await?.pop().ok_or_else(dev_does_not_run)?;
+            let added = dev.serving(added).await?;
+            layout::until_member(&dev.client(vec![added.address.clone()]).await?, &added.name).await?;
+            (added, "joined")
+        }
+        NodeCommand::Remove { node } => (dev.remove(&node).await?, "removed"),
+    };
+    if out.is_json() {
+        return out.document(&json!({ "name": node.name, "address": node.address, "state": state }));
+    }
+    out.line(format_args!("{}  {}  {state}", node.name, node.address))
+}
+
+impl RunningDev<'_> {
+    /// Waits until a node that was just started serves.
+    async fn serving(&self, node: DevNode) -> Result<DevNode, Failure> {
+        let running_count = async || {
+            let nodes = give(&self.access, &NodeOrder::List).await?;
+            if !named(&node.name, &nodes)?.running {
+                let ended = Failure::new(ENDED, format!("{} did not start", node.name));
+                return Err(ended.hint(directory::last_lines(self.path, &node.name)));
+            }
+            Ok(nodes.iter().filter(|node| node.running).count())
+        };
+        readiness::of_node(&self.url, &node.address, &self.token, running_count).await?;
+        Ok(node)
+    }
+
+    async fn client(&self, addresses: Vec<String>) -> Result<Client, Failure> {
+        let url = ClusterUrl { addresses, ..self.url.clone() };
+        Ok(Client::builder().access_token(&self.token).connect(&url.to_string()).await?)
+    }
+
+    async fn remove(&self, name: &str) -> Result<DevNode, Failure> {
+        let nodes = give(&self.access, &NodeOrder::List).await?;
+        let node = named(name, &nodes)?;
+        let others = nodes.into_iter().filter(|other| other.running && other.name != name);
+        let addresses: Vec<_> = others.map(|other| other.address).collect();
+        if addresses.is_empty() {
+            return Err(Failure::usage(format!("no other node runs that could take the data of {name}")));
+        }
+
+        note(format_args!("moving the data of {name} to the other nodes; `shoal cluster status` shows what is left"));
+        layout::let_go(&self.client(addresses).await?, name, node.running).await?;
+        give(&self.access, &NodeOrder::Remove(name.to_owned())).await?;
+        Ok(node)
+    }
+}
+
+fn named(name: &str, nodes: &[DevNode]) -> Result<DevNode, Failure> {
+    nodes.iter().find(|node| node.name == name).cloned().ok_or_else(|| nodes::unknown(name, nodes))
+}

@@ -1,0 +1,93 @@
+//! The text that `shoal dev` prints once its cluster serves.
+
+use serde_json::json;
+
+use super::DevDirectory;
+use crate::connection::{DEV_DIR_DEFAULT, DevInfo};
+use crate::terminal::failure::Failure;
+use crate::terminal::output::Output;
+
+/// Prints the links to the pages, the addresses, and commands to try.
+pub(super) fn print(directory: &DevDirectory, info: &DevInfo, out: &mut Output) -> Result<(), Failure> {
+    if out.is_json() {
+        let nodes = info.nodes.iter().map(|node| {
+            json!({
+                "name": node.name, "address": node.address, "pid": node.pid,
+                "data_dir": directory.data(&node.name), "log": directory.log(&node.name),
+            })
+        });
+        let nodes: Vec<_> = nodes.collect();
+        let [console, demo] = links(info);
+        let path = directory.path();
+        out.document(&json!({ "url": info.url, "console": console, "demo": demo, "data_dir": path, "nodes": nodes }))?;
+    } else {
+        text(directory, info, out)?;
+    }
+    out.flush()
+}
+
+/// Returns the links to the console and to the demo. The fragment, which a browser sends to no server, lets the demo
+/// stop and start nodes.
+fn links(info: &DevInfo) -> [String; 2] {
+    let address = info.nodes.first().map_or("", |node| &node.address);
+    let access =
+        info.control.as_ref().map(|access| format!("#dev={}-{}", access.port, super::control::page_secret(access)));
+    [format!("http://{address}/console/"), format!("http://{address}/demo/{}", access.unwrap_or_default())]
+}
+
+fn text(directory: &DevDirectory, info: &DevInfo, out: &mut Output) -> Result<(), Failure> {
+    let shoal = std::env::args().next().unwrap_or_else(|| "shoal".to_owned());
+    let [console, demo] = links(info);
+    out.line(format_args!("Console  {console}"))?;
+    out.line(format_args!("Demo     {demo}"))?;
+    out.line("         a shopping list that goes on working while you stop nodes")?;
+
+    let serve = if info.nodes.len() == 1 { "node serves" } else { "nodes serve" };
+    out.line(format_args!("\n{} {serve}; data and logs are in {}", info.nodes.len(), directory.path().display()))?;
+    for node in &info.nodes {
+        out.line(format_args!("  {}  {}  pid {}", node.name, node.address, node.pid))?;
+    }
+
+    out.line("\nClients connect to")?;
+    out.line(format_args!("  {}", info.url))?;
+
+    out.line("\nTry, in another terminal:")?;
+    let here = std::env::current_dir().is_ok_and(|here| here.join(DEV_DIR_DEFAULT) == directory.path());
+    if here {
+        out.line("  # in this directory; elsewhere: export SHOAL_URL with the URL above")?;
+    } else {
+        out.line(format_args!("  export SHOAL_URL='{}'", info.url))?;
+    }
+    for command in [
+        r#"put app/users/ada '{"name":"Ada"}'"#,
+        "get app/users/ada",
+        "set add app/lists/ada milk bread",
+        "counter add app/stats/visits 5",
+        "scan app/users",
+        "status",
+    ] {
+        out.line(format_args!("  {shoal} {command}"))?;
+    }
+
+    let place = if here { String::new() } else { format!(" --data-dir '{}'", directory.path().display()) };
+    let last = info.nodes.last().map_or("", |node| &node.name);
+    out.line(format_args!("  {shoal} dev stop {last}{place}    # also: start, add, remove"))?;
+
+    programs(info, out)?;
+    out.line("\nctrl-C stops the cluster; the data stays.")
+}
+
+/// Prints how programs read the key that the first command has written.
+fn programs(info: &DevInfo, out: &mut Output) -> Result<(), Failure> {
+    let urls: Vec<_> = info.nodes.iter().map(|node| format!("http://{}", node.address)).collect();
+    out.line("\nWith curl:")?;
+    out.line(format_args!("  curl {}/v1/data/app/users/ada", urls.first().map_or("", String::as_str)))?;
+
+    out.line("\nFrom Python:")?;
+    out.line(format_args!("  ada = shoal_client.Client(\"{}\").get(\"app/users/ada\").value", urls.join(",")))?;
+
+    out.line("\nFrom Rust:")?;
+    out.line(format_args!("  let client = shoal_client::Client::connect(\"{}\").await?;", info.url))?;
+    out.line("  let users = client.keyspace(\"app\").await?.collection(\"users\")?;")?;
+    out.line("  let ada: Option<serde_json::Value> = users.register(\"ada\")?.read().await?.value()?;")
+}

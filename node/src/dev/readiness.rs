@@ -1,0 +1,75 @@
+//! Waits until the nodes of a development cluster serve, and creates the keyspaces that the examples use.
+
+use std::time::Duration;
+
+use shoal_client::url::ClusterUrl;
+use shoal_client::{Client, Error};
+use shoal_protocol::client::{KeyspaceLayout, KeyspaceSpec, QuorumMode};
+use shoal_protocol::id::Class;
+use shoal_protocol::object::Conflict;
+use tokio::time::{Instant, sleep};
+
+use super::POLL_EVERY;
+use crate::terminal::failure::{Failure, NOT_SERVING};
+use crate::terminal::output::plural;
+
+/// Waits until every node serves and reaches all others, then creates the missing keyspaces.
+pub(super) async fn of_cluster(url: &ClusterUrl, token: &str) -> Result<(), Failure> {
+    for address in &url.addresses {
+        of_node(url, address, token, async || Ok(url.addresses.len())).await?;
+    }
+
+    let client = Client::builder().access_token(token).connect(&url.to_string()).await?;
+    let class = Class { n: 3, r: 0, w: 0 };
+    for (name, layout, conflict) in [
+        ("app", KeyspaceLayout::Collection, Conflict::Siblings),
+        ("cache", KeyspaceLayout::Key, Conflict::Lww),
+        ("core", KeyspaceLayout::Collection, Conflict::Refuse),
+    ] {
+        let spec = KeyspaceSpec { class, layout, conflict, quorum: QuorumMode::Strict, ttl_s: None, ttl_max_s: None };
+        match client.create_keyspace(name, spec).await {
+            Err(error) if error.code() != "keyspace_exists" => return Err(error.into()),
+            Ok(_) | Err(_) => {}
+        }
+    }
+    Ok(())
+}
+
+/// Waits until the node at `address` serves and reaches all running nodes. `running_count` is called before each
+/// attempt, and can end the wait with a failure.
+pub(super) async fn of_node(
+    cluster: &ClusterUrl,
+    address: &str,
+    token: &str,
+    running_count: impl AsyncFn() -> Result<usize, Failure>,
+) -> Result<(), Failure> {
+    let deadline = Instant::now() + SERVE_WITHIN;
+    let url = format!("shoal://{address}/?ca={}", cluster.ca);
+    loop {
+        let reason = match missing(&url, token, running_count().await?).await {
+            Ok(None) => return Ok(()),
+            Ok(Some(reason)) => reason,
+            Err(error @ (Error::Untrusted { .. } | Error::Config { .. })) => return Err(error.into()),
+            Err(error) => error.to_string(),
+        };
+        if Instant::now() >= deadline {
+            return Err(Failure::new(NOT_SERVING, format!("the node at {address} does not serve: {reason}")));
+        }
+        sleep(POLL_EVERY).await;
+    }
+}
+
+/// Returns `None` if the node at `url` serves and reaches all others, otherwise what is missing. A node that
+/// has just restarted serves before it has found the others, and would then answer from one replica.
+async fn missing(url: &str, token: &str, nodes_count: usize) -> Result<Option<String>, Error> {
+    let client = Client::builder().deadline(ASK_WITHIN).access_token(token).connect(url).await?;
+    let status = client.status().await?;
+    let alive_count = status.members.iter().filter(|member| member.is_reachable()).count();
+    let alone =
+        || (alive_count < nodes_count).then(|| format!("it reaches {alive_count} of {}", plural(nodes_count, "node")));
+    Ok(status.serving.err().or_else(alone))
+}
+
+/// From the start of a process until its node serves.
+const SERVE_WITHIN: Duration = Duration::from_secs(60);
+const ASK_WITHIN: Duration = Duration::from_secs(1);

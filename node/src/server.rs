@@ -1,0 +1,105 @@
+//! `shoal server`: runs one node in this process.
+
+pub(crate) mod supervisor;
+
+use std::io::Read;
+
+use shoal_server::{Server, allow_all_open_files};
+use tokio::sync::oneshot;
+use tracing_subscriber::EnvFilter;
+
+use self::supervisor::{ServiceState, notify};
+use crate::connection::config::ConfigSource;
+use crate::dev::joining;
+use crate::terminal::environment::unknown_variables;
+use crate::terminal::failure::{ENDED, Failure};
+use crate::terminal::log::{LogFormat, begin};
+use crate::terminal::signals::{renewals, server_stops};
+
+/// Run one node.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    source: ConfigSource,
+    /// Stop when standard input closes, so that the server ends with its parent process.
+    #[arg(long)]
+    until_stdin_closes: bool,
+    /// Log filter, such as `info` or `shoal_node=debug`.
+    #[arg(long, env = "SHOAL_LOG", default_value = "info", value_name = "FILTER")]
+    log: String,
+    /// Log format: text, or one JSON object per line.
+    #[arg(long, env = "SHOAL_LOG_FORMAT", default_value = "text", value_name = "text|json")]
+    log_format: LogFormat,
+}
+
+pub(crate) async fn run(args: Args) -> Result<(), Failure> {
+    let filter = EnvFilter::try_new(&args.log).map_err(|error| Failure::usage(format!("--log: {error}")))?;
+    begin(filter, args.log_format);
+    for name in unknown_variables() {
+        tracing::warn!(name, "unknown variable");
+    }
+    let settings = args.source.settings()?;
+    let is_auth_set = settings.auth.is_some();
+    let mut config = settings.resolve()?;
+    joining::fit(&mut config, is_auth_set).await?;
+    if let Some(network) = config.access.trusted_proxies.iter().find(|network| network.prefix_len() == 0) {
+        tracing::warn!(%network, "every client counts as a trusted proxy: it may send tokens in plain text, and choose its address");
+    }
+    let name = config.name.clone();
+    allow_all_open_files();
+    // Before the server starts, so that no signal is missed.
+    let mut renewal = renewals()?;
+    let mut stop = server_stops()?;
+    let server = Server::start(config).await?;
+    let facts = server.facts();
+    tracing::info!(name, address = %facts.local_address, cluster = %facts.cluster, ca = facts.ca_pin, "running");
+
+    let stopper = server.stopper();
+    let ready = async {
+        if stopper.serves().await {
+            notify(ServiceState::Serves);
+        }
+        std::future::pending::<()>().await;
+    };
+    let renewer = server.renewer();
+    let renew = async {
+        loop {
+            renewal().await;
+            match renewer.renew().await {
+                Ok(()) => tracing::info!("certificate reloaded; new connections use it"),
+                Err(error) => tracing::error!(%error, "cannot reload the certificate; the old one stays in use"),
+            }
+        }
+    };
+    let mut parent_gone = args.until_stdin_closes.then(stdin_closed);
+    let ended = server.ended();
+    tokio::pin!(ended);
+    tokio::select! {
+        ended = &mut ended => return Ok(ended?),
+        () = stop() => {}
+        () = ready => {}
+        () = renew => {}
+        () = async { match &mut parent_gone { Some(gone) => { let _ = gone.await; } None => std::future::pending().await } } => {}
+    }
+    tracing::info!(name, "stopping");
+    notify(ServiceState::Stops);
+    stopper.stop().await;
+    tokio::select! {
+        ended = ended => Ok(ended?),
+        // A second signal ends the process without waiting.
+        () = stop() => Err(Failure::new(ENDED, "stopped by a second signal before all requests were finished")),
+    }
+}
+
+/// Completes when standard input closes. The reading thread may outlive the server; it holds no resources.
+fn stdin_closed() -> oneshot::Receiver<()> {
+    let (closed, is_closed) = oneshot::channel();
+    std::thread::spawn(move || {
+        let mut ignored = [0; 1024];
+        let mut stdin = std::io::stdin().lock();
+        while matches!(stdin.read(&mut ignored), Ok(1..)) {}
+        // The receiver is gone if the server has already ended.
+        let _ = closed.send(());
+    });
+    is_closed
+}

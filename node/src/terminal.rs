@@ -1,0 +1,9 @@
+//! What all commands share with their terminal: output, errors, progress bars, signals and the environment.
+
+pub(crate) mod environment;
+pub(crate) mod failure;
+pub(crate) mod log;
+pub(crate) mod output;
+pub(crate) mod progress;
+pub(crate) mod signals;
+pub(crate) mod value;

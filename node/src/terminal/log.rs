@@ -1,0 +1,127 @@
+//! The log of a server, written to standard error as text or as one JSON object per line.
+//!
+//! Invariant: an event is one line, even if it contains text from clients. The tracing library escapes string
+//! fields, but neither messages nor errors; so all text passes through `OneLine`. JSON escapes everything by
+//! itself. A client can make libraries warn about each of its packets, so their lines are limited.
+
+use std::fmt;
+use std::io::IsTerminal;
+use std::num::NonZeroU32;
+
+use governor::{DefaultKeyedRateLimiter, Quota, RateLimiter};
+use shoal_protocol::access::is_formatting;
+use tracing::callsite::Identifier;
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, Writer};
+use tracing_subscriber::fmt::{FormatFields, fmt};
+use tracing_subscriber::layer::{Context, SubscriberExt};
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, Layer};
+
+/// The format of log events.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub(crate) enum LogFormat {
+    Text,
+    Json,
+}
+
+/// Starts the log of this process.
+pub(crate) fn begin(filter: EnvFilter, format: LogFormat) {
+    // The library would report a failed write to standard error, too, and panic when that fails.
+    let log = fmt().with_env_filter(filter).with_writer(std::io::stderr).log_internal_errors(false);
+    let limit = LibraryLimit::new();
+    match format {
+        LogFormat::Text => {
+            log.fmt_fields(OneLine).with_ansi(std::io::stderr().is_terminal()).finish().with(limit).init()
+        }
+        LogFormat::Json => log.json().flatten_event(true).finish().with(limit).init(),
+    }
+}
+
+/// Limits the lines from each place in a library. Lines for debugging are not limited.
+struct LibraryLimit(DefaultKeyedRateLimiter<Identifier>);
+
+impl LibraryLimit {
+    fn new() -> Self {
+        Self(RateLimiter::keyed(Quota::per_minute(LIBRARY_LINES_PER_MINUTE)))
+    }
+}
+
+impl<S: Subscriber> Layer<S> for LibraryLimit {
+    fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
+        let place = event.metadata();
+        let is_ours = place.target().starts_with("shoal") || place.target() == "audit";
+        is_ours || *place.level() >= Level::DEBUG || self.0.check_key(&place.callsite()).is_ok()
+    }
+}
+
+/// Formats message and fields as the library does, without colours, and escapes control characters.
+struct OneLine;
+
+impl<'writer> FormatFields<'writer> for OneLine {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&escaped(&text))
+    }
+}
+
+/// Escapes line ends, colour codes and similar characters, as `\n` and `\u{1b}`.
+pub(crate) fn escaped(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for c in text.chars() {
+        if is_formatting(c) { shown.extend(c.escape_default()) } else { shown.push(c) }
+    }
+    shown
+}
+
+const LIBRARY_LINES_PER_MINUTE: NonZeroU32 = NonZeroU32::new(10).expect("ten is not zero");
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Seek};
+    use std::sync::Mutex;
+
+    use tracing::subscriber::with_default;
+    use tracing::{info, info_span, warn};
+
+    use super::*;
+
+    #[test]
+    fn a_library_cannot_flood_the_log() {
+        let file = tempfile::tempfile().unwrap();
+        let mut written = file.try_clone().unwrap();
+        let log = fmt().with_writer(Mutex::new(file)).finish().with(LibraryLimit::new());
+        with_default(log, || {
+            for _ in 0..1_000 {
+                info!(target: "audit", "ours");
+                warn!(target: "quinn_proto::connection", "illegal packet");
+            }
+        });
+        let mut text = String::new();
+        written.rewind().unwrap();
+        written.read_to_string(&mut text).unwrap();
+        assert_eq!(text.matches("ours").count(), 1_000);
+        assert!((1..100).contains(&text.matches("illegal packet").count()), "{text}");
+    }
+
+    #[test]
+    fn an_event_is_one_line_even_with_control_characters() {
+        let file = tempfile::tempfile().unwrap();
+        let mut written = file.try_clone().unwrap();
+        let log = fmt().fmt_fields(OneLine).with_ansi(false).with_writer(Mutex::new(file)).finish();
+        let forged =
+            "x\n2026-01-01T00:00:00Z  INFO audit: drop keyspace app by=\"operator\"\r\u{1b}[2K\u{85}\u{2028}\u{202e}";
+        with_default(log, || {
+            let _span = info_span!("request", id = %forged).entered();
+            info!(target: "audit", by = forged, "register credential {forged}");
+            warn!(error = %forged, name = ?forged, "ö é 漢字");
+        });
+        let mut text = String::new();
+        written.rewind().unwrap();
+        written.read_to_string(&mut text).unwrap();
+        assert_eq!(text.matches(is_formatting).collect::<String>(), "\n\n", "{text}");
+        assert!(text.contains("register credential x\\n2026-01-01") && text.contains("ö é 漢字"), "{text}");
+    }
+}

@@ -1,0 +1,163 @@
+//! Parses and prints values on the command line.
+//!
+//! Values are JSON by default, and a bare word is refused: `milk` and `"milk"` may look the same to a user,
+//! but not to a program. White space between JSON tokens is removed, so that a value is one line; numbers and
+//! the order of members are kept.
+
+use std::io::Read;
+use std::path::Path;
+use std::time::Duration;
+
+use shoal_client::Key;
+use shoal_protocol::object::{ContentType, Value, View};
+use shoal_server::json::minify;
+use shoal_server::json::reports::{element_json, plain};
+
+use super::failure::Failure;
+
+/// The value of a write.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ValueArgs {
+    /// The value, as JSON by default; `@FILE` reads a file, `-` reads standard input.
+    #[arg(value_name = "VALUE", allow_negative_numbers = true)]
+    value: String,
+    /// Treat the value as plain text.
+    #[arg(long, conflicts_with_all = ["bytes", "content_type"])]
+    text: bool,
+    /// Treat the value as raw bytes.
+    #[arg(long, conflicts_with = "content_type")]
+    bytes: bool,
+    /// Store the value with this media type, unchecked.
+    #[arg(long, value_name = "MEDIA_TYPE")]
+    content_type: Option<String>,
+    /// Let the value expire after this many seconds.
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
+    expires_in: Option<u32>,
+}
+
+impl ValueArgs {
+    /// Returns a handle that gives written values the expiry of these arguments, by the time of the cluster.
+    pub(crate) fn expiring(&self, key: Key) -> Key {
+        self.expires_in.map_or(key.clone(), |seconds| key.expires_in(Duration::from_secs(seconds.into())))
+    }
+
+    pub(crate) const fn expires(&self) -> bool {
+        self.expires_in.is_some()
+    }
+
+    pub(crate) fn read(&self) -> Result<Value, Failure> {
+        let bytes = source(&self.value)?;
+        if let Some(name) = &self.content_type {
+            let content_type = ContentType::new(name).map_err(Failure::usage)?;
+            return Ok(Value { content_type, bytes: bytes.into(), expires_at: None });
+        }
+        if self.bytes {
+            return Ok(shoal_client::value::bytes(bytes));
+        }
+        let text =
+            String::from_utf8(bytes).map_err(|_| Failure::usage("the value is not UTF-8").hint("use --bytes"))?;
+        if self.text { Ok(shoal_client::value::text(text)?) } else { Ok(Value::json(json(&text, &self.value)?)) }
+    }
+}
+
+/// Returns the bytes of an argument: the argument itself, a file, or standard input.
+pub(crate) fn source(argument: &str) -> Result<Vec<u8>, Failure> {
+    if argument == "-" {
+        let mut bytes = Vec::new();
+        std::io::stdin().lock().read_to_end(&mut bytes)?;
+        return Ok(bytes);
+    }
+    match argument.strip_prefix('@') {
+        Some(path) => std::fs::read(path).map_err(|error| Failure::file(Path::new(path), &error)),
+        None => Ok(argument.as_bytes().to_vec()),
+    }
+}
+
+/// Checks and compacts JSON. Files and standard input may be secret, so an error quotes only text from the
+/// command line.
+fn json(text: &str, argument: &str) -> Result<String, Failure> {
+    minify::compact(text).map_err(|error| {
+        let failure = Failure::usage(format!("the value is not JSON: {error}"));
+        if text.trim_start().starts_with(['{', '[', '"']) {
+            failure
+        } else if text == argument {
+            failure.hint(format!("use --text, or write JSON: '{}'", serde_json::Value::from(text.trim())))
+        } else {
+            failure.hint("use --text if it is plain text")
+        }
+    })
+}
+
+/// Formats content for reading: registers as one value per line, other types as JSON.
+pub(crate) fn plain_view(view: &View) -> String {
+    match view {
+        View::Absent => String::new(),
+        View::Register { values } => values.iter().map(plain).collect::<Vec<_>>().join("\n"),
+        View::Flag(on) => on.to_string(),
+        View::Counter(value) => value.to_string(),
+        View::Set(elements) => serde_json::Value::Array(elements.iter().map(element_json).collect()).to_string(),
+        View::Map(fields) => {
+            let fields = fields
+                .iter()
+                .map(|(field, views)| format!("{}:{}", serde_json::Value::from(field.as_str()), plain_nested(views)));
+            format!("{{{}}}", fields.collect::<Vec<_>>().join(","))
+        }
+        View::Conflict(views) => views.iter().map(plain_view).collect::<Vec<_>>().join("\n"),
+    }
+}
+
+/// Formats the content of a map's field as JSON; several values become an array.
+fn plain_nested(views: &[View]) -> String {
+    let mut shown = Vec::new();
+    for view in views {
+        match view {
+            View::Register { values } => shown.extend(values.iter().map(json_text)),
+            View::Absent | View::Flag(_) | View::Counter(_) | View::Set(_) | View::Map(_) | View::Conflict(_) => {
+                shown.push(plain_view(view));
+            }
+        }
+    }
+    match &shown[..] {
+        [one] => one.clone(),
+        several => format!("[{}]", several.join(",")),
+    }
+}
+
+/// Formats a value as JSON, with text as a JSON string.
+fn json_text(value: &Value) -> String {
+    let text = plain(value);
+    if value.content_type.name().starts_with("text/") { serde_json::Value::from(text).to_string() } else { text }
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::object::Element;
+    use shoal_protocol::sorted::SortedMap;
+
+    use super::*;
+
+    #[test]
+    fn a_bare_word_is_refused_with_a_hint_and_file_content_is_not_shown() {
+        let failure = json("milk", "milk").unwrap_err();
+        assert_eq!(failure.code(), "usage");
+        assert!(failure.to_string().contains(r#"use --text, or write JSON: '"milk"'"#), "{failure}");
+        let failure = json("hunter2", "@password").unwrap_err();
+        assert!(!failure.to_string().contains("hunter2"), "{failure}");
+    }
+
+    #[test]
+    fn a_map_is_printed_as_one_json_object() {
+        let fields = SortedMap::from([
+            ("name".to_owned(), vec![View::Register { values: vec![Value::json("\"Ada\"")] }]),
+            ("visits".to_owned(), vec![View::Counter(3)]),
+            (
+                "motto".to_owned(),
+                vec![View::Register { values: vec![shoal_client::value::text("a \"b\"").unwrap(), Value::json("1")] }],
+            ),
+            ("tags".to_owned(), vec![View::Set(vec![Element::Text("x".into()), Element::Bytes("ab".into())])]),
+        ]);
+        let shown = plain_view(&View::Map(fields));
+        assert_eq!(shown, r#"{"motto":["a \"b\"",1],"name":"Ada","tags":["x",{"base64":"YWI="}],"visits":3}"#);
+        serde_json::from_str::<serde_json::Value>(&shown).unwrap();
+    }
+}

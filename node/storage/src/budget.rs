@@ -1,0 +1,85 @@
+//! Memory and log space of a store.
+
+use std::time::Duration;
+
+/// The limits of one store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoreBudget {
+    /// Bytes for memtables and the cache of decoded objects together. The memtables may take seven eighths;
+    /// the cache gets the rest.
+    pub bytes: usize,
+    /// Bytes of the log. When half of it is used the memtable is flushed, however small it is: each write
+    /// takes at least one block of the log.
+    pub log_bytes: usize,
+}
+
+impl StoreBudget {
+    /// Divides the limits among `count` stores.
+    #[must_use]
+    pub fn shared_by(self, count: u8) -> Self {
+        let share = |whole: usize| (whole / usize::from(count.max(1))).max(1);
+        Self { bytes: share(self.bytes), log_bytes: share(self.log_bytes) }
+    }
+
+    /// Size at which the active memtable is frozen. A larger memtable writes fewer pages per row.
+    pub(crate) const fn memtable_bytes_max(self) -> usize {
+        self.bytes / 8 * 5
+    }
+
+    /// Size at which both memtables together are full. Writers are slowed down between `memtable_bytes_max`
+    /// and this.
+    pub(crate) const fn memtables_bytes_max(self) -> usize {
+        self.bytes / 8 * 7 + 1
+    }
+
+    /// Returns the bytes left for the cache. There is always a minimum, otherwise an object could be evicted
+    /// before it is shown.
+    pub(crate) const fn cache_bytes_max(self, memtables_bytes: usize) -> usize {
+        let least = self.bytes / 8;
+        let left = self.bytes.saturating_sub(memtables_bytes);
+        if left > least { left } else { least }
+    }
+
+    /// Flush work at which the active memtable is frozen. Objects that fit into the cache together never reach it.
+    pub(crate) fn flush_work_max(self) -> usize {
+        self.bytes.max(FLUSH_WORK_MIN)
+    }
+
+    /// Size of a flushed piece, which is also the memory that its flush frees.
+    pub(crate) const fn piece_bytes_max(self) -> usize {
+        self.bytes / 16
+    }
+}
+
+impl Default for StoreBudget {
+    fn default() -> Self {
+        Self { bytes: 256 << 20, log_bytes: 512 << 20 }
+    }
+}
+
+/// Returns how long to delay the answer to a write at this pressure. The delay is 0 at pressure 0 and rises
+/// smoothly. So writers that wait for their answers slow down to the speed of the flush before any write is
+/// refused.
+#[must_use]
+pub fn slowdown(pressure: f32) -> Duration {
+    SLOWDOWN_MAX.mul_f32(pressure.clamp(0.0, 1.0).powi(2))
+}
+
+/// Least flush work of a full memtable: sixteen objects of the largest size.
+const FLUSH_WORK_MIN: usize = 64 << 20;
+/// Delay at full pressure. Guess: 64 writers then make 1,280 writes per second, far below the speed of a
+/// flush.
+const SLOWDOWN_MAX: Duration = Duration::from_millis(50);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writers_are_slowed_smoothly() {
+        assert_eq!(slowdown(0.0), Duration::ZERO);
+        assert!(slowdown(1.0).abs_diff(SLOWDOWN_MAX) < Duration::from_micros(1));
+        let delays: Vec<Duration> = (0..=100_u8).map(|percent| slowdown(f32::from(percent) / 100.0)).collect();
+        assert!(delays.windows(2).all(|pair| pair[0] <= pair[1] && pair[1] - pair[0] <= SLOWDOWN_MAX / 40));
+    }
+}

@@ -1,0 +1,442 @@
+//! Messages of a store: effects to its engine, completions from it, and events for the replica.
+//!
+//! Rule: each effect belongs to a lane. A lane performs its effects in order; the lanes work in parallel.
+//! Completions of one kind arrive in the order of their effects. Completions of different kinds may arrive in
+//! any order and with any delay.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use shoal_protocol::healing::Amount;
+use shoal_protocol::id::{ClusterId, Lsn, Partition};
+use shoal_protocol::object::DigestKey;
+
+use crate::feed::watching::Changed;
+use crate::key::{RowKey, RowRange};
+use crate::lease::StoreLeases;
+use crate::lww::LwwKeyspaces;
+use crate::maintenance::dropping::{DropId, DropRows};
+use crate::maintenance::repair::{KeysId, KeysRequest};
+use crate::maintenance::sweeping::{Sweep, Swept};
+use crate::memtable::Memtable;
+use crate::progress::RowsAt;
+use crate::rowset::{
+    BucketKeys, FeedRow, FeedRows, IngestRow, LoadedRow, PartitionDigests, ScannedRows, VerifyReport, WriteVolume,
+};
+
+/// Work for the engine, grouped by lane.
+#[derive(Clone, Debug)]
+pub enum StoreEffect {
+    /// Work of the lane that writes the log and the meta file.
+    Log(LogEffect),
+    /// Work of the lane that writes rows.
+    Rows(RowsEffect),
+    /// Work of the lane that reads rows.
+    Reads(ReadEffect),
+    /// For the owner of the engine: drop the failed engine and all its pending effects, and open another one,
+    /// until that succeeds. `Reopened` answers.
+    Reopen,
+}
+
+/// Work on the log and the meta file.
+#[derive(Clone, Debug)]
+pub enum LogEffect {
+    /// Write this record to the log, after those before it, and sync. `Synced` answers, once for all records
+    /// synced together.
+    Append(LogRecord),
+    /// Drop log records that are in the rows. There is no answer.
+    Trim {
+        /// Records up to here are not needed any more.
+        replay_from: Lsn,
+    },
+    /// Make a lease durable. `Leased` answers.
+    Lease(StoreLeases),
+    /// Store a small named blob in the meta file. `Persisted` answers.
+    Persist {
+        /// Repeated in the answer.
+        ticket: PersistTicket,
+        name: String,
+        bytes: Bytes,
+    },
+}
+
+/// Work that writes rows, or needs them unchanged while it runs.
+#[derive(Clone, Debug)]
+pub enum RowsEffect {
+    /// Join a piece of a frozen memtable into the rows. All its records are synced. `Flushed` answers.
+    Flush(Flush),
+    /// Join sorted objects that are not in the log into the rows. `Ingested` answers.
+    Ingest(Ingest),
+    /// Remove rows for good, with their digests and feed entries. `Dropped` answers.
+    Drop(DropRows),
+    /// Remove rows of dropped keyspaces, find expired values, and count the rows. `Swept` answers.
+    Sweep(Sweep),
+    /// Verify the next chunk of a partition's rows. `PartlyVerified` answers, or `RepairEvent::Verified` after the last.
+    Verify { partition: Partition, digest_key: DigestKey },
+}
+
+/// Work that reads rows.
+#[derive(Clone, Debug)]
+pub enum ReadEffect {
+    /// Read rows. `Loaded` answers.
+    Load { keys: Vec<RowKey> },
+    /// Read a page of rows in key order. `Scanned` answers.
+    Scan(ScanRequest),
+    /// Read a page of a partition's change feed. `FeedRead` answers.
+    Feed(FeedRequest),
+    /// Read the digests of a partition's rows. `RepairEvent::Digests` answers.
+    Digests {
+        partition: Partition,
+        /// Changes that are not durable yet have a higher lsn.
+        limit: Lsn,
+    },
+    /// List the partitions that have rows. `RepairEvent::Partitions` answers.
+    Partitions,
+    /// List the rows of some buckets. `RepairEvent::Keys` answers.
+    Keys(KeysRequest),
+    /// Decode the row of a delta of `bytes`, as a sample of `rows_count` rows of the next flush. `Weighed` answers.
+    Weigh { key: RowKey, bytes: usize, rows_count: usize },
+}
+
+/// One delta in the log, as received.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogRecord {
+    pub lsn: Lsn,
+    pub key: RowKey,
+    /// The delta in canonical bytes.
+    pub delta: Bytes,
+    /// Whether the delta is a whole object that repairs a damaged row.
+    pub heals: bool,
+}
+
+/// A piece of a frozen memtable to be joined into the rows.
+#[derive(Clone, Debug)]
+pub struct Flush {
+    /// The deltas.
+    pub rows: Arc<Memtable>,
+    /// Set with the last piece: afterwards every record up to here is in the rows.
+    pub replay_from: Option<Lsn>,
+    pub is_first: bool,
+    /// Whether so much flush work waits that the flush must not rest.
+    pub is_urgent: bool,
+    /// Keyspaces that keep only the last writer's value.
+    pub lww: Arc<LwwKeyspaces>,
+    /// Key of the rows' digests.
+    pub digest_key: DigestKey,
+    /// If space is scarce, changed rows do not make the feed longer.
+    pub room: DiskSpace,
+}
+
+/// Sorted objects that go into the rows without the log: transfers and restores.
+#[derive(Clone, Debug)]
+pub struct Ingest {
+    /// Repeated in the completion.
+    pub id: IngestId,
+    /// In row order, each key once.
+    pub rows: Arc<[IngestRow]>,
+    /// Keyspaces that keep only the last writer's value.
+    pub lww: Arc<LwwKeyspaces>,
+    /// Key of the rows' digests.
+    pub digest_key: DigestKey,
+    /// If space is scarce, changed rows do not make the feed longer.
+    pub room: DiskSpace,
+}
+
+/// Identifies an `Ingest` of one store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct IngestId(pub u64);
+
+/// Identifies a request for a page of a change feed, of one store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FeedId(pub u64);
+
+/// A request for a page of a change feed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FeedRequest {
+    /// Repeated with the page.
+    pub id: FeedId,
+    pub partition: Partition,
+    /// Return only changes after this.
+    pub after: Lsn,
+    pub rows_max: usize,
+    /// The page ends after the change with which it has this many bytes of objects.
+    pub bytes_max: usize,
+}
+
+/// Identifies a scan of one store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ScanId(pub u64);
+
+/// Identifies a `Persist` of one store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PersistTicket(pub u64);
+
+/// A request for a page of rows.
+#[derive(Clone, Debug)]
+pub struct ScanRequest {
+    /// Repeated with the page.
+    pub id: ScanId,
+    pub range: RowRange,
+    /// Descending order.
+    pub reverse: bool,
+    pub rows_max: usize,
+    /// The page ends after the row with which it has this many bytes of objects.
+    pub bytes_max: usize,
+}
+
+/// A completion from the engine.
+#[derive(Clone, Debug)]
+pub enum StoreDone {
+    /// Log records are on stable storage.
+    Synced {
+        /// The last one.
+        through: Lsn,
+        /// Bytes written to the log since it was opened. The size of the log decides when a memtable is
+        /// frozen.
+        log_end: u64,
+    },
+    /// Rows were read.
+    Loaded {
+        /// One for each requested key.
+        rows: Vec<LoadedRow>,
+        /// The state of the rows when they were read.
+        at: RowsAt,
+    },
+    /// A page of rows was read.
+    Scanned(ScannedRows),
+    /// A page of a change feed was read.
+    FeedRead { id: FeedId, read: FeedRows },
+    /// The estimated flush work for the rows that a sample stands for.
+    Weighed { weight: usize },
+    /// A chunk of the partition was verified, and more are left.
+    PartlyVerified { partition: Partition },
+    /// The objects are in the rows, durably.
+    Ingested {
+        id: IngestId,
+        keys: Vec<RowKey>,
+        /// Amount of data written.
+        written: WriteVolume,
+    },
+    /// The rows are removed durably: no crash brings them back.
+    Dropped {
+        work: DropRows,
+        /// Amount of data written.
+        written: WriteVolume,
+    },
+    /// A sweep has ended. The rows that it has removed are removed durably.
+    Swept(Box<Swept>),
+    /// Digests, partitions or keys were read, or a partition was verified. The store passes the result on.
+    Repair(RepairEvent),
+    /// The room left on the disk changed.
+    Space(DiskSpace),
+    /// The store's part of the free space above the reserve has changed. It is rounded down to a power of two.
+    Spare { bytes: u64 },
+    /// A piece of a memtable is in the rows, or its first part.
+    Flushed {
+        /// The value in the `Flush`, unless the flush has paused.
+        replay_from: Option<Lsn>,
+        /// If the flush has paused: the first key that is not in the rows.
+        paused_at: Option<RowKey>,
+        /// Amount of data written.
+        written: WriteVolume,
+    },
+    /// The lease is durable.
+    Leased(StoreLeases),
+    /// The blob is durable.
+    Persisted { ticket: PersistTicket },
+    /// The engine failed. Unfinished work may or may not be on disk. No other completion follows before
+    /// `Reopened`.
+    Failed(StoreFailure),
+    /// The engine was opened again, with the state on disk.
+    Reopened(Box<Recovered>),
+}
+
+/// An event for the replica.
+#[derive(Clone, Debug)]
+pub enum StoreEvent {
+    /// `synced()` has grown.
+    Synced,
+    /// The reads of these keys have ended. `visible` now answers for them, or reads again those that were left out.
+    Ready {
+        /// In the order of the requests.
+        keys: Vec<RowKey>,
+    },
+    /// These rows cannot be read. They are shown neither as data nor as absent until `heal` repairs them.
+    Damaged { keys: Vec<RowKey> },
+    /// A page of visible, synced objects.
+    Scanned {
+        /// The id that `scan` returned.
+        id: ScanId,
+        page: ScanPage,
+    },
+    /// The blob is durable.
+    Persisted {
+        /// The ticket that `persist` returned.
+        ticket: PersistTicket,
+    },
+    /// A watched key or collection changed.
+    Changed(Changed),
+    /// An event that the replica passes on unchanged.
+    Repair(RepairEvent),
+    /// `room()` changed.
+    Room,
+    /// A lease became durable: `leases()` changed, and `mint` may succeed now.
+    Leased,
+    /// The store acknowledges and answers nothing until `Reopened`. Pending loads, scans, persists and leases
+    /// are dropped. For every delta above `synced()` it is unknown whether it was stored. Callers must forget
+    /// the lsns of these deltas: they are never used again, so a later, higher `synced()` says nothing about
+    /// them.
+    Failed(StoreFailure),
+    /// The store works again, with everything that it ever reported as synced.
+    Reopened {
+        /// See `Recovered::damaged_records`.
+        damaged_records: usize,
+    },
+}
+
+/// An event for repair and handoff: the answer to one of their requests, or the news that rows have changed.
+#[derive(Clone, Debug)]
+pub enum RepairEvent {
+    /// A page of a scan that the replica did not begin: a scan of hints.
+    Scanned { id: ScanId, page: ScanPage },
+    /// A page of synced changes.
+    Feed {
+        /// The id that `feed` returned.
+        id: FeedId,
+        page: FeedPage,
+    },
+    /// The digests of a partition's rows.
+    Digests { partition: Partition, digests: PartitionDigests },
+    /// The partitions that have rows.
+    Partitions {
+        /// Each partition with the amount of its data.
+        partitions: BTreeMap<Partition, Amount>,
+    },
+    /// The rows of some buckets.
+    Keys {
+        /// The id that was passed to `list_keys`.
+        id: KeysId,
+        keys: BucketKeys,
+    },
+    /// The rows changed through a flush, so `flushed_through()` may have grown. (`Ingested`, `Dropped`,
+    /// `Purged` and `Verified` report other changes.)
+    Flushed,
+    /// The objects are durable and visible.
+    Ingested {
+        /// The id that `ingest` returned.
+        id: IngestId,
+        /// The partitions of the objects.
+        partitions: BTreeSet<Partition>,
+    },
+    /// The rows are removed for good.
+    Dropped {
+        /// The id that `drop_rows` returned.
+        id: DropId,
+        /// The partition of the rows.
+        partition: Partition,
+    },
+    /// A sweep has removed rows from these partitions.
+    Purged { partitions: BTreeSet<Partition> },
+    /// Result of `verify`.
+    Verified { partition: Partition, report: Box<VerifyReport> },
+}
+
+/// A page of a change feed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FeedPage {
+    /// In lsn order. A change from a row has the whole object; a change from a memtable has the join of its
+    /// deltas.
+    pub changes: Vec<FeedRow>,
+    /// Rows changed in this part of the feed that cannot be read.
+    pub damaged: Vec<RowKey>,
+    /// Lsn from which to request the next page.
+    pub next: Lsn,
+    /// The end of the feed at the moment.
+    pub limit: Lsn,
+    /// Older changes were removed from the feed. A reader that continues from below this lsn has missed
+    /// changes, and must compare digests.
+    pub floor: Lsn,
+    /// Whether there are no further changes for now.
+    pub finished: bool,
+}
+
+/// The room left on a disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DiskSpace {
+    /// Enough for all writes.
+    #[default]
+    Enough,
+    /// Less than twice the reserve: clients that wrote much of late may only remove.
+    Scarce,
+    /// Less than the reserve: client writes that need more space are refused.
+    Low,
+    /// Almost none: the reserved ballast file was deleted so that reads, deletes and repair can continue.
+    None,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ScanPage {
+    /// In scan order, including vacant objects.
+    pub rows: Vec<ScanRow>,
+    /// Keys within the page whose row cannot be read.
+    pub damaged: Vec<RowKey>,
+    /// Number of rows within the page of which even the key cannot be read.
+    pub nameless_count: usize,
+    /// Whether the range ends with this page.
+    pub finished: bool,
+}
+
+/// One visible object of a page.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScanRow {
+    pub key: RowKey,
+    /// Canonical bytes.
+    pub object: Bytes,
+    /// Lsn of the newest delta in the object.
+    pub lsn: Lsn,
+}
+
+/// Why an engine failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StoreFailure {
+    /// No space left. Reads work again after reopening; writes work once there is space.
+    #[error("no space left on the disk")]
+    Full,
+    /// The disk reported an error.
+    #[error("disk error: {reason}")]
+    Io { reason: String },
+    /// A file has other content than was written.
+    #[error("damaged file: {reason}")]
+    Damaged { reason: String },
+    /// The storage library panicked, as it does on some damaged pages.
+    #[error("the storage library panicked: {reason}")]
+    Panicked { reason: String },
+}
+
+/// The state that was found on disk when a store was opened.
+#[derive(Clone, Debug)]
+pub struct Recovered {
+    /// Whether the store was just created.
+    pub created: bool,
+    /// The cluster that the store belongs to, once known.
+    pub cluster: Option<ClusterId>,
+    /// Incarnation and lease ends.
+    pub leases: StoreLeases,
+    /// The replayed log.
+    pub memtable: Memtable,
+    /// The room left on the disk.
+    pub room: DiskSpace,
+    pub rows: RowsAt,
+    pub blobs: BTreeMap<String, Bytes>,
+    /// Log records that are missing or unreadable: acknowledged writes are lost here. The caller must begin a
+    /// new incarnation and catch up before it serves requests.
+    pub damaged_records: usize,
+}
+
+pub(crate) fn push_load(key: RowKey, out: &mut Vec<StoreEffect>) {
+    match out.last_mut() {
+        Some(StoreEffect::Reads(ReadEffect::Load { keys })) => keys.push(key),
+        _ => out.push(StoreEffect::Reads(ReadEffect::Load { keys: vec![key] })),
+    }
+}

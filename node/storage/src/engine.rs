@@ -1,0 +1,123 @@
+//! The storage engine: performs a store's effects on a log and on redb, with blocking calls.
+//!
+//! Shape: the files are `log-*` (every change is synced here first), `rows.redb` (rows, digests, change feed)
+//! and `meta.redb` (identity, leases, blobs). All `Append`s of one call become one group of the log (group
+//! commit). A `Flush` joins a frozen memtable into the rows in sorted chunks. The work is divided into three
+//! lanes, which the host runs in separate threads.
+//! Source: docs/design/storage.md.
+//! Invariants: every value is sealed by `row` and checked when read; redb runs under `catch_unwind`; after
+//! the first error or panic in a lane, the engine must be opened again; everything reported as done stays
+//! done.
+
+pub mod cells;
+mod disk;
+mod free_space;
+pub mod inspect;
+mod io_threads;
+mod meta;
+mod metered;
+mod open;
+mod rows;
+mod rows_files;
+pub mod wal;
+
+use std::any::Any;
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use crate::effect::{StoreDone, StoreEffect, StoreFailure};
+
+pub use disk::{Disk, LogMode};
+pub use io_threads::{Lane, LogLane, ReadLane, Rest, RowsLane};
+pub use open::{Doubt, OpenError, OpenOptions};
+
+/// An open store, as its lanes.
+#[derive(Debug)]
+pub struct Engine<D: Disk> {
+    pub log: LogLane<D>,
+    pub rows: RowsLane,
+    pub reads: ReadLane,
+    is_dead: bool,
+}
+
+impl<D: Disk> Engine<D> {
+    /// Performs `effects`, lane by lane, and returns the completions. `Failed` is always the last completion;
+    /// after it, the engine performs nothing. The store then asks for `Reopen`: the engine's owner must drop
+    /// it and open another one.
+    pub fn perform(&mut self, effects: Vec<StoreEffect>) -> Vec<StoreDone> {
+        let (mut log, mut rows, mut reads) = (Vec::new(), Vec::new(), Vec::new());
+        for effect in effects {
+            match effect {
+                StoreEffect::Log(effect) => log.push(effect),
+                StoreEffect::Rows(effect) => rows.push(effect),
+                StoreEffect::Reads(effect) => reads.push(effect),
+                StoreEffect::Reopen => {}
+            }
+        }
+
+        let mut done = Vec::new();
+        if !self.is_dead {
+            done = self.log.perform(log);
+        }
+        if !failed_in(&done) && !self.is_dead {
+            done.extend(self.rows.perform(rows));
+        }
+        if !failed_in(&done) && !self.is_dead {
+            done.extend(self.reads.perform(reads));
+        }
+        self.is_dead |= failed_in(&done);
+        done
+    }
+
+    /// Returns the lanes, so that they can run in parallel.
+    #[must_use]
+    pub fn into_lanes(self) -> (LogLane<D>, RowsLane, ReadLane) {
+        (self.log, self.rows, self.reads)
+    }
+
+    /// Returns whether a failure was reported.
+    #[must_use]
+    pub fn is_dead(&self) -> bool {
+        self.is_dead
+    }
+}
+
+fn failed_in(done: &[StoreDone]) -> bool {
+    matches!(done.last(), Some(StoreDone::Failed(_)))
+}
+
+/// Runs redb code. It panics on some damaged pages; a panic becomes a failure.
+fn guarded<T>(work: impl FnOnce() -> Result<T, StoreFailure>) -> Result<T, StoreFailure> {
+    // A panic can leave only the database in an inconsistent state, and that is closed and never used again.
+    catch_unwind(AssertUnwindSafe(work))
+        .unwrap_or_else(|panic| Err(StoreFailure::Panicked { reason: message(&*panic) }))
+}
+
+fn message(panic: &(dyn Any + Send)) -> String {
+    let text = panic.downcast_ref::<&str>().map(ToString::to_string);
+    text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default()
+}
+fn failed(error: impl Into<redb::Error>) -> StoreFailure {
+    let error = error.into();
+    if let redb::Error::Io(error) = error {
+        error.into()
+    } else if matches!(error, redb::Error::PreviousIo | redb::Error::DatabaseClosed) {
+        StoreFailure::Io { reason: error.to_string() }
+    } else if matches!(error, redb::Error::LockPoisoned(_)) {
+        StoreFailure::Panicked { reason: error.to_string() }
+    } else {
+        // The file was not written by this program: an invalid tree, or a missing table or one of another
+        // type.
+        StoreFailure::Damaged { reason: error.to_string() }
+    }
+}
+
+impl From<io::Error> for StoreFailure {
+    fn from(error: io::Error) -> Self {
+        if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
+            Self::Full
+        } else {
+            Self::Io { reason: error.to_string() }
+        }
+    }
+}

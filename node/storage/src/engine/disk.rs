@@ -1,0 +1,86 @@
+//! Interface to the disk: named files of bytes.
+//!
+//! A file is redb's `StorageBackend` (len, read, write, set_len, sync_data, locks). The host provides real
+//! files. The simulator provides its own, which can lose or tear unsynced data.
+
+use std::io;
+
+use redb::StorageBackend;
+
+use crate::cell::CellId;
+
+/// The directory of one store.
+pub trait Disk: Clone + std::fmt::Debug + Send + Sync + 'static {
+    type File: StorageBackend;
+
+    /// A log file. It is read and written only in whole, aligned blocks from aligned memory (`log::Blocks`).
+    type LogFile: StorageBackend;
+
+    /// Returns whether a file exists.
+    ///
+    /// # Errors
+    /// The disk failed.
+    fn exists(&self, name: &str) -> io::Result<bool>;
+
+    /// Returns the names of all files.
+    ///
+    /// # Errors
+    /// The disk failed.
+    fn list(&self) -> io::Result<Vec<String>>;
+
+    /// Returns the length of a file.
+    ///
+    /// # Errors
+    /// The disk failed, or the file does not exist.
+    fn len(&self, name: &str) -> io::Result<u64>;
+
+    /// Opens a file; creates an empty one if it does not exist.
+    ///
+    /// # Errors
+    /// The disk failed.
+    fn open(&self, name: &str) -> io::Result<Self::File>;
+
+    /// Opens a log file; creates an empty one if it does not exist. The first sync after opening also makes
+    /// durable what earlier processes wrote to the file.
+    ///
+    /// # Errors
+    /// The disk failed.
+    fn open_log(&self, name: &str) -> io::Result<Self::LogFile>;
+
+    /// Returns how log files are written.
+    fn log_mode(&self) -> LogMode;
+
+    /// Renames a synced file and replaces the file of that name, if any. Durable when this returns.
+    ///
+    /// # Errors
+    /// The disk failed.
+    fn rename(&self, from: &str, to: &str) -> io::Result<()>;
+
+    /// Removes a file. Durable when this returns.
+    ///
+    /// # Errors
+    /// The disk failed.
+    fn remove(&self, name: &str) -> io::Result<()>;
+
+    /// Returns the directory `cell-K` of another store of the node, within this directory, the home store's.
+    /// Creates it if it does not exist. Durable when this returns.
+    ///
+    /// # Errors
+    /// The disk failed.
+    fn cell(&self, cell: CellId) -> io::Result<Self>;
+
+    /// Returns the free space in bytes.
+    ///
+    /// # Errors
+    /// The disk failed, or the system does not report free space.
+    fn free_bytes(&self) -> io::Result<u64>;
+}
+
+/// How log writes become durable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogMode {
+    /// Writes bypass the page cache and are durable when they return (O_DIRECT, O_DSYNC).
+    Direct,
+    /// Writes go to the page cache, and a sync afterwards makes them durable (fdatasync).
+    Synced,
+}

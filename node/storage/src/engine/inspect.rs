@@ -1,0 +1,192 @@
+//! Inspection of a store that is not running.
+//!
+//! Shape: `inspect` counts the content. `verify` reads every row, digest, feed entry and log record and
+//! checks it. Neither changes what the next start finds, except that a file that was not closed properly is
+//! repaired, as the next start would do.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use shoal_protocol::id::{ClusterId, Lsn, NodeId, Partition};
+use shoal_protocol::object::{DigestKey, Object};
+
+use super::disk::{Disk, LogMode};
+use super::meta::Meta;
+use super::open::{LOG_FILES, META_FILE, OpenError, ROWS_FILE, damaged, exists, in_file, open_database};
+use super::rows::RowsWriter;
+use super::wal::{self, Damage, SegmentInfo};
+use crate::cell::CellPlace;
+use crate::hint::is_hint_partition;
+use crate::lease::StoreLeases;
+use crate::progress::RowsAt;
+use crate::rowset::VerifyReport;
+
+/// A stopped store, opened for inspection.
+#[derive(Debug)]
+pub struct StoppedStore<'a, D: Disk> {
+    disk: &'a D,
+    rows: RowsWriter,
+    /// Content of the meta file.
+    pub identity: IdentityReport,
+    /// Named blobs: the system state and other data of the node.
+    pub blobs: BTreeMap<String, Bytes>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct IdentityReport {
+    /// Version of the data directory's format.
+    pub format: u32,
+    /// Id that the store's files have in common.
+    pub store_id: u64,
+    pub node: NodeId,
+    pub cluster: Option<ClusterId>,
+    /// Number of this store among those of the node.
+    pub place: CellPlace,
+    /// Incarnation and lease ends.
+    pub leases: StoreLeases,
+}
+
+/// Content of a store, in numbers.
+#[derive(Clone, Debug)]
+pub struct Inspection {
+    /// Names and lengths of all files.
+    pub files: Vec<(String, u64)>,
+    /// How the log would be written on this system.
+    pub log_mode: LogMode,
+    pub segments: Vec<SegmentInfo>,
+    /// Log records that are not in the rows.
+    pub log_records_count: u64,
+    pub at: RowsAt,
+    /// Partitions that have rows.
+    pub partitions_count: u64,
+    /// Rows, including those of deleted objects.
+    pub rows_count: u64,
+    /// Hints: writes kept for other nodes.
+    pub hints_count: u64,
+    /// Digest buckets that have rows.
+    pub buckets_count: u64,
+}
+
+/// Result of verifying a store.
+#[derive(Clone, Debug, Default)]
+pub struct Verification {
+    /// Result for rows, digests and change feeds.
+    pub rows: VerifyReport,
+    /// Log records read.
+    pub log_records_count: u64,
+    pub log_damage: Vec<Damage>,
+    /// Log records that do not contain a valid object.
+    pub log_records_wrong: u64,
+}
+
+impl Verification {
+    /// Returns a description of the first damage; `None` if there is none.
+    #[must_use]
+    pub fn first_damage(&self) -> Option<String> {
+        let log = self
+            .log_damage
+            .first()
+            .map(|damage| format!("{} is damaged at byte {}: {:?}", damage.segment, damage.offset, damage.what));
+        let record = (self.log_records_wrong > 0).then(|| "a log record does not contain a valid object".to_owned());
+        log.or(record).or_else(|| self.rows.first_damage.clone())
+    }
+}
+
+impl<'a, D: Disk> StoppedStore<'a, D> {
+    /// Opens the store on `disk`.
+    ///
+    /// # Errors
+    /// See `OpenError`. `Damaged` also if there is no store.
+    pub fn open(disk: &'a D) -> Result<Self, OpenError> {
+        for file in [META_FILE, ROWS_FILE] {
+            if !exists(disk, file)? {
+                return Err(damaged(
+                    file,
+                    "the file is missing: this is not a data directory, or its creation was interrupted",
+                ));
+            }
+        }
+        let meta = Meta::new(open_database(disk, META_FILE, CACHE_BYTES)?);
+        let (identity, leases, blobs) = in_file(META_FILE, || meta.read())?;
+        if identity.format != super::open::FORMAT {
+            return Err(OpenError::OtherFormat { found: identity.format });
+        }
+        let rows = open_database(disk, ROWS_FILE, CACHE_BYTES)?;
+        let rows = in_file(ROWS_FILE, || RowsWriter::open(rows, identity.store_id, CACHE_BYTES))?;
+        let super::meta::StoreIdentity { format, store_id, node, cluster, place } = identity;
+        Ok(Self { disk, rows, identity: IdentityReport { format, store_id, node, cluster, place, leases }, blobs })
+    }
+
+    /// Counts the content.
+    ///
+    /// # Errors
+    /// A file is damaged, or the disk failed.
+    pub fn inspect(&self) -> Result<Inspection, OpenError> {
+        let names = self.disk.list().map_err(|error| OpenError::Disk(error.into()))?;
+        let bytes = |name: String| {
+            let bytes = self.disk.len(&name)?;
+            Ok((name, bytes))
+        };
+        let mut files = names.into_iter().map(bytes).collect::<std::io::Result<Vec<_>>>();
+        if let Ok(files) = &mut files {
+            files.sort();
+        }
+
+        let snapshot = self.rows.reader().snapshot();
+        let (segments, replayed) = in_file(LOG_FILES, || {
+            wal::inspect(self.disk, self.identity.store_id, snapshot.at.replay_from, &mut |_| {})
+        })?;
+        let mut inspection = Inspection {
+            files: files.map_err(|error| OpenError::Disk(error.into()))?,
+            log_mode: self.disk.log_mode(),
+            segments,
+            log_records_count: replayed.records_count,
+            at: snapshot.at,
+            partitions_count: 0,
+            rows_count: 0,
+            hints_count: 0,
+            buckets_count: 0,
+        };
+
+        for partition in in_file(ROWS_FILE, || snapshot.partitions())? {
+            let digests = in_file(ROWS_FILE, || snapshot.digests(partition, Lsn(u64::MAX)))?;
+            if is_hint_partition(partition) {
+                inspection.hints_count += digests.rows_count;
+                continue;
+            }
+            inspection.partitions_count += u64::from(digests.rows_count > 0);
+            inspection.rows_count += digests.rows_count;
+            inspection.buckets_count += digests.buckets.len() as u64;
+        }
+        Ok(inspection)
+    }
+
+    /// Reads and checks everything. Without the cluster's digest key, digests are not compared with their
+    /// rows. Calls `each` after every partition, with the total number of partitions.
+    ///
+    /// # Errors
+    /// A file is too damaged to be read to its end, or the disk failed.
+    pub fn verify(
+        &self,
+        digest_key: Option<&DigestKey>,
+        each: &mut dyn FnMut(Partition, usize),
+    ) -> Result<Verification, OpenError> {
+        let snapshot = self.rows.reader().snapshot();
+        let mut found = Verification::default();
+        let (_, replayed) = in_file(LOG_FILES, || {
+            wal::inspect(self.disk, self.identity.store_id, snapshot.at.replay_from, &mut |record| {
+                found.log_records_wrong += u64::from(Object::decode(&record.delta).is_err());
+            })
+        })?;
+        found.log_records_count = replayed.records_count;
+        found.log_damage = replayed.damage;
+        let partitions = in_file(ROWS_FILE, || snapshot.partitions())?;
+        for partition in &partitions {
+            in_file(ROWS_FILE, || snapshot.verify(*partition, digest_key, &mut found.rows))?;
+            each(*partition, partitions.len());
+        }
+        Ok(found)
+    }
+}
+
+const CACHE_BYTES: usize = 64 << 20;

@@ -1,0 +1,321 @@
+//! The lanes of an engine: three workers that can run in parallel, each on its own part of the files.
+//!
+//! Shape: `LogLane` (log and meta file), `RowsLane` (everything that writes rows), `ReadLane`.
+//! Invariants: each lane runs under `guarded`; after a failure a lane reports `Failed` last and does nothing
+//! more; everything reported as done stays done.
+
+use super::free_space::RoomWatch;
+use super::meta::Meta;
+use super::rows::{RowRules, RowsReader, RowsWriter};
+use super::wal::Log;
+use super::{Disk, guarded};
+use crate::effect::{
+    FeedRequest, Ingest, LogEffect, LogRecord, ReadEffect, RepairEvent, RowsEffect, StoreDone, StoreFailure,
+};
+use crate::rowset::{CommittedChunk, IngestRow};
+
+/// One worker of an engine.
+pub trait Lane {
+    /// The effects that it performs.
+    type Effect;
+
+    /// Performs effects in order. `Failed` is always the last completion; after it, the lane performs
+    /// nothing.
+    fn perform(&mut self, effects: Vec<Self::Effect>) -> Vec<StoreDone>;
+
+    /// Performs work for idle times. Must be called when there were no effects for a while, and before a
+    /// clean stop.
+    fn idle(&mut self) -> Vec<StoreDone> {
+        Vec::new()
+    }
+}
+
+/// A resource that is dropped after its first failure.
+#[derive(Clone, Debug)]
+struct Mortal<T>(Option<T>);
+
+impl<T> Mortal<T> {
+    fn work(&mut self, work: impl FnOnce(&mut T, &mut Vec<StoreDone>) -> Result<(), StoreFailure>) -> Vec<StoreDone> {
+        let mut done = Vec::new();
+        let Some(alive) = &mut self.0 else { return done };
+        if let Err(failure) = guarded(|| work(alive, &mut done)) {
+            self.close();
+            done.push(StoreDone::Failed(failure));
+        }
+        done
+    }
+
+    fn close(&mut self) {
+        let dead = self.0.take();
+        // A failed database may fail or panic again while it is closed. No data depends on that.
+        let _ = guarded(|| {
+            drop(dead);
+            Ok(())
+        });
+    }
+}
+
+impl<T> Drop for Mortal<T> {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+/// Appends to the log, makes leases and blobs durable, and watches the free space.
+#[derive(Debug)]
+pub struct LogLane<D: Disk>(Mortal<LogWork<D>>);
+
+#[derive(Debug)]
+pub(super) struct LogWork<D: Disk> {
+    pub(super) disk: D,
+    pub(super) log: Log<D::LogFile>,
+    pub(super) meta: Meta,
+    pub(super) room: RoomWatch,
+    /// Length of the log when the last burst of writes was noticed.
+    pub(super) burst_at: u64,
+    /// How often the lane was idle since then.
+    pub(super) idle_count: u32,
+    /// Whether the log has given back all space since then. It does so only once, because a trickle of writes would
+    /// otherwise create a segment after each flush.
+    pub(super) is_shrunk: bool,
+}
+
+impl<D: Disk> LogLane<D> {
+    pub(super) fn new(work: LogWork<D>) -> Self {
+        Self(Mortal(Some(work)))
+    }
+
+    /// Prepares a part of the next log segment, so that later appends do not wait for it. Call it after all
+    /// completions were delivered.
+    pub fn keep_ahead(&mut self) -> Vec<StoreDone> {
+        self.0.work(|work, _| work.log.keep_ahead(&work.disk))
+    }
+
+    /// Checks the free space. Call it regularly while there is work: other programs fill and free the disk, too.
+    pub fn look_at_space(&mut self) -> Vec<StoreDone> {
+        self.0.work(LogWork::look)
+    }
+}
+
+impl<D: Disk> Lane for LogLane<D> {
+    type Effect = LogEffect;
+
+    /// Writes all `Append`s first, as one group.
+    fn perform(&mut self, effects: Vec<LogEffect>) -> Vec<StoreDone> {
+        self.0.work(|work, done| work.perform(effects, done))
+    }
+
+    /// Writes an empty group after the last one, so that damage in it cannot be mistaken for a torn write.
+    /// Also prepares the next segment and checks the free space. After a long quiet, shrinks the log.
+    fn idle(&mut self) -> Vec<StoreDone> {
+        self.0.work(|work, done| {
+            work.burst_at = work.log.position();
+            work.log.seal(&work.disk)?;
+            work.idle_count = work.idle_count.saturating_add(1);
+            if !work.is_shrunk {
+                work.log.prepare(&work.disk)?;
+                work.is_shrunk = work.idle_count >= SHRINK_AFTER_IDLE_COUNT && work.log.shrink(&work.disk)?;
+            }
+            work.look(done)
+        })
+    }
+}
+
+impl<D: Disk> LogWork<D> {
+    fn perform(&mut self, effects: Vec<LogEffect>, done: &mut Vec<StoreDone>) -> Result<(), StoreFailure> {
+        let mut records: Vec<LogRecord> = Vec::with_capacity(effects.len());
+        let mut others = Vec::new();
+        for effect in effects {
+            match effect {
+                LogEffect::Append(record) => records.push(record),
+                LogEffect::Trim { .. } | LogEffect::Lease(_) | LogEffect::Persist { .. } => others.push(effect),
+            }
+        }
+
+        if let Some(through) = records.last().map(|record| record.lsn) {
+            self.log.append(&self.disk, &records)?;
+            // The key is in the row and in the feed.
+            let bytes = records.iter().map(|record| (record.delta.len() + 2 * record.key.as_bytes().len()) as u64);
+            self.room.logged(through, bytes.sum());
+            done.push(StoreDone::Synced { through, log_end: self.log.position() });
+        }
+
+        for effect in others {
+            match effect {
+                LogEffect::Append(_) => {}
+                LogEffect::Trim { replay_from } => {
+                    self.log.release(&self.disk, replay_from)?;
+                    self.room.flushed(replay_from);
+                }
+                LogEffect::Lease(leases) => {
+                    self.meta.put_leases(leases)?;
+                    done.push(StoreDone::Leased(leases));
+                }
+                LogEffect::Persist { ticket, name, bytes } => {
+                    self.meta.put_blob(&name, &bytes)?;
+                    done.push(StoreDone::Persisted { ticket });
+                }
+            }
+        }
+
+        if self.log.position() - self.burst_at >= BURST_BYTES {
+            (self.burst_at, self.idle_count, self.is_shrunk) = (self.log.position(), 0, false);
+            self.look(done)?;
+        }
+        Ok(())
+    }
+
+    fn look(&mut self, done: &mut Vec<StoreDone>) -> Result<(), StoreFailure> {
+        done.extend(self.room.look(&self.disk)?.map(StoreDone::Space));
+        done.extend(self.room.take_spare().map(|bytes| StoreDone::Spare { bytes }));
+        Ok(())
+    }
+}
+
+/// Flushes, ingests, drops, sweeps and verifies rows.
+pub struct RowsLane {
+    rows: Mortal<RowsWriter>,
+    rest: Rest,
+}
+
+/// Called after every written chunk of rows. It may sleep to leave time for the other lanes.
+pub type Rest = Box<dyn FnMut(CommittedChunk) + Send>;
+
+impl RowsLane {
+    pub(super) fn new(rows: RowsWriter) -> Self {
+        Self { rows: Mortal(Some(rows)), rest: Box::new(|_| {}) }
+    }
+
+    /// Sets the function that is called after every chunk.
+    #[must_use]
+    pub fn resting(self, rest: Rest) -> Self {
+        Self { rest, ..self }
+    }
+}
+
+impl std::fmt::Debug for RowsLane {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RowsLane").field("rows", &self.rows).finish_non_exhaustive()
+    }
+}
+
+impl Lane for RowsLane {
+    type Effect = RowsEffect;
+
+    fn perform(&mut self, effects: Vec<RowsEffect>) -> Vec<StoreDone> {
+        let rest = &mut self.rest;
+        self.rows.work(|rows, done| {
+            let mut effects = effects.into_iter().peekable();
+            while let Some(effect) = effects.next() {
+                done.push(match effect {
+                    RowsEffect::Flush(work) => {
+                        let (written, paused_at) = rows.flush(&work, rest)?;
+                        let replay_from = work.replay_from.filter(|_| paused_at.is_none());
+                        StoreDone::Flushed { replay_from, paused_at, written }
+                    }
+                    RowsEffect::Ingest(first) => {
+                        let mut loads = vec![first];
+                        while let Some(RowsEffect::Ingest(next)) =
+                            effects.next_if(|next| matches!(next, RowsEffect::Ingest(_)))
+                        {
+                            loads.push(next);
+                        }
+                        done.extend(ingest(rows, loads, rest)?);
+                        continue;
+                    }
+                    RowsEffect::Drop(work) => {
+                        let written = rows.drop_rows(&work, rest)?;
+                        StoreDone::Dropped { work, written }
+                    }
+                    RowsEffect::Sweep(work) => StoreDone::Swept(Box::new(rows.sweep(&work, rest)?)),
+                    RowsEffect::Verify { partition, digest_key } => match rows.scrub(partition, &digest_key)? {
+                        Some(report) => StoreDone::Repair(RepairEvent::Verified { partition, report }),
+                        None => StoreDone::PartlyVerified { partition },
+                    },
+                });
+            }
+            Ok(())
+        })
+    }
+}
+
+/// Ingests rows. Several loads become one transaction, because a transaction for each costs more than writing
+/// its rows.
+fn ingest(rows: &mut RowsWriter, loads: Vec<Ingest>, rest: &mut Rest) -> Result<Vec<StoreDone>, StoreFailure> {
+    let mut all: Vec<IngestRow> = loads.iter().flat_map(|load| load.rows.iter().cloned()).collect();
+    all.sort_by(|a, b| a.key.cmp(&b.key));
+
+    let mut written = Vec::new();
+    match loads.last() {
+        // No key is in two of the loads.
+        Some(Ingest { lww, digest_key, room, .. }) if all.is_sorted_by(|a, b| a.key < b.key) => {
+            written.push(rows.ingest(&all, RowRules { lww, digest_key, room: *room }, rest)?);
+        }
+        Some(_) | None => {
+            for Ingest { rows: load, lww, digest_key, room, .. } in &loads {
+                written.push(rows.ingest(load, RowRules { lww, digest_key, room: *room }, rest)?);
+            }
+        }
+    }
+
+    let mut written = written.into_iter();
+    let done = |Ingest { id, rows, .. }: Ingest| {
+        let keys = rows.iter().map(|row| row.key.clone()).collect();
+        StoreDone::Ingested { id, keys, written: written.next().unwrap_or_default() }
+    };
+    Ok(loads.into_iter().map(done).collect())
+}
+
+/// Reads rows, without waiting for the other lanes. Clones can work in parallel.
+#[derive(Clone, Debug)]
+pub struct ReadLane(Mortal<RowsReader>);
+
+impl ReadLane {
+    pub(super) fn new(rows: RowsReader) -> Self {
+        Self(Mortal(Some(rows)))
+    }
+}
+
+impl Lane for ReadLane {
+    type Effect = ReadEffect;
+
+    fn perform(&mut self, effects: Vec<ReadEffect>) -> Vec<StoreDone> {
+        self.0.work(|rows, done| {
+            let rows = rows.snapshot();
+            let mut effects = effects.into_iter().peekable();
+            while let Some(effect) = effects.next() {
+                done.push(match effect {
+                    ReadEffect::Load { mut keys } => {
+                        // One completion has one limit for its work.
+                        while let Some(ReadEffect::Load { keys: more }) =
+                            effects.next_if(|next| matches!(next, ReadEffect::Load { .. }))
+                        {
+                            keys.extend(more);
+                        }
+                        rows.load(keys)?
+                    }
+                    ReadEffect::Scan(request) => StoreDone::Scanned(rows.scan(&request)?),
+                    ReadEffect::Feed(FeedRequest { id, partition, after, rows_max, bytes_max }) => {
+                        StoreDone::FeedRead { id, read: rows.feed(partition, after, rows_max, bytes_max)? }
+                    }
+                    ReadEffect::Digests { partition, limit } => {
+                        StoreDone::Repair(RepairEvent::Digests { partition, digests: rows.digests(partition, limit)? })
+                    }
+                    ReadEffect::Partitions => StoreDone::Repair(RepairEvent::Partitions { partitions: rows.sizes()? }),
+                    ReadEffect::Weigh { key, bytes, rows_count } => {
+                        StoreDone::Weighed { weight: rows.flush_work(&key, bytes)? * rows_count }
+                    }
+                    ReadEffect::Keys(request) => {
+                        StoreDone::Repair(RepairEvent::Keys { id: request.id, keys: rows.bucket_keys(&request)? })
+                    }
+                });
+            }
+            Ok(())
+        })
+    }
+}
+
+/// Bytes of log that count as a burst of writes. The free space is checked after each one.
+const BURST_BYTES: u64 = 4 << 20;
+/// Idle times, of about a second each, after which a burst of writes counts as over. Guess.
+const SHRINK_AFTER_IDLE_COUNT: u32 = 30;

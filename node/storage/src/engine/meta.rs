@@ -1,0 +1,144 @@
+//! The meta file: the store's identity, its leases, and named blobs such as the system state.
+//!
+//! Shape: one table, name -> sealed value. `identity` = format (4), store id (8), node (8), cluster (8, 0 =
+//! not known yet), the store's number on its node (1) and the number of stores (1); `leases` = incarnation
+//! (8), dots end (8), lsns end (8); `blob/NAME` = bytes. Big-endian.
+//! Invariant: commits have two phases. If the last commit here were lost, a dot could be minted twice, and a
+//! flipped bit was seen to roll back one-phase commits silently (docs/design/storage.md#checksums).
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
+use shoal_protocol::id::{Actor, ClusterId, NodeId};
+
+use crate::cell::{CellId, CellPlace};
+use crate::effect::StoreFailure;
+use crate::lease::StoreLeases;
+use crate::row::{SealedKind, seal, unseal};
+
+use super::failed;
+
+const META: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("meta");
+const IDENTITY: &str = "identity";
+const LEASES: &str = "leases";
+const BLOB: &str = "blob/";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct StoreIdentity {
+    pub(super) format: u32,
+    /// Drawn when the store was created; `rows.redb` contains it, too.
+    pub(super) store_id: u64,
+    pub(super) node: NodeId,
+    pub(super) cluster: Option<ClusterId>,
+    /// Number of this store among those of the node.
+    pub(super) place: CellPlace,
+}
+
+/// The open meta file.
+#[derive(Debug)]
+pub(super) struct Meta {
+    database: Database,
+}
+
+impl Meta {
+    pub(super) fn new(database: Database) -> Self {
+        Self { database }
+    }
+
+    /// Writes the initial content.
+    pub(super) fn begin(&self, identity: StoreIdentity, leases: StoreLeases) -> Result<(), StoreFailure> {
+        self.put(&[(IDENTITY, &encode_identity(identity)), (LEASES, &encode_leases(leases))])
+    }
+
+    pub(super) fn put_identity(&self, identity: StoreIdentity) -> Result<(), StoreFailure> {
+        self.put(&[(IDENTITY, &encode_identity(identity))])
+    }
+
+    pub(super) fn put_leases(&self, leases: StoreLeases) -> Result<(), StoreFailure> {
+        self.put(&[(LEASES, &encode_leases(leases))])
+    }
+
+    pub(super) fn put_blob(&self, name: &str, bytes: &[u8]) -> Result<(), StoreFailure> {
+        self.put(&[(&format!("{BLOB}{name}"), bytes)])
+    }
+
+    /// Reads and checks everything.
+    pub(super) fn read(&self) -> Result<(StoreIdentity, StoreLeases, BTreeMap<String, Bytes>), StoreFailure> {
+        let transaction = self.database.begin_read().map_err(failed)?;
+        let table = transaction.open_table(META).map_err(failed)?;
+        let mut identity = None;
+        let mut leases = None;
+        let mut blobs = BTreeMap::new();
+        for item in table.iter().map_err(failed)? {
+            let (name, value) = item.map_err(failed)?;
+            let name = name.value();
+            let body = unseal(SealedKind::Meta, name.as_bytes(), value.value()).ok_or_else(|| damaged(name))?;
+            match name {
+                IDENTITY => identity = decode_identity(body),
+                LEASES => leases = decode_leases(body),
+                other => {
+                    let blob = other.strip_prefix(BLOB).ok_or_else(|| damaged(other))?;
+                    blobs.insert(blob.into(), Bytes::copy_from_slice(body));
+                }
+            }
+        }
+        Ok((identity.ok_or_else(|| damaged(IDENTITY))?, leases.ok_or_else(|| damaged(LEASES))?, blobs))
+    }
+
+    fn put(&self, values: &[(&str, &[u8])]) -> Result<(), StoreFailure> {
+        let mut transaction = self.database.begin_write().map_err(failed)?;
+        transaction.set_two_phase_commit(true);
+        {
+            let mut table = transaction.open_table(META).map_err(failed)?;
+            for (name, body) in values {
+                table.insert(*name, seal(SealedKind::Meta, name.as_bytes(), &[body]).as_slice()).map_err(failed)?;
+            }
+        }
+        transaction.commit().map_err(failed)
+    }
+}
+
+fn damaged(name: &str) -> StoreFailure {
+    StoreFailure::Damaged { reason: format!("the entry `{name}` of the meta file is unreadable") }
+}
+
+fn encode_identity(identity: StoreIdentity) -> Vec<u8> {
+    let mut body = identity.format.to_be_bytes().to_vec();
+    let cluster = identity.cluster.map_or(0, |cluster| cluster.0);
+    for number in [identity.store_id, identity.node.0, cluster] {
+        body.extend_from_slice(&number.to_be_bytes());
+    }
+    body.extend_from_slice(&[identity.place.cell.0, identity.place.count]);
+    body
+}
+
+/// Decodes the identity. If its format is newer than this version's, only the format number is read.
+fn decode_identity(body: &[u8]) -> Option<StoreIdentity> {
+    let (format, rest) = body.split_first_chunk::<4>()?;
+    let format = u32::from_be_bytes(*format);
+    if format > super::open::FORMAT {
+        return Some(StoreIdentity { format, store_id: 0, node: NodeId(0), cluster: None, place: CellPlace::ALONE });
+    }
+    let (rest, &[cell, count]) = rest.split_last_chunk::<2>()?;
+    let place = CellPlace { cell: CellId(cell), count };
+    let [store_id, node, cluster] = numbers(rest)?;
+    let cluster = (cluster != 0).then_some(ClusterId(cluster));
+    (cell < count).then_some(StoreIdentity { format, store_id, node: NodeId(node), cluster, place })
+}
+
+fn encode_leases(leases: StoreLeases) -> Vec<u8> {
+    [leases.incarnation.0, leases.dots_end, leases.lsns_end].iter().flat_map(|number| number.to_be_bytes()).collect()
+}
+
+fn decode_leases(body: &[u8]) -> Option<StoreLeases> {
+    let [incarnation, dots_end, lsns_end] = numbers(body)?;
+    Some(StoreLeases { incarnation: Actor(incarnation), dots_end, lsns_end })
+}
+
+fn numbers<const COUNT: usize>(body: &[u8]) -> Option<[u64; COUNT]> {
+    let (chunks, rest) = body.as_chunks::<8>();
+    let numbers: Vec<u64> = chunks.iter().map(|chunk| u64::from_be_bytes(*chunk)).collect();
+    rest.is_empty().then_some(())?;
+    numbers.try_into().ok()
+}

@@ -1,0 +1,409 @@
+//! Opening and creating a store.
+//!
+//! Shape: free space -> meta (identity, leases, blobs) -> rows -> replay of the log. Both databases are
+//! created under a temporary name, filled, closed and renamed, rows first: a store exists once `meta.redb`
+//! exists. (redb cannot open a file after an interrupted creation.) The log creates its own files. Of a
+//! node's stores, only the home store is created here; `cells` creates the others before it.
+//! Invariant: a data directory that belongs to another node, or has an unknown format, is refused and not
+//! changed.
+
+use std::io;
+
+use redb::{Database, DatabaseError, StorageBackend, StorageError};
+use shoal_protocol::id::{Actor, ClusterId, Lsn, NodeId};
+use shoal_protocol::object::Object;
+
+use crate::cell::CellPlace;
+use crate::effect::{LogRecord, Recovered, StoreFailure};
+use crate::lease::StoreLeases;
+use crate::memtable::{Delta, Memtable};
+
+use super::disk::Disk;
+use super::free_space::RoomWatch;
+use super::io_threads::{LogLane, LogWork, ReadLane, RowsLane};
+use super::meta::{Meta, StoreIdentity};
+use super::metered::MeteredFile;
+use super::rows::{self, Marks, RowsWriter};
+use super::rows_files::DiskRowsFiles;
+use super::wal::{Damage, Damaged, Log, LogOptions};
+use super::{Engine, guarded};
+
+/// Format version of the data directory that this version reads and writes.
+pub(super) const FORMAT: u32 = 2;
+
+#[derive(Clone, Copy, Debug)]
+pub struct OpenOptions {
+    pub node: NodeId,
+    /// The node's cluster, if known. A store without a cluster is assigned to it.
+    pub cluster: Option<ClusterId>,
+    /// Number of this store, and how many stores the node has.
+    pub place: CellPlace,
+    /// A new random incarnation, used if the store is created now.
+    pub incarnation: Actor,
+    /// Size of redb's page cache.
+    pub cache_bytes: usize,
+    pub log: LogOptions,
+    /// Free space in bytes below which client writes are refused.
+    pub reserve_bytes: u64,
+    /// The least number of bytes by which the rows must have shrunk before their file is compacted.
+    pub compaction_bytes_min: u64,
+    /// How thoroughly to check the files first.
+    pub doubt: Doubt,
+}
+
+/// How thoroughly files are checked when a store is opened, in ascending order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Doubt {
+    /// No check: rows and records are checked when they are read.
+    #[default]
+    Nothing,
+    /// redb checks all pages first, which takes about 1 s per GB. Used after damage was found.
+    Pages,
+    /// The operating system may have lost writes: after a failed sync it can return data that never reaches
+    /// the disk, and treat it as written ("fsyncgate"). Every file is copied, synced, replaced by its copy,
+    /// and then checked. Used after an I/O error.
+    Disk,
+}
+
+impl StoreFailure {
+    /// Returns how thoroughly to check when the store is opened after this failure.
+    #[must_use]
+    pub fn doubt(&self) -> Doubt {
+        match self {
+            // A write that found no space was not done, and there is no space for a copy.
+            Self::Full => Doubt::Nothing,
+            Self::Io { .. } => Doubt::Disk,
+            Self::Damaged { .. } | Self::Panicked { .. } => Doubt::Pages,
+        }
+    }
+}
+
+/// Why a store could not be opened. Its content was not changed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum OpenError {
+    /// The data directory belongs to another node. Start with that node's name, or use another directory.
+    #[error("the data directory belongs to node {found}, not {expected}")]
+    OtherNode { found: NodeId, expected: NodeId },
+    /// The data directory belongs to another cluster. Start with that cluster's name and secret, or use
+    /// another directory.
+    #[error("the data directory belongs to cluster {found}, not {expected}")]
+    OtherCluster { found: ClusterId, expected: ClusterId },
+    /// The data directory has another number of stores, or this is another one of them. The number is fixed
+    /// when the directory is created: start with that number, or omit it.
+    #[error("this is store {found}, not {expected}; the number of stores is fixed when the data directory is created")]
+    OtherCells { found: CellPlace, expected: CellPlace },
+    /// Another version of Shoal wrote the directory. Export the data with that version and import it with
+    /// this one.
+    #[error("the data directory has format {found}; this version reads {FORMAT}")]
+    OtherFormat { found: u32 },
+    /// Another process uses the data directory. Stop that process.
+    #[error("the data directory is in use by another process")]
+    Locked,
+    /// A file is damaged or missing. Restore it, or empty the directory and let the node catch up from the
+    /// others.
+    #[error("`{file}` is damaged: {reason}")]
+    Damaged { file: &'static str, reason: String },
+    /// The disk failed or is full. Repair it, or free some space, and start again.
+    #[error("{0}")]
+    Disk(StoreFailure),
+}
+
+impl<D: Disk> Engine<D> {
+    /// Opens a store that was open before. If its files are gone, its disk is probably not mounted, so no new one is created.
+    ///
+    /// # Errors
+    /// See `OpenError`.
+    pub fn reopen(disk: &D, options: &OpenOptions) -> Result<(Self, Recovered), OpenError> {
+        if !exists(disk, META_FILE)? {
+            return Err(damaged(META_FILE, "the file is missing; mount the disk again, or restart the node"));
+        }
+        Self::open(disk, options)
+    }
+
+    /// Opens the store on `disk`. Creates a home store if there is none.
+    ///
+    /// # Errors
+    /// See `OpenError`.
+    pub fn open(disk: &D, options: &OpenOptions) -> Result<(Self, Recovered), OpenError> {
+        let room = RoomWatch::begin(disk, options.reserve_bytes, options.place);
+        let room = room.map_err(|error| OpenError::Disk(error.into()))?;
+        clear_temporary(disk)?;
+
+        let created = !exists(disk, META_FILE)?;
+        if created && !options.place.cell.is_home() {
+            return Err(damaged(
+                META_FILE,
+                "the file is missing, although this store was created before the node's home store",
+            ));
+        }
+        if created {
+            clear_unfinished(disk, options)?;
+            make(disk, options)?;
+        }
+        if !exists(disk, ROWS_FILE)? {
+            return Err(damaged(ROWS_FILE, "the file is missing"));
+        }
+        if options.doubt == Doubt::Disk {
+            // The log rewrites its own last group when it is opened.
+            rewrite(disk, META_FILE, COPY_FILE)?;
+            rewrite(disk, ROWS_FILE, COPY_FILE)?;
+        }
+
+        let meta = Meta::new(open_file(disk, options, META_FILE)?);
+        let (identity, leases, blobs) = in_file(META_FILE, || meta.read())?;
+        let cluster = check_identity(&meta, identity, options)?;
+
+        let rows = open_file(disk, options, ROWS_FILE)?;
+        let rows = in_file(ROWS_FILE, || RowsWriter::open(rows, identity.store_id, options.cache_bytes))?;
+        let files = DiskRowsFiles { disk: disk.clone(), options: *options };
+        let rows = rows.compacting(Box::new(files), options.compaction_bytes_min);
+        let at = rows.reader().at();
+        let marks = in_file(ROWS_FILE, || rows.marks())?;
+
+        let (log, ReplayedLog { memtable, damaged_records }) =
+            in_file(LOG_FILES, || replay(disk, identity.store_id, at.replay_from, &marks, options))?;
+        let recovered =
+            Recovered { created, cluster, leases, memtable, rows: at, room: room.room(), blobs, damaged_records };
+        let engine = Self {
+            reads: ReadLane::new(rows.reader()),
+            rows: RowsLane::new(rows),
+            log: LogLane::new(LogWork {
+                disk: disk.clone(),
+                log,
+                meta,
+                room,
+                burst_at: 0,
+                idle_count: 0,
+                is_shrunk: false,
+            }),
+            is_dead: false,
+        };
+        Ok((engine, recovered))
+    }
+}
+
+/// Creates the files of an empty store.
+pub(super) fn make<D: Disk>(disk: &D, options: &OpenOptions) -> Result<(), OpenError> {
+    let store_id = options.incarnation.0;
+    create(disk, options, ROWS_FILE, |database| rows::begin(&database, store_id))?;
+    create(disk, options, META_FILE, |database| begin_meta(database, store_id, options))
+}
+
+pub(super) fn clear_temporary<D: Disk>(disk: &D) -> Result<(), OpenError> {
+    [ROWS_NEW_FILE, META_NEW_FILE, COPY_FILE].iter().try_for_each(|name| remove_if_there(disk, name))
+}
+
+/// Removes the rows file of an interrupted creation.
+pub(super) fn clear_unfinished<D: Disk>(disk: &D, options: &OpenOptions) -> Result<(), OpenError> {
+    check_unused(disk, options)?;
+    remove_if_there(disk, ROWS_FILE)
+}
+
+/// Checks that the store here, if any, was never used.
+pub(super) fn check_unused<D: Disk>(disk: &D, options: &OpenOptions) -> Result<(), OpenError> {
+    if exists(disk, ROWS_FILE)? {
+        let rows = open_file(disk, options, ROWS_FILE)?;
+        let is_unused = in_file(ROWS_FILE, || rows::is_unused(&rows))?;
+        let names = disk.list().map_err(|error| OpenError::Disk(error.into()))?;
+        if !is_unused || names.iter().any(|name| name.starts_with(LOG_FILES)) {
+            return Err(damaged(META_FILE, "the file is missing, but the rows or the log beside it are in use"));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn remove_if_there<D: Disk>(disk: &D, name: &str) -> Result<(), OpenError> {
+    if exists(disk, name)? {
+        disk.remove(name).map_err(|error| OpenError::Disk(error.into()))?;
+    }
+    Ok(())
+}
+
+/// Replaces a file by a synced copy of it.
+fn rewrite<D: Disk>(disk: &D, name: &str, new: &str) -> Result<(), OpenError> {
+    let copy = || {
+        let (from, to) = (disk.open(name)?, disk.open(new)?);
+        let len = from.len()?;
+        to.set_len(len)?;
+        let mut buffer = vec![0; COPY_BYTES];
+        for offset in (0..len).step_by(COPY_BYTES) {
+            let rest = usize::try_from(len - offset).map_or(COPY_BYTES, |rest| rest.min(COPY_BYTES));
+            from.read(offset, &mut buffer[..rest])?;
+            to.write(offset, &buffer[..rest])?;
+        }
+        to.sync_data()
+    };
+    copy().and_then(|()| disk.rename(new, name)).map_err(|error| OpenError::Disk(error.into()))
+}
+
+fn create<D: Disk>(
+    disk: &D,
+    options: &OpenOptions,
+    file: &'static str,
+    fill: impl FnOnce(Database) -> Result<(), StoreFailure>,
+) -> Result<(), OpenError> {
+    let new = if file == ROWS_FILE { ROWS_NEW_FILE } else { META_NEW_FILE };
+    let database = open_file(disk, options, new)?;
+    in_file(file, || fill(database))?;
+    // If a sync failed while the file was being closed, no error was returned, so copy the file and sync
+    // again.
+    rewrite(disk, new, COPY_FILE)?;
+    disk.rename(new, file).map_err(|error| OpenError::Disk(error.into()))
+}
+
+fn begin_meta(database: Database, store_id: u64, options: &OpenOptions) -> Result<(), StoreFailure> {
+    let OpenOptions { node, cluster, place, .. } = *options;
+    let identity = StoreIdentity { format: FORMAT, store_id, node, cluster, place };
+    let leases = StoreLeases { incarnation: options.incarnation, dots_end: 0, lsns_end: 0 };
+    Meta::new(database).begin(identity, leases)
+}
+
+fn check_identity(meta: &Meta, identity: StoreIdentity, options: &OpenOptions) -> Result<Option<ClusterId>, OpenError> {
+    if identity.format != FORMAT {
+        return Err(OpenError::OtherFormat { found: identity.format });
+    }
+    if identity.node != options.node {
+        return Err(OpenError::OtherNode { found: identity.node, expected: options.node });
+    }
+    if identity.place != options.place {
+        return Err(OpenError::OtherCells { found: identity.place, expected: options.place });
+    }
+    match (identity.cluster, options.cluster) {
+        (Some(found), Some(expected)) if found != expected => Err(OpenError::OtherCluster { found, expected }),
+        (None, Some(_)) => {
+            in_file(META_FILE, || meta.put_identity(StoreIdentity { cluster: options.cluster, ..identity }))?;
+            Ok(options.cluster)
+        }
+        (found, _) => Ok(found),
+    }
+}
+
+struct ReplayedLog {
+    memtable: Memtable,
+    damaged_records: usize,
+}
+
+/// Joins the log records into a memtable. Leaves out rows that were dropped since, and treats a record as a
+/// repair only if it still has the whole state of its row.
+fn replay<D: Disk>(
+    disk: &D,
+    store_id: u64,
+    replay_from: Lsn,
+    marks: &Marks,
+    options: &OpenOptions,
+) -> Result<(Log<D::LogFile>, ReplayedLog), StoreFailure> {
+    let mut replayed = ReplayedLog { memtable: Memtable::default(), damaged_records: 0 };
+    let (log, found) = Log::open(disk, store_id, replay_from, options.log, &mut |record| {
+        replayed.memtable.pass(record.lsn);
+        if marks.is_dropped(&record.key, record.lsn) {
+            return;
+        }
+        // The checksum was right, so these bytes should decode. If they do not, the record counts as damaged.
+        match Object::decode_shared(&record.delta) {
+            Ok(delta) => {
+                let LogRecord { key, delta: bytes, lsn, heals } = &record;
+                let heals = *heals && marks.is_whole(key, *lsn);
+                replayed.memtable.join(key, Delta { object: &delta, bytes, lsn: *lsn, heals });
+            }
+            Err(_) => replayed.damaged_records += 1,
+        }
+    })?;
+
+    for damage in &found.damage {
+        tracing::error!(?damage, "the log is damaged");
+    }
+    // A truncated segment may have contained records; their number is unknown.
+    let is_loss = |damage: &&Damage| matches!(damage.what, Damaged::Records { .. } | Damaged::Length);
+    let lost = found.damage.iter().filter(is_loss);
+    replayed.damaged_records += lost.count();
+    Ok((log, replayed))
+}
+
+pub(super) fn exists<D: Disk>(disk: &D, name: &str) -> Result<bool, OpenError> {
+    disk.exists(name).map_err(|error| OpenError::Disk(error.into()))
+}
+
+pub(super) fn open_file<D: Disk>(disk: &D, options: &OpenOptions, name: &'static str) -> Result<Database, OpenError> {
+    let mut builder = Database::builder();
+    builder.set_cache_size(options.cache_bytes).set_check_integrity_on_open(options.doubt > Doubt::Nothing);
+    open_with(disk, name, &builder)
+}
+
+pub(super) fn open_database<D: Disk>(disk: &D, name: &'static str, cache_bytes: usize) -> Result<Database, OpenError> {
+    let mut builder = Database::builder();
+    builder.set_cache_size(cache_bytes);
+    open_with(disk, name, &builder)
+}
+
+fn open_with<D: Disk>(disk: &D, name: &'static str, builder: &redb::Builder) -> Result<Database, OpenError> {
+    let backend = disk.open(name).map_err(|error| OpenError::Disk(error.into()))?;
+    let opened = in_file(name, || Ok(builder.create_with_backend(MeteredFile(backend))))?;
+    opened.map_err(|error| {
+        if matches!(error, DatabaseError::DatabaseAlreadyOpen | DatabaseError::LockProtocolMismatch) {
+            return OpenError::Locked;
+        }
+        let text = error.to_string();
+        if let DatabaseError::Storage(StorageError::Io(error)) = error
+            && !is_damage(&error)
+        {
+            return OpenError::Disk(error.into());
+        }
+        damaged(name, &text)
+    })
+}
+
+/// redb reports some wrong content as I/O errors of these kinds (a wrong magic number, a truncated file).
+fn is_damage(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
+}
+
+pub(super) fn in_file<T>(file: &'static str, work: impl FnOnce() -> Result<T, StoreFailure>) -> Result<T, OpenError> {
+    guarded(work).map_err(|failure| match failure {
+        StoreFailure::Damaged { reason } | StoreFailure::Panicked { reason } => damaged(file, &reason),
+        StoreFailure::Full | StoreFailure::Io { .. } => OpenError::Disk(failure),
+    })
+}
+
+pub(super) fn damaged(file: &'static str, reason: &str) -> OpenError {
+    OpenError::Damaged { file, reason: reason.into() }
+}
+
+const COPY_BYTES: usize = 1 << 20;
+pub(super) const META_FILE: &str = "meta.redb";
+const META_NEW_FILE: &str = "meta.redb.new";
+const COPY_FILE: &str = "copy.redb.new";
+pub(super) const ROWS_FILE: &str = "rows.redb";
+/// Common prefix of the log files' names.
+pub(super) const LOG_FILES: &str = "log-";
+pub(super) const ROWS_NEW_FILE: &str = "rows.redb.new";
+
+#[cfg(test)]
+mod tests {
+    use redb::backends::InMemoryBackend;
+
+    use super::*;
+
+    #[test]
+    fn another_format_is_refused() {
+        let database = Database::builder().create_with_backend(InMemoryBackend::new()).unwrap();
+        let meta = Meta::new(database);
+        let place = CellPlace::ALONE;
+        let identity = StoreIdentity { format: FORMAT + 1, store_id: 1, node: NodeId(1), cluster: None, place };
+        meta.begin(identity, StoreLeases { incarnation: Actor(1), dots_end: 0, lsns_end: 0 }).unwrap();
+        let (identity, ..) = meta.read().unwrap();
+        let options = OpenOptions {
+            node: NodeId(1),
+            cluster: None,
+            place,
+            incarnation: Actor(1),
+            cache_bytes: 0,
+            log: LogOptions::default(),
+            reserve_bytes: 0,
+            compaction_bytes_min: 1 << 20,
+            doubt: Doubt::Nothing,
+        };
+        let refused = check_identity(&meta, identity, &options);
+        assert!(matches!(refused, Err(OpenError::OtherFormat { found }) if found == FORMAT + 1));
+    }
+}

@@ -1,0 +1,247 @@
+//! The rows file: rows, their digests, and the order of their changes.
+//!
+//! Shape: seven tables. `rows` (row key -> row), `digests` (partition, group -> 64 bucket digests), `feed`
+//! (partition, lsn -> row key), `counts` (partition -> rows, feed entries, feed floor), `tallies` (partition,
+//! keyspace -> rows by kind), `expiries` (time, row key), `state` (name -> number). One `RowsWriter` joins frozen
+//! memtables (`flush`) and bulk loads (`ingest`) into them, in row order, with one transaction for each chunk.
+//! `RowsReader`s read the last commit without waiting. The bytes are described in docs/formats/rows.md.
+//! Invariants: at every commit digests, feed and counts describe exactly the rows; repeated work changes
+//! nothing; every value is sealed, and a damaged one is never returned. Damaged digests, feeds and counts are
+//! computed again from the rows; damaged rows are reported.
+//! Source: docs/design/storage.md#rows.
+
+mod compaction;
+mod copy;
+mod digests;
+mod dropping;
+mod expiries;
+mod feed;
+mod flush;
+mod gc;
+mod join;
+mod listing;
+mod marks;
+mod partition_counts;
+mod read;
+mod rebuild;
+mod row_counts;
+mod snapshot;
+mod sorted;
+mod sweep;
+#[cfg(test)]
+mod tests;
+mod verify;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use redb::{Database, ReadableDatabase, ReadableTableMetadata, TableDefinition, TableError, WriteTransaction};
+use shoal_protocol::id::Partition;
+use shoal_protocol::object::DigestKey;
+
+use crate::effect::{DiskSpace, StoreFailure};
+use crate::key::successor;
+use crate::lww::LwwKeyspaces;
+use crate::progress::RowsAt;
+use crate::row::{SealedKind, seal, unseal};
+
+use super::failed;
+use compaction::Compactor;
+pub(super) use compaction::RowsFiles;
+use flush::{Bounds, RowTables};
+pub(super) use marks::Marks;
+use snapshot::Snapshot;
+
+/// Writes the rows file. There is only one.
+#[derive(Debug)]
+pub(super) struct RowsWriter {
+    current: CurrentSnapshot,
+    database: Arc<Database>,
+    bounds: Bounds,
+    /// `None` if the file is only looked at.
+    compactor: Option<Compactor>,
+    /// Partitions that a sweep has counted again since the file was opened.
+    recounted: BTreeSet<Partition>,
+    /// The lap through the expiries that the next sweep continues.
+    lap: Option<sweep::ExpiryLap>,
+    /// The partitions whose scrub has chunks left.
+    scrubs: BTreeMap<Partition, verify::VerifiedObjects>,
+}
+
+/// Reads the rows file as of the last commit. It keeps the file open: drop it before opening the file again.
+#[derive(Clone, Debug)]
+pub(super) struct RowsReader {
+    current: CurrentSnapshot,
+}
+
+/// Rules for turning objects into rows.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RowRules<'a> {
+    /// Keyspaces that keep only the last writer's value.
+    pub(super) lww: &'a LwwKeyspaces,
+    /// Key of the rows' digests.
+    pub(super) digest_key: &'a DigestKey,
+    /// If space is scarce, changed rows do not make the feed longer.
+    pub(super) room: DiskSpace,
+}
+
+/// The snapshot for readers.
+type CurrentSnapshot = Arc<Mutex<Arc<Snapshot>>>;
+
+/// Creates the tables in an empty file of the store `store_id`.
+pub(super) fn begin(database: &Database, store_id: u64) -> Result<(), StoreFailure> {
+    let transaction = write(database)?;
+    RowTables::open(&transaction)?;
+    put_state(&transaction, STORE_ID, store_id)?;
+    put_state(&transaction, REPLAY_FROM, 0)?;
+    put_state(&transaction, INGESTED, 0)?;
+    transaction.commit().map_err(failed)
+}
+
+/// Creates the tables that a file of version 0.1.0 lacks. They are filled by sweeps.
+fn add_tables(database: &Database) -> Result<(), StoreFailure> {
+    let tallies = database.begin_read().map_err(failed)?.open_table(TALLIES);
+    if !matches!(tallies, Err(TableError::TableDoesNotExist(_))) {
+        return Ok(());
+    }
+    let transaction = write(database)?;
+    transaction.open_table(TALLIES).map_err(failed)?;
+    transaction.open_table(EXPIRIES).map_err(failed)?;
+    transaction.commit().map_err(failed)
+}
+
+/// Returns whether no row was ever written.
+pub(super) fn is_unused(database: &Database) -> Result<bool, StoreFailure> {
+    let transaction = database.begin_read().map_err(failed)?;
+    transaction.open_table(ROWS).map_err(failed)?.is_empty().map_err(failed)
+}
+
+impl RowsWriter {
+    /// Opens the rows in `database`, which must belong to the store `store_id`. `cache_bytes` is the size of
+    /// redb's page cache.
+    pub(super) fn open(database: Database, store_id: u64, cache_bytes: usize) -> Result<Self, StoreFailure> {
+        add_tables(&database)?;
+        let database = Arc::new(database);
+        let snapshot = Snapshot::take(&database)?;
+        if snapshot.store_id != store_id {
+            return Err(StoreFailure::Damaged {
+                reason: "the file and the meta file belong to different stores".into(),
+            });
+        }
+        let current = Arc::new(Mutex::new(Arc::new(snapshot)));
+        let bounds = Bounds::within(cache_bytes);
+        let (recounted, scrubs) = Default::default();
+        Ok(Self { current, database, bounds, compactor: None, recounted, lap: None, scrubs })
+    }
+
+    /// Returns a reader that works in parallel to this writer.
+    pub(super) fn reader(&self) -> RowsReader {
+        RowsReader { current: Arc::clone(&self.current) }
+    }
+
+    /// Runs `work` in one transaction and shows the result to the readers. Changes of rows need `change_rows`.
+    fn commit<T>(&self, work: impl FnOnce(&WriteTransaction) -> Result<T, StoreFailure>) -> Result<T, StoreFailure> {
+        let transaction = write(&self.database)?;
+        let done = work(&transaction)?;
+        transaction.commit().map_err(failed)?;
+        self.publish()?;
+        Ok(done)
+    }
+
+    /// Commits a change of rows, and repeats it in the copy if a compaction is under way.
+    fn change_rows<T>(
+        &mut self,
+        work: impl FnOnce(&WriteTransaction, &mut RowTables<'_>) -> Result<T, StoreFailure>,
+    ) -> Result<T, StoreFailure> {
+        let changed = self.is_compacting().then(Vec::new);
+        let (done, changed) = self.commit(|transaction| {
+            let mut tables = RowTables { changed, ..RowTables::open(transaction)? };
+            Ok((work(transaction, &mut tables)?, tables.changed))
+        })?;
+        self.repeat_in_copy(changed)?;
+        Ok(done)
+    }
+
+    /// Shows the last commit to the readers.
+    fn publish(&self) -> Result<(), StoreFailure> {
+        let snapshot = Arc::new(Snapshot::take(&self.database)?);
+        let before = std::mem::replace(&mut *self.current.lock().unwrap_or_else(PoisonError::into_inner), snapshot);
+        // Drop the old snapshot after releasing the lock, because dropping the last reference frees its
+        // pages, which takes time.
+        drop(before);
+        Ok(())
+    }
+}
+
+impl RowsReader {
+    /// Returns the last commit. Its pages cannot be reused while the snapshot is held, so keep it only for
+    /// one answer.
+    pub(super) fn snapshot(&self) -> Arc<Snapshot> {
+        Arc::clone(&self.current.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Returns the state of the rows.
+    pub(super) fn at(&self) -> RowsAt {
+        self.snapshot().at
+    }
+}
+
+/// Begins a transaction that lets the file be opened without a long repair after a crash
+/// (docs/decisions/0011).
+fn write(database: &Database) -> Result<WriteTransaction, StoreFailure> {
+    let mut transaction = database.begin_write().map_err(failed)?;
+    transaction.set_quick_repair(true);
+    Ok(transaction)
+}
+
+fn put_state(transaction: &WriteTransaction, name: &str, number: u64) -> Result<(), StoreFailure> {
+    let mut state = transaction.open_table(STATE).map_err(failed)?;
+    let sealed = seal(SealedKind::State, name.as_bytes(), &[&number.to_be_bytes()]);
+    state.insert(name, sealed.as_slice()).map_err(failed)?;
+    Ok(())
+}
+
+fn state_number(name: &str, sealed: Option<&[u8]>) -> Result<u64, StoreFailure> {
+    sealed
+        .and_then(|sealed| unseal(SealedKind::State, name.as_bytes(), sealed)?.try_into().ok())
+        .map(u64::from_be_bytes)
+        .ok_or_else(|| StoreFailure::Damaged { reason: format!("the entry `{name}` is unreadable") })
+}
+
+/// Calls `over` with the range of all keys that begin with `prefix`.
+fn with_range<T>(prefix: &[u8], over: impl FnOnce((Bound<&[u8]>, Bound<&[u8]>)) -> T) -> T {
+    let end = successor(prefix.to_vec());
+    over((Bound::Included(prefix), end.as_deref().map_or(Bound::Unbounded, Bound::Excluded)))
+}
+
+/// Type of all tables except `state`.
+type Pairs = TableDefinition<'static, &'static [u8], &'static [u8]>;
+
+/// Row key -> row.
+const ROWS: Pairs = TableDefinition::new("rows");
+/// Partition, group -> digests of its buckets.
+const DIGESTS: Pairs = TableDefinition::new("digests");
+/// Partition, lsn -> rest of the row key.
+const FEED: Pairs = TableDefinition::new("feed");
+/// Partition -> counts.
+const COUNTS: Pairs = TableDefinition::new("counts");
+/// Partition, keyspace -> rows by kind.
+const TALLIES: Pairs = TableDefinition::new("tallies");
+/// Time, row key -> nothing.
+const EXPIRIES: Pairs = TableDefinition::new("expiries");
+/// Name -> number.
+const STATE: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("state");
+/// Log records through this lsn are in the rows.
+const REPLAY_FROM: &str = "replay_from";
+/// Objects ingested through this lsn are in the rows.
+const INGESTED: &str = "ingested";
+/// Number of memtable pieces flushed; missing before the first.
+const PIECES: &str = "pieces";
+/// Number of times that rows were dropped; missing before the first.
+const DROPS: &str = "drops";
+/// The highest lsn of a row that has ended; missing before the first.
+const ENDED: &str = "ended";
+/// About the most bytes that the rows in this file have had; missing while they are few.
+const PEAK_BYTES: &str = "peak_bytes";
+const STORE_ID: &str = "store_id";

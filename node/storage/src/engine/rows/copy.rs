@@ -1,0 +1,170 @@
+//! The copy that a compaction makes of the rows file.
+//!
+//! Shape: rows are copied in key order, which is partition by partition, as they are stored: a damaged row stays
+//! damaged. Each above the floor gets one entry in the feed, and each its expiry. Digests, tallies, counts and state are small, and are
+//! copied at the end. They are not computed again, so the scrub still notices a row that the old file had lost.
+//! Invariant: after each commit of the old file, the copy has the same rows below `next`.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use redb::{Database, ReadableDatabase, ReadableTable};
+use shoal_protocol::id::Partition;
+
+use crate::effect::StoreFailure;
+use crate::engine::failed;
+use crate::key::{RowKey, decode_partition};
+use crate::row::Row;
+use crate::rowset::WriteVolume;
+
+use super::feed::{self, FeedEntry, feed_key};
+use super::flush::{Bounds, RowTables};
+use super::partition_counts::RowCounts;
+use super::row_counts::RowFacts;
+use super::snapshot::Snapshot;
+use super::sorted::{Bytes, KeyValue, write_sorted};
+use super::{COUNTS, DIGESTS, FEED, PEAK_BYTES, STATE, TALLIES, expiries, put_state, write};
+
+#[derive(Debug)]
+pub(super) struct RowsCopy {
+    database: Database,
+    /// The least key that was not copied yet.
+    next: Vec<u8>,
+    /// The number of feed entries of each partition.
+    entries: BTreeMap<Partition, u64>,
+}
+
+/// A key with its value, as a table stores them.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct StoredPair {
+    key: Vec<u8>,
+    value: Vec<u8>,
+}
+
+impl KeyValue for StoredPair {
+    fn key(&self) -> &[u8] {
+        &self.key
+    }
+}
+
+impl RowsCopy {
+    /// Begins a copy in an empty file.
+    pub(super) const fn new(database: Database) -> Self {
+        Self { database, next: Vec::new(), entries: BTreeMap::new() }
+    }
+
+    /// Copies the next chunk. Returns what was written, and whether it was the last chunk.
+    pub(super) fn take_chunk(&mut self, from: &Snapshot, bounds: Bounds) -> Result<(WriteVolume, bool), StoreFailure> {
+        let (mut rows, mut bytes, mut next) = (Vec::new(), 0, None);
+        for row in from.rows.range(self.next.as_slice()..).map_err(failed)? {
+            let (key, value) = row.map_err(failed)?;
+            if rows.len() >= bounds.rows_max || bytes >= bounds.bytes_max {
+                next = Some(key.value().to_vec());
+                break;
+            }
+            bytes += key.value().len() + value.value().len();
+            rows.push(StoredPair { key: key.value().to_vec(), value: value.value().to_vec() });
+        }
+        self.replace(from, &[], &rows)?;
+
+        let is_last = next.is_none();
+        self.next = next.unwrap_or_default();
+        let written =
+            WriteVolume { chunks: 1, rows: rows.len() as u64, rows_bytes: bytes as u64, ..WriteVolume::default() };
+        Ok((written, is_last))
+    }
+
+    /// Copies those of the changed rows again that were copied before.
+    pub(super) fn follow(&mut self, from: &Snapshot, mut changed: Vec<RowKey>) -> Result<(), StoreFailure> {
+        changed.retain(|key| key.as_bytes() < self.next.as_slice());
+        changed.sort_unstable();
+        changed.dedup();
+
+        let mut rows = Vec::new();
+        for key in changed.iter().map(RowKey::as_bytes) {
+            let value = from.rows.get(key).map_err(failed)?;
+            rows.extend(value.map(|value| StoredPair { key: key.to_vec(), value: value.value().to_vec() }));
+        }
+        if changed.is_empty() { Ok(()) } else { self.replace(from, &changed, &rows) }
+    }
+
+    /// Copies the tables that describe the rows. Returns the complete and durable file, whose rows have `bytes`.
+    pub(super) fn finish(self, from: &Database, bytes: u64) -> Result<Database, StoreFailure> {
+        let (from, transaction) = (from.begin_read().map_err(failed)?, write(&self.database)?);
+        for (table, are_counts) in [(DIGESTS, false), (TALLIES, false), (COUNTS, true)] {
+            let mut pairs = Vec::new();
+            for pair in from.open_table(table).map_err(failed)?.iter().map_err(failed)? {
+                let (key, value) = pair.map_err(failed)?;
+                pairs.push(StoredPair { key: key.value().to_vec(), value: value.value().to_vec() });
+            }
+            if are_counts {
+                let mut feed = transaction.open_table(FEED).map_err(failed)?;
+                pairs.iter_mut().try_for_each(|counts| self.fit_feed(&mut feed, counts))?;
+            }
+            insert(&mut transaction.open_table(table).map_err(failed)?, &pairs)?;
+        }
+
+        let mut state = transaction.open_table(STATE).map_err(failed)?;
+        for pair in from.open_table(STATE).map_err(failed)?.iter().map_err(failed)? {
+            let (name, sealed) = pair.map_err(failed)?;
+            state.insert(name.value(), sealed.value()).map_err(failed)?;
+        }
+        drop(state);
+        put_state(&transaction, PEAK_BYTES, bytes)?;
+        transaction.commit().map_err(failed)?;
+        Ok(self.database)
+    }
+
+    /// Cuts the feed of a partition at its floor, which may have risen during the copy, and sets its number of entries
+    /// in the counts. Damaged counts stay as they are.
+    fn fit_feed(&self, feed: &mut Bytes<'_>, stored: &mut StoredPair) -> Result<(), StoreFailure> {
+        if let Some(counts) = RowCounts::decode(&stored.key, &stored.value)
+            && let Ok(partition) = stored.key[..].try_into().map(decode_partition)
+        {
+            let mut fitted = RowCounts { entries: self.entries.get(&partition).copied().unwrap_or(0), ..counts };
+            feed::cut(feed, &mut fitted, partition, counts.floor)?;
+            stored.value = fitted.encode(&stored.key);
+        }
+        Ok(())
+    }
+
+    /// Removes the rows `old` and adds the sorted rows `new`, each with its feed entry and its expiry.
+    fn replace(&mut self, from: &Snapshot, old: &[RowKey], new: &[StoredPair]) -> Result<(), StoreFailure> {
+        let transaction = write(&self.database)?;
+        let mut tables = RowTables::open(&transaction)?;
+        for key in old {
+            let Some(value) = tables.rows.remove(key.as_bytes()).map_err(failed)? else { continue };
+            expiries::reschedule(&mut tables.expiries, key, RowFacts::of_stored(key, value.value()).expiry, None)?;
+            if let Some(row) = Row::decode(key.as_bytes(), value.value())
+                && tables.feed.remove(feed_key(key.partition(), row.lsn).as_slice()).map_err(failed)?.is_some()
+            {
+                self.entries.entry(key.partition()).and_modify(|count| *count -= 1);
+            }
+        }
+
+        let (mut feed, mut due) = (Vec::new(), Vec::new());
+        for (key, value) in new.iter().filter_map(|row| Some((RowKey::decode(&row.key)?, &row.value))) {
+            let Some(row) = Row::decode(key.as_bytes(), value) else { continue };
+            if from.floor(key.partition())?.is_none_or(|floor| row.lsn > floor) {
+                *self.entries.entry(key.partition()).or_default() += 1;
+                let FeedEntry { key: listed_at, value: listed } = FeedEntry::new(&key, row.lsn);
+                feed.push(StoredPair { key: listed_at.to_vec(), value: listed });
+            }
+            let expiry = RowFacts::of_stored(&key, value).expiry;
+            due.extend(expiry.map(|at| StoredPair { key: expiries::entry_key(at, &key), value: Vec::new() }));
+        }
+        feed.sort_unstable();
+        feed.dedup_by(|one, other| one.key == other.key);
+        due.sort_unstable();
+
+        insert(&mut tables.rows, new)?;
+        insert(&mut tables.feed, &feed)?;
+        insert(&mut tables.expiries, &due)?;
+        drop(tables);
+        transaction.commit().map_err(failed)
+    }
+}
+
+fn insert(table: &mut Bytes<'_>, sorted: &[StoredPair]) -> Result<(), StoreFailure> {
+    write_sorted(table, sorted, |_| false, |pair, _| Ok(Some(Cow::Borrowed(&pair.value[..])))).map(drop)
+}

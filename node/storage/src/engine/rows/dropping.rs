@@ -1,0 +1,207 @@
+//! Removing rows for good.
+//!
+//! Shape: rows are removed chunk by chunk, one transaction each, with their digests and counts. The first
+//! chunk cuts off the partition's change feed. The log may still have the removed rows, so a mark keeps them
+//! from being replayed, until the log no longer reaches back that far (`marks`).
+//! Invariants: a row with a newer last delta than the given lsn stays; at every commit digests, counts and
+//! feed describe exactly the remaining rows; an interrupted removal can be repeated with the same result.
+
+use std::ops::Bound;
+
+use redb::ReadableTable;
+use shoal_protocol::id::{Lsn, Partition};
+use shoal_protocol::object::Digest;
+
+use crate::effect::StoreFailure;
+use crate::engine::failed;
+use crate::key::{Extent, RowKey, encode_partition, successor};
+use crate::maintenance::dropping::DropRows;
+use crate::row::Row;
+use crate::rowset::{CommittedChunk, WriteVolume};
+
+use super::digests::bucket_of;
+use super::flush::{Bounds, RowTables, put_counts};
+use super::marks::mark_dropped;
+use super::partition_counts::RowCounts;
+use super::rebuild::rebuild;
+use super::row_counts::{self, FactsChange, RowFacts};
+use super::{DROPS, RowsWriter, digests, feed, put_state, with_range};
+
+/// The rows that one chunk may remove.
+pub(super) struct Removal<'a> {
+    pub(super) extent: Extent,
+    /// The least key to look at.
+    pub(super) start: &'a [u8],
+    /// Takes the stored key and value.
+    pub(super) is_unwanted: &'a dyn Fn(&[u8], &[u8]) -> bool,
+}
+
+struct RemovedRow {
+    key: RowKey,
+    /// `None` if the row was unreadable.
+    digest: Option<Digest>,
+    facts: RowFacts,
+}
+
+impl RemovedRow {
+    fn of(key: RowKey, value: &[u8]) -> Self {
+        let digest = Row::decode(key.as_bytes(), value).map(|row| row.digest);
+        Self { facts: RowFacts::of_stored(&key, value), key, digest }
+    }
+}
+
+impl RowsWriter {
+    /// Removes rows. `throttle` is called after each committed chunk, and may sleep.
+    pub(crate) fn drop_rows(
+        &mut self,
+        work: &DropRows,
+        throttle: &mut dyn FnMut(CommittedChunk),
+    ) -> Result<WriteVolume, StoreFailure> {
+        let DropRows { extent, through, .. } = *work;
+        let is_unwanted = |key: &[u8], value: &[u8]| Row::decode(key, value).is_none_or(|row| row.lsn <= through);
+        let (drops, bounds) = (self.reader().at().drops + 1, self.bounds);
+
+        let mut written = WriteVolume::default();
+        let mut from = Some(extent.prefix());
+        while let Some(start) = from {
+            let is_first = written.chunks == 0;
+            let mut chunk = WriteVolume { chunks: 1, ..WriteVolume::default() };
+            from = self.change_rows(|transaction, tables| {
+                if is_first {
+                    mark_dropped(transaction, &extent, through)?;
+                }
+                let removal = Removal { extent, start: &start, is_unwanted: &is_unwanted };
+                let next = remove_rows(tables, &removal, bounds, &mut chunk)?;
+
+                // The feed starts again from this lsn, even if the partition was empty.
+                let mut counts = counted(tables, extent.partition)?.unwrap_or_default();
+                feed::cut(&mut tables.feed, &mut counts, extent.partition, through)?;
+                chunk.feed_bytes += put_counts(&mut tables.counts, extent.partition, counts)?;
+                if next.is_none() {
+                    put_state(transaction, DROPS, drops)?;
+                }
+                Ok(next)
+            })?;
+            written.add(&chunk);
+            throttle(CommittedChunk::of(&chunk, is_first));
+        }
+        Ok(written)
+    }
+}
+
+/// Removes rows with their digests, counts, tallies and expiries, until `chunk` is full. Their feed entries stay.
+/// Returns the start of the next chunk, or `None` after the last.
+pub(super) fn remove_rows(
+    tables: &mut RowTables<'_>,
+    removal: &Removal<'_>,
+    bounds: Bounds,
+    chunk: &mut WriteVolume,
+) -> Result<Option<Vec<u8>>, StoreFailure> {
+    let partition = removal.extent.partition;
+    let mut gone = Vec::new();
+    let next = extract(tables, removal, |key, value| {
+        chunk.rows += 1;
+        chunk.rows_bytes += (key.len() + value.len()) as u64;
+        // A row with an invalid key is in no bucket.
+        gone.extend(RowKey::decode(key).map(|key| RemovedRow::of(key, value)));
+        chunk.rows >= bounds.rows_max as u64 || chunk.rows_bytes >= bounds.bytes_max as u64
+    })?;
+    forget(tables, partition, &gone, chunk)?;
+    Ok(next)
+}
+
+/// Removes rows that have ended, all of one partition, with everything that describes them. Returns their highest lsn.
+pub(super) fn remove_ended(
+    tables: &mut RowTables<'_>,
+    keys: &[RowKey],
+    chunk: &mut WriteVolume,
+) -> Result<Lsn, StoreFailure> {
+    let Some(partition) = keys.first().map(RowKey::partition) else { return Ok(Lsn(0)) };
+    let (mut gone, mut lsns) = (Vec::new(), Vec::new());
+    for key in keys {
+        let Some(value) = tables.rows.remove(key.as_bytes()).map_err(failed)? else { continue };
+        chunk.rows += 1;
+        chunk.rows_bytes += (key.as_bytes().len() + value.value().len()) as u64;
+        lsns.extend(Row::decode(key.as_bytes(), value.value()).map(|row| row.lsn));
+        gone.push(RemovedRow::of(key.clone(), value.value()));
+    }
+
+    if let Some(mut counts) = counted(tables, partition)? {
+        feed::unlist(&mut tables.feed, &mut counts, partition, lsns.iter().copied())?;
+        put_counts(&mut tables.counts, partition, counts)?;
+    }
+    forget(tables, partition, &gone, chunk)?;
+    Ok(lsns.into_iter().max().unwrap_or_default())
+}
+
+/// Takes removed rows out of the tallies, expiries, digests and counts.
+fn forget(
+    tables: &mut RowTables<'_>,
+    partition: Partition,
+    gone: &[RemovedRow],
+    chunk: &mut WriteVolume,
+) -> Result<(), StoreFailure> {
+    let facts = gone.iter().map(|row| FactsChange { key: &row.key, before: Some(row.facts), after: None });
+    chunk.feed_bytes += row_counts::update(tables, partition, facts)?;
+    if !uncount(tables, partition, gone, chunk)? {
+        rebuild(tables, partition, chunk)?;
+    }
+    Ok(())
+}
+
+/// Removes the unwanted rows and calls `is_full` with each, until it returns true. Returns where to continue.
+fn extract(
+    tables: &mut RowTables<'_>,
+    removal: &Removal<'_>,
+    mut is_full: impl FnMut(&[u8], &[u8]) -> bool,
+) -> Result<Option<Vec<u8>>, StoreFailure> {
+    let end = successor(removal.extent.prefix());
+    let range = (Bound::Included(removal.start), end.as_deref().map_or(Bound::Unbounded, Bound::Excluded));
+    let mut next = None;
+    // Calling `remove` for each row would write the same page many times.
+    let mut rows = tables.rows.extract_from_if::<&[u8], _>(range, removal.is_unwanted).map_err(failed)?;
+    for row in rows.by_ref() {
+        let (key, value) = row.map_err(failed)?;
+        if is_full(key.value(), value.value()) {
+            // This makes the smallest key after the last one.
+            next = Some([key.value(), &[0]].concat());
+            break;
+        }
+    }
+    rows.close().map_err(failed)?;
+    Ok(next)
+}
+
+/// Subtracts removed rows from digests and counts. Returns false if the stored data is inconsistent.
+fn uncount(
+    tables: &mut RowTables<'_>,
+    partition: Partition,
+    gone: &[RemovedRow],
+    chunk: &mut WriteVolume,
+) -> Result<bool, StoreFailure> {
+    let digests: Vec<_> = gone.iter().map(|row| (bucket_of(&row.key.place()), row.digest)).collect();
+    let Some(digests_bytes) = digests::remove(&mut tables.digests, partition, &digests)? else { return Ok(false) };
+    chunk.digests_bytes += digests_bytes;
+
+    let Some(counts) = counted(tables, partition)? else {
+        // Without counts, the feed can only be trusted if there is nothing to list.
+        return Ok(gone.is_empty() && is_empty(tables, partition)?);
+    };
+    let rows = counts.rows.checked_sub(gone.len() as u64);
+    let bytes = counts.bytes.checked_sub(gone.iter().map(|row| row.facts.tally.bytes).sum());
+    let Some((rows, bytes)) = rows.zip(bytes) else { return Ok(false) };
+    chunk.feed_bytes += put_counts(&mut tables.counts, partition, RowCounts { rows, bytes, ..counts })?;
+    Ok(true)
+}
+
+fn is_empty(tables: &RowTables<'_>, partition: Partition) -> Result<bool, StoreFailure> {
+    let mut rows =
+        with_range(&encode_partition(partition), |range| tables.rows.range::<&[u8]>(range)).map_err(failed)?;
+    Ok(rows.next().is_none())
+}
+
+pub(super) fn counted(tables: &RowTables<'_>, partition: Partition) -> Result<Option<RowCounts>, StoreFailure> {
+    let key = encode_partition(partition);
+    let sealed = tables.counts.get(key.as_slice()).map_err(failed)?;
+    Ok(sealed.and_then(|sealed| RowCounts::decode(&key, sealed.value())))
+}

@@ -1,0 +1,265 @@
+//! Writing rows in sorted chunks, one transaction each.
+//!
+//! Shape: a chunk has up to 8,000 rows or 8 MiB in row order, or fewer if redb's page cache is small. They
+//! are joined with the stored rows; then digests, feed and counts are updated, partition by partition. The
+//! last chunk also records the progress of the flush or load. A short delta can cost as much as its whole object, so a flush
+//! pauses when it has merged much. Other work then gets its turn.
+//! Invariant: interrupted work can be repeated from its beginning with the same result.
+//! Source: docs/design/storage.md#rows. One transaction for all rows would double the file and stall writers.
+
+use std::borrow::Cow;
+use std::cell::Cell;
+
+use redb::{ReadableTable, WriteTransaction};
+use shoal_protocol::id::{Lsn, Partition};
+
+use crate::effect::{DiskSpace, Flush, StoreFailure};
+use crate::engine::failed;
+use crate::key::{RowKey, encode_partition};
+use crate::rowset::{CommittedChunk, IngestRow, WriteVolume};
+
+use super::feed::{self, FeedEntry};
+use super::join::{Before, FrozenEntry, JoinSource, RowChange};
+use super::marks::{forget_marks, ingested};
+use super::partition_counts::RowCounts;
+use super::rebuild::rebuild;
+use super::row_counts::{self, FactsChange};
+use super::sorted::{Bytes, write_sorted};
+use super::{
+    COUNTS, DIGESTS, EXPIRIES, FEED, INGESTED, PIECES, REPLAY_FROM, ROWS, RowRules, RowsWriter, TALLIES, digests,
+    put_state, with_range,
+};
+
+/// Limits of chunks and feeds.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Bounds {
+    /// Most rows of a chunk.
+    pub(super) rows_max: usize,
+    /// Bytes of values after which a chunk ends.
+    pub(super) bytes_max: usize,
+    /// Weight of merged objects after which a chunk ends, and a flush pauses.
+    pub(super) weight_max: usize,
+    /// Feed entries kept beyond two per row.
+    pub(super) feed_slack: u64,
+}
+
+impl Bounds {
+    /// Returns the limits for a page cache of `cache_bytes`. redb holds changed pages in half of it until the
+    /// commit. Pages that do not fit are written twice, because the commit reads every page again for its
+    /// checksum.
+    pub(super) fn within(cache_bytes: usize) -> Self {
+        let pages_max = cache_bytes / 2 / PAGE_BYTES;
+        // In the worst case each row is in a different page. An eighth is reserved for the other pages that a
+        // chunk changes.
+        let rows_max = (pages_max - pages_max / 8).clamp(CHUNK_ROWS_MIN, CHUNK_ROWS_MAX);
+        let bytes_max = (cache_bytes / 4).clamp(PAGE_BYTES, CHUNK_BYTES_MAX);
+        Self { rows_max, bytes_max, weight_max: 2 * bytes_max, feed_slack: FEED_SLACK }
+    }
+}
+
+impl Default for Bounds {
+    fn default() -> Self {
+        Self {
+            rows_max: CHUNK_ROWS_MAX,
+            bytes_max: CHUNK_BYTES_MAX,
+            weight_max: 2 * CHUNK_BYTES_MAX,
+            feed_slack: FEED_SLACK,
+        }
+    }
+}
+
+impl RowsWriter {
+    /// Joins a piece of a memtable into the rows. `throttle` is called after each committed chunk, and may
+    /// sleep. If the flush pauses, it also returns the first key that it has left.
+    pub(crate) fn flush(
+        &mut self,
+        work: &Flush,
+        throttle: &mut dyn FnMut(CommittedChunk),
+    ) -> Result<(WriteVolume, Option<RowKey>), StoreFailure> {
+        let rows: Vec<_> = work.rows.iter().map(|(key, entry)| FrozenEntry { key, entry }).collect();
+        let rules = RowRules { lww: &work.lww, digest_key: &work.digest_key, room: work.room };
+        let mut marks = vec![(PIECES, self.reader().at().pieces + 1)];
+        marks.extend(work.replay_from.map(|replay_from| (REPLAY_FROM, replay_from.0)));
+        let (written, left) = self.write(&rows, rules, &marks, &mut |chunk| {
+            throttle(CommittedChunk { is_first: chunk.is_first && work.is_first, is_urgent: work.is_urgent, ..chunk });
+        })?;
+        Ok((written, left.first().map(|row| row.key.clone())))
+    }
+
+    /// Joins sorted rows with unique keys into the rows, without log and memtable. They are durable when this
+    /// returns. They do not repair a damaged row, because they have the state of only one other replica.
+    pub(crate) fn ingest(
+        &mut self,
+        rows: &[IngestRow],
+        rules: RowRules<'_>,
+        throttle: &mut dyn FnMut(CommittedChunk),
+    ) -> Result<WriteVolume, StoreFailure> {
+        assert!(rows.is_sorted_by(|a, b| a.key < b.key), "ingested rows must be in ascending order");
+        let through = rows.iter().map(|row| row.lsn).max().unwrap_or(self.reader().at().ingested);
+        let partitions = rows.chunk_by(|a, b| a.key.partition() == b.key.partition());
+        let of =
+            |rows: &[IngestRow]| Some((ingested(rows.first()?.key.partition()), rows.iter().map(|row| row.lsn).max()?));
+        let partitions: Vec<(String, Lsn)> = partitions.filter_map(of).collect();
+        let mut marks = vec![(INGESTED, through.0)];
+        marks.extend(partitions.iter().map(|(name, through)| (name.as_str(), through.0)));
+        Ok(self.write(rows, rules, &marks, throttle)?.0)
+    }
+
+    /// Returns the volume, and the rows that are left after a pause.
+    fn write<'a, T: JoinSource>(
+        &mut self,
+        mut rest: &'a [T],
+        rules: RowRules<'_>,
+        marks: &[(&str, u64)],
+        throttle: &mut dyn FnMut(CommittedChunk),
+    ) -> Result<(WriteVolume, &'a [T]), StoreFailure> {
+        let mut written = WriteVolume::default();
+        loop {
+            let rows = &rest[..rest.len().min(self.bounds.rows_max)];
+            let bounds = self.bounds;
+            let (done, chunk, pauses) = self.change_rows(|transaction, tables| {
+                let (done, chunk) = write_chunk(tables, rows, rules, bounds)?;
+                let pauses = T::MAY_PAUSE && written.weight + chunk.weight >= bounds.weight_max as u64;
+                if done == rest.len() {
+                    marks.iter().try_for_each(|(name, number)| put_state(transaction, name, *number))?;
+                    let replay_from = marks.iter().find(|(name, _)| *name == REPLAY_FROM);
+                    replay_from.map_or(Ok(()), |(_, replay_from)| forget_marks(transaction, Lsn(*replay_from)))?;
+                } else if pauses {
+                    let mut begun = marks.iter().filter(|(name, _)| *name != REPLAY_FROM);
+                    begun.try_for_each(|(name, number)| put_state(transaction, name, *number))?;
+                }
+                Ok((done, chunk, pauses))
+            })?;
+            rest = &rest[done..];
+
+            written.add(&WriteVolume { chunks: 1, ..chunk });
+            throttle(CommittedChunk::of(&chunk, written.chunks == 1));
+            if rest.is_empty() || pauses {
+                return Ok((written, rest));
+            }
+        }
+    }
+}
+
+/// The tables with rows and the data that describes them, in a write transaction.
+pub(super) struct RowTables<'txn> {
+    pub(super) rows: Bytes<'txn>,
+    pub(super) digests: Bytes<'txn>,
+    pub(super) feed: Bytes<'txn>,
+    pub(super) counts: Bytes<'txn>,
+    pub(super) tallies: Bytes<'txn>,
+    pub(super) expiries: Bytes<'txn>,
+    /// The rows that were written or removed, if a compaction must know them. A repair of the tables sets it to `None`.
+    pub(super) changed: Option<Vec<RowKey>>,
+}
+
+impl<'txn> RowTables<'txn> {
+    pub(super) fn open(transaction: &'txn WriteTransaction) -> Result<Self, StoreFailure> {
+        Ok(Self {
+            rows: transaction.open_table(ROWS).map_err(failed)?,
+            digests: transaction.open_table(DIGESTS).map_err(failed)?,
+            feed: transaction.open_table(FEED).map_err(failed)?,
+            counts: transaction.open_table(COUNTS).map_err(failed)?,
+            tallies: transaction.open_table(TALLIES).map_err(failed)?,
+            expiries: transaction.open_table(EXPIRIES).map_err(failed)?,
+            changed: None,
+        })
+    }
+}
+
+/// Writes as many of `rows` as fit into a chunk, and returns how many were handled.
+fn write_chunk<T: JoinSource>(
+    tables: &mut RowTables<'_>,
+    rows: &[T],
+    rules: RowRules<'_>,
+    bounds: Bounds,
+) -> Result<(usize, WriteVolume), StoreFailure> {
+    let mut written = WriteVolume::default();
+    let mut changes = Vec::new();
+    let weight = Cell::new(0);
+    let is_full = |bytes| bytes >= bounds.bytes_max || weight.get() >= bounds.weight_max;
+    let done = write_sorted(&mut tables.rows, rows, is_full, |row, beneath| {
+        Ok(row.join(&rules, beneath)?.map(|joined| {
+            weight.update(|sum| sum + joined.weight);
+            written.weight += joined.weight as u64;
+            written.rows += 1;
+            written.rows_bytes += (row.key().len() + joined.value.len()) as u64;
+            changes.push(joined.change);
+            Cow::Owned(joined.value)
+        }))
+    })?;
+    for changes in changes.chunk_by(|a, b| a.key.partition() == b.key.partition()) {
+        let partition = changes[0].key.partition();
+        let facts = changes.iter().map(|change| FactsChange {
+            key: change.key,
+            before: change.facts_before,
+            after: Some(change.facts),
+        });
+        written.feed_bytes += row_counts::update(tables, partition, facts)?;
+        if !follow(tables, changes, bounds, rules.room, &mut written)? {
+            rebuild(tables, partition, &mut written)?;
+        }
+    }
+    Ok((done, written))
+}
+
+/// Updates digests, feed and counts after `changes`, all of one partition. Returns false if the stored data
+/// is inconsistent.
+fn follow(
+    tables: &mut RowTables<'_>,
+    changes: &[RowChange<'_>],
+    bounds: Bounds,
+    room: DiskSpace,
+    written: &mut WriteVolume,
+) -> Result<bool, StoreFailure> {
+    let partition = changes[0].key.partition();
+    let added = changes.iter().filter(|change| change.before == Before::Absent).count();
+    let key = encode_partition(partition);
+    let counts = match tables.counts.get(key.as_slice()).map_err(failed)? {
+        Some(sealed) => RowCounts::decode(&key, sealed.value()),
+        // Without counts this is a new partition, unless the digests already have rows of it.
+        None => {
+            let digests = with_range(&key, |range| tables.digests.range::<&[u8]>(range)).map_err(failed)?;
+            (added == changes.len() && digests.count() == 0).then(RowCounts::default)
+        }
+    };
+    let Some(mut counts) = counts else { return Ok(false) };
+
+    let Some(digests_bytes) = digests::update(&mut tables.digests, partition, changes)? else { return Ok(false) };
+    written.digests_bytes += digests_bytes;
+    counts.rows += added as u64;
+    counts.bytes = counts.bytes.saturating_add_signed(changes.iter().map(RowChange::growth).sum());
+
+    feed::unlist(&mut tables.feed, &mut counts, partition, changes.iter().filter_map(|change| change.unlisted))?;
+    let listed = changes.iter().filter(|change| change.lsn > counts.floor);
+    // Removals and sweeps go on while space is scarce. Older entries then make room for theirs.
+    let replacing = listed.clone().filter(|change| room >= DiskSpace::Scarce && change.before != Before::Absent);
+    let owed_bytes = replacing.map(|change| feed::space_for(change.key)).sum();
+    let entries = listed.map(|change| FeedEntry::new(change.key, change.lsn)).collect();
+    written.feed_bytes += feed::append(&mut tables.feed, &mut counts, entries)?;
+    feed::trim(&mut tables.feed, &mut counts, partition, bounds.feed_slack, owed_bytes)?;
+
+    written.feed_bytes += put_counts(&mut tables.counts, partition, counts)?;
+    Ok(true)
+}
+
+/// Writes the counts of `partition` and returns the number of bytes written.
+pub(super) fn put_counts(table: &mut Bytes<'_>, partition: Partition, counts: RowCounts) -> Result<u64, StoreFailure> {
+    let key = encode_partition(partition);
+    let sealed = counts.encode(&key);
+    table.insert(key.as_slice(), sealed.as_slice()).map_err(failed)?;
+    Ok((key.len() + sealed.len()) as u64)
+}
+
+/// Size of redb's pages.
+const PAGE_BYTES: usize = 4096;
+/// Fewest rows of a full chunk, however small the cache is. With fewer, the two syncs of each chunk cost more
+/// than writing pages twice.
+const CHUNK_ROWS_MIN: usize = 256;
+/// Rows of a chunk. Source: docs/design/storage.md#rows.
+const CHUNK_ROWS_MAX: usize = 8_000;
+/// Bytes of values after which a chunk ends: 8,000 rows of 1 KiB.
+const CHUNK_BYTES_MAX: usize = 8 << 20;
+/// Feed entries kept beyond two per row. Guess: in a partition with a few busy rows, a peer may miss this
+/// many changes before it must compare digests.
+const FEED_SLACK: u64 = 256;

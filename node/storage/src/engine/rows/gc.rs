@@ -1,0 +1,104 @@
+//! One chunk of the pass that forgets ended actors.
+//!
+//! Source: docs/design/tombstone-gc.md#the-pass.
+//! Invariants: a row that is not completely readable stays as it is. The change feed is cut off at each removed row, so a
+//! reader that has not seen the removal notices a gap.
+
+use std::ops::Bound;
+
+use shoal_protocol::healing::Amount;
+use shoal_protocol::id::Lsn;
+use shoal_protocol::object::{Forgotten, Object};
+
+use crate::effect::StoreFailure;
+use crate::engine::failed;
+use crate::key::{RowKey, encode_partition, successor};
+use crate::maintenance::gc::{Pass, Passed};
+use crate::maintenance::sweeping::Swept;
+use crate::row::Row;
+use crate::rules::Rule;
+
+use super::dropping::{counted, remove_ended};
+use super::flush::put_counts;
+use super::{DROPS, RowsWriter, feed, put_state};
+
+/// The findings in one chunk of rows.
+#[derive(Default)]
+struct Findings {
+    /// The rows to remove, each with its lsn.
+    gone: Vec<(RowKey, Lsn)>,
+    freed: Amount,
+    examined: Amount,
+}
+
+impl RowsWriter {
+    /// Continues a pass: removes the rows of which nothing is left, and adds those that become smaller to `swept`.
+    pub(super) fn forget(&mut self, pass: &Pass, swept: &mut Swept) -> Result<(), StoreFailure> {
+        let mut found = Findings::default();
+        let next = self.examine(pass, &mut found, swept)?;
+        swept.passed = Some(Passed { pass: pass.clone(), next, freed: found.freed });
+        if found.gone.is_empty() {
+            return Ok(());
+        }
+
+        let drops = self.reader().at().drops + 1;
+        swept.written.chunks += 1;
+        self.change_rows(|transaction, tables| {
+            for rows in found.gone.chunk_by(|a, b| a.0.partition() == b.0.partition()) {
+                let (keys, lsns): (Vec<RowKey>, Vec<Lsn>) = rows.iter().cloned().unzip();
+                let partition = keys[0].partition();
+                remove_ended(tables, &keys, &mut swept.written)?;
+                let mut counts = counted(tables, partition)?.unwrap_or_default();
+                feed::cut(&mut tables.feed, &mut counts, partition, lsns.into_iter().max().unwrap_or_default())?;
+                swept.written.feed_bytes += put_counts(&mut tables.counts, partition, counts)?;
+                swept.purged.insert(partition);
+                swept.ended.extend(keys);
+            }
+            put_state(transaction, DROPS, drops)
+        })
+    }
+
+    /// Reads one chunk of rows. Returns the key at which the next one begins.
+    fn examine(&self, pass: &Pass, found: &mut Findings, swept: &mut Swept) -> Result<Option<Vec<u8>>, StoreFailure> {
+        let snapshot = self.reader().snapshot();
+        for partition in pass.partitions.iter() {
+            let start = encode_partition(*partition).to_vec();
+            let Some(end) = successor(start.clone()).filter(|end| *end > pass.from) else { continue };
+            let range = (Bound::Included(&start.max(pass.from.clone())[..]), Bound::Excluded(&end[..]));
+            for row in snapshot.rows.range::<&[u8]>(range).map_err(failed)? {
+                let (key, value) = row.map_err(failed)?;
+                let Amount { keys, bytes } = found.examined;
+                if keys >= self.bounds.rows_max as u64 || bytes >= self.bounds.bytes_max as u64 {
+                    return Ok(Some(key.value().to_vec()));
+                }
+                found.examine(pass, key.value(), value.value(), swept);
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl Findings {
+    fn examine(&mut self, pass: &Pass, key: &[u8], value: &[u8], swept: &mut Swept) {
+        self.examined.keys += 1;
+        self.examined.bytes += value.len() as u64;
+        // The rows of an expiring keyspace end by a rule of their own.
+        let Some(row) = Row::decode(key, value).filter(|row| !row.partial && row.ends_at.is_none()) else { return };
+        let Some((object, key)) = Object::decode(row.object).ok().zip(RowKey::decode(key)) else { return };
+
+        let is_hasty = Rule::RemoversEnd.is_broken() && object.is_vacant();
+        match if is_hasty { Forgotten::Gone } else { object.forgotten(pass.horizon) } {
+            Forgotten::Unchanged => {}
+            Forgotten::Smaller(object) => {
+                let bytes = object.encode();
+                self.freed.bytes += row.object.len().saturating_sub(bytes.len()) as u64;
+                swept.expired.push((key, bytes));
+            }
+            Forgotten::Gone => {
+                self.freed.keys += 1;
+                self.freed.bytes += (key.as_bytes().len() + value.len()) as u64;
+                self.gone.push((key, row.lsn));
+            }
+        }
+    }
+}

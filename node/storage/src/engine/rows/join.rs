@@ -1,0 +1,189 @@
+//! Joining a new delta or object with the stored row.
+//!
+//! Invariants: an unreadable row is never treated as missing. A delta flushed over it stays marked as
+//! incomplete until a whole state repairs the row. In an `lww` keyspace only the winning value is written.
+
+use std::borrow::Cow;
+
+use shoal_protocol::client::row_end;
+use shoal_protocol::id::Lsn;
+use shoal_protocol::object::{Digest, Object};
+
+use crate::effect::StoreFailure;
+use crate::key::RowKey;
+use crate::memtable::MemtableEntry;
+use crate::row::Row;
+use crate::rowset::IngestRow;
+
+use super::RowRules;
+use super::row_counts::RowFacts;
+use super::sorted::KeyValue;
+
+/// Something to be joined into a row.
+pub(super) trait JoinSource: KeyValue {
+    /// Whether a long write may end early, and leave the rest to its caller.
+    const MAY_PAUSE: bool;
+
+    /// Returns the new row, given the stored one; `None` if nothing changes.
+    fn join(&self, rules: &RowRules<'_>, beneath: Option<&[u8]>) -> Result<Option<JoinedRow<'_>>, StoreFailure>;
+}
+
+/// The row to be written, and how it changes digests and counts.
+#[derive(Debug)]
+pub(super) struct JoinedRow<'a> {
+    pub(super) value: Vec<u8>,
+    /// The weight of the merged object, which tells the work of the join.
+    pub(super) weight: usize,
+    pub(super) change: RowChange<'a>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct RowChange<'a> {
+    pub(super) key: &'a RowKey,
+    /// The row's bucket in its partition.
+    pub(super) bucket: u16,
+    pub(super) before: Before,
+    pub(super) digest: Digest,
+    pub(super) lsn: Lsn,
+    /// The lsn of the row's earlier feed entry, if that must go. In an expiring keyspace each row has one entry, so
+    /// that none is left when the row ends. So has a row with a long key, because the feed is limited by its number of entries.
+    pub(super) unlisted: Option<Lsn>,
+    /// `None` if there was no row.
+    pub(super) facts_before: Option<RowFacts>,
+    pub(super) facts: RowFacts,
+}
+
+impl RowChange<'_> {
+    /// Returns the growth of key and value in bytes.
+    pub(super) fn growth(&self) -> i64 {
+        self.facts.tally.bytes.cast_signed() - self.facts_before.map_or(0, |facts| facts.tally.bytes).cast_signed()
+    }
+}
+
+/// The row before the change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Before {
+    Absent,
+    Row(Digest),
+    /// The row was unreadable, so its digest is unknown.
+    Unreadable,
+}
+
+/// An entry of a memtable.
+pub(super) struct FrozenEntry<'a> {
+    pub(super) key: &'a RowKey,
+    pub(super) entry: &'a MemtableEntry,
+}
+
+impl KeyValue for FrozenEntry<'_> {
+    fn key(&self) -> &[u8] {
+        self.key.as_bytes()
+    }
+}
+
+impl JoinSource for FrozenEntry<'_> {
+    const MAY_PAUSE: bool = true;
+
+    fn join(&self, rules: &RowRules<'_>, beneath: Option<&[u8]>) -> Result<Option<JoinedRow<'_>>, StoreFailure> {
+        let mut row = Beneath::read(self.key, beneath);
+        row.partial &= !self.entry.heals;
+        let bytes = row.merge(self.entry.object(), rules).map_or_else(|| self.entry.encoded(), Cow::Owned);
+        Ok(Some(row.replaced_by(&bytes, self.entry.lsn, rules)))
+    }
+}
+
+impl KeyValue for IngestRow {
+    fn key(&self) -> &[u8] {
+        self.key.as_bytes()
+    }
+}
+
+impl JoinSource for IngestRow {
+    const MAY_PAUSE: bool = false;
+
+    fn join(&self, rules: &RowRules<'_>, beneath: Option<&[u8]>) -> Result<Option<JoinedRow<'_>>, StoreFailure> {
+        let incoming = Object::decode_shared(&self.object).map_err(|_| StoreFailure::Damaged {
+            reason: format!("the data loaded for {:?} is not a valid object", self.key),
+        })?;
+        let mut row = Beneath::read(&self.key, beneath);
+        let merged = row.merge(Cow::Owned(incoming), rules);
+        let bytes = merged.as_deref().unwrap_or(&self.object);
+        // A resumed transfer sends many objects that are already stored.
+        Ok((row.stored != Some(bytes)).then(|| row.replaced_by(bytes, self.lsn, rules)))
+    }
+}
+
+/// The stored row.
+struct Beneath<'k, 'v> {
+    key: &'k RowKey,
+    before: Before,
+    facts: Option<RowFacts>,
+    /// Canonical bytes, if they are readable.
+    stored: Option<&'v [u8]>,
+    object: Object,
+    lsn: Lsn,
+    partial: bool,
+}
+
+impl<'k, 'v> Beneath<'k, 'v> {
+    fn read(key: &'k RowKey, value: Option<&'v [u8]>) -> Self {
+        let object = Object::default();
+        let lsn = Lsn::default();
+        let absent = Self { key, before: Before::Absent, facts: None, stored: None, object, lsn, partial: false };
+        let Some(value) = value else { return absent };
+        let row = Row::decode(key.as_bytes(), value);
+        match row.and_then(|row| Some((Object::decode(row.object).ok()?, row))) {
+            Some((object, row)) => Self {
+                key,
+                before: Before::Row(row.digest),
+                facts: Some(RowFacts::of(key, value.len(), Some(&object), row.ends_at)),
+                stored: Some(row.object),
+                object,
+                lsn: row.lsn,
+                partial: row.partial,
+            },
+            None => Self {
+                before: Before::Unreadable,
+                facts: Some(RowFacts::of(key, value.len(), None, None)),
+                partial: true,
+                ..absent
+            },
+        }
+    }
+
+    /// Merges `incoming` into the object. Returns the new canonical bytes; `None` if they are those of `incoming`.
+    fn merge(&mut self, incoming: Cow<'_, Object>, rules: &RowRules<'_>) -> Option<Vec<u8>> {
+        let is_lww = rules.lww.contains(self.key.keyspace());
+        if self.before == Before::Absent {
+            self.object = incoming.into_owned();
+        } else {
+            self.object.merge_into(&incoming);
+        }
+        if is_lww {
+            self.object.prune_lww();
+        }
+        (is_lww || self.before != Before::Absent).then(|| self.object.encode().into())
+    }
+
+    /// Returns the row that stores the merged object, whose canonical bytes are `bytes`.
+    fn replaced_by(&self, bytes: &[u8], lsn: Lsn, rules: &RowRules<'_>) -> JoinedRow<'k> {
+        let Self { key, before, facts: facts_before, partial, .. } = *self;
+        let place = key.place();
+        let lsn = self.lsn.max(lsn);
+        let digest = Digest::of_encoded(rules.digest_key, &place, bytes);
+        let ttl_max_s = rules.lww.ttl_max_s(key.keyspace());
+        // The unreadable part of a row may have a later value.
+        let ends_at = ttl_max_s.filter(|_| !partial).map(|ttl_max_s| row_end(&self.object, ttl_max_s));
+        let has_one_entry = ttl_max_s.is_some() || key.as_bytes().len() > SHORT_KEY_BYTES_MAX;
+        let unlisted = (has_one_entry && self.stored.is_some()).then_some(self.lsn);
+        let value = Row { lsn, digest, object: bytes, partial, ends_at }.encode(key.as_bytes());
+        let bucket = super::digests::bucket_of(&place);
+        let facts = RowFacts::of(key, value.len(), Some(&self.object), ends_at);
+        let change = RowChange { key, bucket, before, digest, lsn, unlisted, facts_before, facts };
+        JoinedRow { value, weight: self.object.weight(), change }
+    }
+}
+
+/// Longest row key whose outdated feed entries stay until the feed is trimmed. That is cheaper than removing each of them.
+/// Guess: names with a few UUIDs fit.
+const SHORT_KEY_BYTES_MAX: usize = 160;

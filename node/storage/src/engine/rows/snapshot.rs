@@ -1,0 +1,74 @@
+//! A snapshot: the open tables as of one commit.
+//!
+//! Invariant: all data read from one snapshot is consistent: rows, digests, feed, and `replay_from`.
+
+use std::fmt;
+use std::sync::Arc;
+
+use redb::{Database, ReadOnlyTable, ReadableDatabase};
+use shoal_protocol::id::Lsn;
+
+use crate::effect::StoreFailure;
+use crate::engine::failed;
+use crate::progress::RowsAt;
+
+use super::{
+    COUNTS, DIGESTS, DROPS, ENDED, EXPIRIES, FEED, INGESTED, PEAK_BYTES, PIECES, REPLAY_FROM, ROWS, STATE, STORE_ID,
+    TALLIES, state_number,
+};
+
+/// The rows file as of one commit.
+pub(crate) struct Snapshot {
+    pub(super) rows: ReadBytes,
+    pub(super) digests: ReadBytes,
+    pub(super) feed: ReadBytes,
+    pub(super) counts: ReadBytes,
+    pub(super) tallies: ReadBytes,
+    pub(super) expiries: ReadBytes,
+    pub(super) store_id: u64,
+    /// See `PEAK_BYTES`; 0 if it is missing.
+    pub(super) peak_bytes: u64,
+    pub(crate) at: RowsAt,
+    /// Keeps the file open. It stands last, because the tables must be dropped before the file is closed.
+    _database: Arc<Database>,
+}
+
+pub(super) type ReadBytes = ReadOnlyTable<&'static [u8], &'static [u8]>;
+
+impl Snapshot {
+    /// Opens the last commit.
+    pub(super) fn take(database: &Arc<Database>) -> Result<Self, StoreFailure> {
+        let transaction = database.begin_read().map_err(failed)?;
+        let state = transaction.open_table(STATE).map_err(failed)?;
+        let number = |name: &str| {
+            let sealed = state.get(name).map_err(failed)?;
+            state_number(name, sealed.as_ref().map(|sealed| sealed.value()))
+        };
+        let count = |name| if state.get(name).map_err(failed)?.is_some() { number(name) } else { Ok(0) };
+
+        Ok(Self {
+            rows: transaction.open_table(ROWS).map_err(failed)?,
+            digests: transaction.open_table(DIGESTS).map_err(failed)?,
+            feed: transaction.open_table(FEED).map_err(failed)?,
+            counts: transaction.open_table(COUNTS).map_err(failed)?,
+            tallies: transaction.open_table(TALLIES).map_err(failed)?,
+            expiries: transaction.open_table(EXPIRIES).map_err(failed)?,
+            store_id: number(STORE_ID)?,
+            peak_bytes: count(PEAK_BYTES)?,
+            _database: Arc::clone(database),
+            at: RowsAt {
+                replay_from: Lsn(number(REPLAY_FROM)?),
+                ingested: Lsn(number(INGESTED)?),
+                pieces: count(PIECES)?,
+                drops: count(DROPS)?,
+                ended: Lsn(count(ENDED)?),
+            },
+        })
+    }
+}
+
+impl fmt::Debug for Snapshot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Snapshot").field("at", &self.at).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,61 @@
+//! Writing sorted pairs into a table that may already have some of the keys.
+//!
+//! Shape: an existing key is read and replaced. For a new key a cursor is opened, and all following pairs of
+//! the same gap are written through it. redb buffers them into full pages, which makes a load into an empty
+//! range fast.
+
+use std::borrow::Cow;
+use std::ops::Bound;
+
+use redb::{ReadableTable, Table};
+
+use crate::effect::StoreFailure;
+use crate::engine::failed;
+
+/// A table of bytes in a write transaction.
+pub(super) type Bytes<'txn> = Table<'txn, &'static [u8], &'static [u8]>;
+
+/// A value to be written under its key.
+pub(super) trait KeyValue {
+    fn key(&self) -> &[u8];
+}
+
+/// Writes `pairs` with ascending keys until `is_full` accepts the bytes of their values, and returns how many were
+/// handled. `value` computes the new value from the stored one; with `None` the stored one stays.
+pub(super) fn write_sorted<'p, T: KeyValue>(
+    table: &mut Bytes<'_>,
+    pairs: &'p [T],
+    is_full: impl Fn(usize) -> bool,
+    mut value: impl FnMut(&'p T, Option<&[u8]>) -> Result<Option<Cow<'p, [u8]>>, StoreFailure>,
+) -> Result<usize, StoreFailure> {
+    let (mut done, mut bytes) = (0, 0);
+    while done < pairs.len() && !is_full(bytes) {
+        let first = &pairs[done];
+        let beneath = table.get(first.key()).map_err(failed)?;
+        let replaced = beneath.map(|beneath| value(first, Some(beneath.value()))).transpose()?;
+        if let Some(new) = replaced {
+            if let Some(new) = new {
+                bytes += new.len();
+                table.insert(first.key(), &*new).map_err(failed)?;
+            }
+            done += 1;
+            continue;
+        }
+
+        // The key is new. Insert it, and the following keys that fit before the next stored one.
+        let mut gap = table.lower_bound_mut(Bound::Included(first.key())).map_err(failed)?;
+        let end = gap.peek_next().map_err(failed)?.map(|(key, _)| key.value().to_vec());
+        while let Some(pair) = pairs.get(done)
+            && !is_full(bytes)
+            && end.as_deref().is_none_or(|end| pair.key() < end)
+        {
+            if let Some(new) = value(pair, None)? {
+                bytes += new.len();
+                gap.insert_before(pair.key(), &*new).map_err(failed)?;
+            }
+            done += 1;
+        }
+        gap.close().map_err(failed)?;
+    }
+    Ok(done)
+}

@@ -1,0 +1,285 @@
+//! One sweep of the rows: counts a partition that has no tallies, removes a chunk of the rows of dropped
+//! keyspaces, removes a chunk of the rows that have ended, collects those with expired values, forgets ended actors
+//! in a chunk, and copies a chunk into a smaller file.
+//!
+//! Source: docs/design/storage.md#sweeps.
+//! Invariants: a sweep that reports unfinished work has made progress. Removing a keyspace raises the floor of no
+//! change feed, so watches and handoff of other keyspaces go on.
+
+use std::collections::BTreeMap;
+
+use redb::{AccessGuard, ReadableTable};
+use shoal_protocol::id::{KeyspaceId, Lsn, Partition};
+use shoal_protocol::object::{Conflict, Object};
+use shoal_protocol::time::WallTime;
+
+use crate::effect::{DiskSpace, StoreFailure};
+use crate::engine::failed;
+use crate::engine::metered::FetchMeter;
+use crate::hint::{is_hint_partition, keyspace_of};
+use crate::key::{Extent, RowKey, decode_partition};
+use crate::maintenance::row_counts::{RowTally, Stock};
+use crate::maintenance::sweeping::{Sweep, Swept};
+use crate::row::Row;
+use crate::rowset::{CommittedChunk, WriteVolume};
+
+use super::dropping::{Removal, counted, remove_ended, remove_rows};
+use super::flush::{Bounds, RowTables, put_counts};
+use super::partition_counts::RowCounts;
+use super::row_counts::{self, RowFacts};
+use super::snapshot::Snapshot;
+use super::{DROPS, ENDED, EXPIRIES, RowsWriter, expiries, feed, put_state};
+
+/// The findings of one pass over the tallies.
+#[derive(Default)]
+struct Survey {
+    stock: Stock,
+    /// The sum of the tallies of each partition.
+    partitions: BTreeMap<Partition, RowTally>,
+    /// Partitions with rows of a dropped keyspace.
+    dropped: Vec<(Partition, KeyspaceId)>,
+}
+
+struct DueRow {
+    object: Object,
+    ends_at: Option<WallTime>,
+}
+
+impl DueRow {
+    /// Decodes a row of `row_bytes`; `None` if its object is unreadable, or the row is not due at this time.
+    fn of(key: &RowKey, row: &Row<'_>, row_bytes: usize, at: WallTime) -> Option<Self> {
+        let (object, ends_at) = (Object::decode(row.object).ok()?, row.ends_at);
+        let expiry = RowFacts::of(key, row_bytes, Some(&object), ends_at).expiry;
+        // Version 0.2.0 lists some rows only at their end.
+        (expiry == Some(at) || ends_at == Some(at)).then_some(Self { object, ends_at })
+    }
+
+    /// Returns the object without the values that have expired `by` this time; `None` if that is postponed. A row that is due again
+    /// gets a new entry in the expiries, which can take more space than the old one.
+    fn expired(mut self, key: &RowKey, work: &Sweep, by: WallTime) -> Option<Object> {
+        let weight = self.object.weight();
+        self.object.expire(if work.lww.contains(key.keyspace()) { Conflict::Lww } else { Conflict::Siblings }, by);
+
+        let frees_little = weight.saturating_sub(self.object.weight()) < FREED_KEYS_MIN * key.as_bytes().len();
+        let is_due_again = || self.ends_at.is_some() || !self.object.expiring().is_empty();
+        let is_postponed = work.room >= DiskSpace::Scarce && frees_little && is_due_again();
+        (!is_postponed).then_some(self.object)
+    }
+}
+
+/// A pass through the expiries that takes several sweeps. A writer chooses the times of its rows, so it could keep them
+/// first for ever. A lap therefore leaves out the rows that were written after it began.
+#[derive(Debug)]
+pub(super) struct ExpiryLap {
+    /// The entry at which the next sweep begins.
+    next: Vec<u8>,
+    /// The time at which the lap ends.
+    by: WallTime,
+    /// The highest lsn in the rows when the lap began.
+    newest: Lsn,
+}
+
+impl RowsWriter {
+    /// Performs a sweep. `throttle` is called after each committed chunk, and may sleep.
+    pub(crate) fn sweep(
+        &mut self,
+        work: &Sweep,
+        throttle: &mut dyn FnMut(CommittedChunk),
+    ) -> Result<Swept, StoreFailure> {
+        let mut swept = Swept::default();
+        let mut survey = self.reader().snapshot().survey(work)?;
+
+        if let Some(partition) = self.next_uncounted(&survey)? {
+            swept.written = self.recount(partition)?;
+            swept.is_unfinished = true;
+        } else if !survey.dropped.is_empty() {
+            let bounds = self.bounds;
+            self.change_rows(|_, tables| purge(tables, &survey.dropped, bounds, &mut swept))?;
+            swept.is_unfinished = true;
+        }
+        if let Some(by) = work.expired_by {
+            self.collect_expired(work, by, &mut swept)?;
+            self.remove_ended(&mut swept)?;
+        }
+        if let Some(pass) = &work.pass {
+            self.forget(pass, &mut swept)?;
+        }
+        // A row that has both expired values and ended actors loses the actors first, and is due again.
+        swept.expired.reverse();
+        swept.expired.sort_by(|a, b| a.0.cmp(&b.0));
+        swept.expired.dedup_by(|a, b| a.0 == b.0);
+        if swept.written.chunks > 0 {
+            throttle(CommittedChunk::of(&swept.written, true));
+            survey = self.reader().snapshot().survey(work)?;
+        }
+
+        swept.stock = survey.stock;
+        self.compact(work.may_compact, &mut swept, throttle)?;
+        Ok(swept)
+    }
+
+    /// Computes the tallies of `partition` again, and adds its missing expiries.
+    pub(crate) fn recount(&mut self, partition: Partition) -> Result<WriteVolume, StoreFailure> {
+        let feed_bytes =
+            self.commit(|transaction| row_counts::recount(&mut RowTables::open(transaction)?, partition))?;
+        Ok(WriteVolume { chunks: 1, feed_bytes, ..WriteVolume::default() })
+    }
+
+    /// Returns a partition whose tallies do not add up to its counts. Each partition is returned once only, because
+    /// the counts may be the wrong ones; the scrub repairs those.
+    fn next_uncounted(&mut self, survey: &Survey) -> Result<Option<Partition>, StoreFailure> {
+        for pair in self.reader().snapshot().counts.iter().map_err(failed)? {
+            let (key, sealed) = pair.map_err(failed)?;
+            let counts = RowCounts::decode(key.value(), sealed.value());
+            let Some((counts, partition)) = counts.zip(key.value().try_into().ok().map(decode_partition)) else {
+                continue;
+            };
+            let sum = survey.partitions.get(&partition).copied().unwrap_or_default();
+            if (sum.rows(), sum.bytes) != (counts.rows, counts.bytes) && self.recounted.insert(partition) {
+                return Ok(Some(partition));
+            }
+        }
+        Ok(None)
+    }
+
+    fn remove_ended(&mut self, swept: &mut Swept) -> Result<(), StoreFailure> {
+        if swept.ended.is_empty() {
+            return Ok(());
+        }
+        let Swept { ended, purged, written, .. } = swept;
+        ended.sort_unstable();
+        purged.extend(ended.iter().map(RowKey::partition));
+        written.chunks += 1;
+
+        let before = self.reader().at();
+        self.change_rows(|transaction, tables| {
+            let mut last = before.ended;
+            for keys in ended.chunk_by(|a, b| a.partition() == b.partition()) {
+                last = last.max(remove_ended(tables, keys, written)?);
+            }
+            put_state(transaction, ENDED, last.0)?;
+            put_state(transaction, DROPS, before.drops + 1)
+        })
+    }
+
+    /// Adds the rows that are due to `swept`: as ended, or without their expired values. Removes stale expiries.
+    fn collect_expired(&mut self, work: &Sweep, by: WallTime, swept: &mut Swept) -> Result<(), StoreFailure> {
+        let snapshot = self.reader().snapshot();
+        let lap = self.lap.take();
+        // The next lap takes what this one leaves out.
+        let (mut has_more, mut has_postponed) = (lap.is_some(), false);
+        let newest = lap.as_ref().map(|lap| lap.newest);
+        let (next, by) = lap.map_or((Vec::new(), by), |lap| (lap.next, lap.by.min(by)));
+
+        let (mut stale, mut bytes, mut skipped_bytes, meter) = (Vec::new(), 0, 0, FetchMeter::start());
+        for entry in snapshot.expiries.range(next.as_slice()..).map_err(failed)? {
+            let entry = entry.map_err(failed)?.0.value().to_vec();
+            let (at, key) = expiries::decode(&entry);
+            if at > by {
+                break;
+            }
+            if swept.expired.len() + swept.ended.len() + stale.len() >= self.bounds.rows_max
+                || bytes + skipped_bytes / SKIP_FACTOR >= self.bounds.bytes_max
+                || meter.is_spent(bytes + skipped_bytes)
+            {
+                let newest = newest.unwrap_or(snapshot.at.replay_from.max(snapshot.at.ingested));
+                self.lap = Some(ExpiryLap { next: entry, by, newest });
+                has_more = true;
+                break;
+            }
+
+            let value =
+                key.as_ref().map(|key| snapshot.rows.get(key.as_bytes())).transpose().map_err(failed)?.flatten();
+            let value = value.as_ref().map_or(&[][..], AccessGuard::value);
+            let row = key.as_ref().and_then(|key| Row::decode(key.as_bytes(), value));
+            if row.as_ref().zip(newest).is_some_and(|(row, newest)| row.lsn > newest) {
+                skipped_bytes += value.len();
+                continue;
+            }
+            let due = key.as_ref().zip(row).and_then(|(key, row)| DueRow::of(key, &row, value.len(), at));
+            let Some((key, due)) = key.zip(due) else {
+                stale.push(entry);
+                continue;
+            };
+            bytes += due.object.weight();
+            if due.ends_at.is_some_and(|end| end <= by) {
+                swept.ended.push(key);
+            } else if let Some(object) = due.expired(&key, work, by) {
+                swept.expired.push((key, object.encode()));
+            } else {
+                bytes += key.as_bytes().len();
+                has_postponed = true;
+            }
+        }
+
+        // Postponed rows stay due, so laps would follow each other without a pause.
+        let is_futile = has_postponed && swept.expired.is_empty() && swept.ended.is_empty();
+        swept.is_unfinished |= has_more && !is_futile;
+        if stale.is_empty() {
+            return Ok(());
+        }
+        swept.is_unfinished = true;
+        self.commit(|transaction| {
+            let mut table = transaction.open_table(EXPIRIES).map_err(failed)?;
+            stale.iter().try_for_each(|entry| table.remove(entry.as_slice()).map(drop).map_err(failed))
+        })
+    }
+}
+
+impl Snapshot {
+    fn survey(&self, work: &Sweep) -> Result<Survey, StoreFailure> {
+        let mut survey = Survey::default();
+        row_counts::read(&self.tallies, &[], |partition, keyspace, tally| {
+            survey.stock.keyspaces.entry(keyspace).or_default().add(&tally);
+            survey.stock.tallies_count += 1;
+            survey.partitions.entry(partition).or_default().add(&tally);
+            if work.dropped.contains(&keyspace) {
+                survey.dropped.push((partition, keyspace));
+            }
+        })?;
+        let first = self.expiries.first().map_err(failed)?;
+        survey.stock.next_expiry = first.map(|(entry, _)| expiries::decode(entry.value()).0);
+        Ok(survey)
+    }
+}
+
+/// Removes rows of dropped keyspaces, partition by partition, until the work of one chunk is done.
+fn purge(
+    tables: &mut RowTables<'_>,
+    dropped: &[(Partition, KeyspaceId)],
+    bounds: Bounds,
+    swept: &mut Swept,
+) -> Result<(), StoreFailure> {
+    swept.written.chunks += 1;
+    let mut examined_count = 0;
+    for &(partition, keyspace) in dropped {
+        // Hints are sorted by their target, so those of one keyspace are all over their partition.
+        let extent = Extent { partition, keyspace: Some(keyspace).filter(|_| !is_hint_partition(partition)) };
+        let is_unwanted = |key: &[u8], _: &[u8]| RowKey::decode(key).is_some_and(|key| keyspace_of(&key) == keyspace);
+        let removal = Removal { extent, start: &extent.prefix(), is_unwanted: &is_unwanted };
+        let next = remove_rows(tables, &removal, bounds, &mut swept.written)?;
+        swept.purged.insert(partition);
+
+        // Finding the keyspace's entries takes a pass over the feed, so they go with its last rows.
+        let tally_key = row_counts::tally_key(partition, keyspace);
+        if next.is_none() || tables.tallies.get(tally_key.as_slice()).map_err(failed)?.is_none() {
+            tables.tallies.remove(tally_key.as_slice()).map_err(failed)?;
+            let mut counts = counted(tables, partition)?.unwrap_or_default();
+            examined_count += counts.entries;
+            feed::remove(&mut tables.feed, &mut counts, partition, |key| keyspace_of(key) == keyspace)?;
+            swept.written.feed_bytes += put_counts(&mut tables.counts, partition, counts)?;
+        }
+
+        if next.is_some() || examined_count >= EXAMINED_ENTRIES_MAX {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Feed entries after which a chunk ends. Guess: examining them takes as long as writing a chunk of rows.
+const EXAMINED_ENTRIES_MAX: u64 = 1 << 16;
+/// A sweep skips this many times as many bytes as it handles. Guess: reading a row is that much quicker than rewriting it.
+const SKIP_FACTOR: usize = 16;
+/// While space is scarce, a row that is due again must lose this many times the length of its key. Guess: values of 1 KB under usual keys do.
+const FREED_KEYS_MIN: usize = 16;

@@ -1,0 +1,434 @@
+//! Watches: waiting for the next change of a key, a collection, or a keyspace in one partition.
+//!
+//! Shape: a watch reads the change feed of its partition after an lsn. If there is no change of its key or
+//! collection, it sleeps until a matching delta is joined, and reads the feed again once that delta is
+//! synced. So an idle watch costs no reads, and nothing for the deltas of other places. A delta visits only the watches
+//! that sleep, because its writer pays for that time. A watch ends with the first changes that it finds.
+//! An ingestion can wait for a long flush, so it holds back only the watches of its own rows.
+//! Invariants: reported changes are synced; the report has all changes of the place between the requested lsn
+//! and `through`.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound;
+use std::sync::Arc;
+
+use shoal_protocol::address::Place;
+use shoal_protocol::id::{Lsn, Partition, PrincipalId};
+
+use crate::Store;
+use crate::effect::{FeedId, FeedPage, FeedRequest, StoreEffect, StoreEvent};
+use crate::key::RowKey;
+use crate::rowset::IngestRow;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WatchId {
+    partition: Partition,
+    number: u64,
+}
+
+/// A watch for a change after the lsn `after`.
+#[derive(Clone, Copy, Debug)]
+pub struct WatchRequest<'a> {
+    pub partition: Partition,
+    /// A key; its whole collection if the key is empty; the keyspace if the collection is empty, too.
+    pub place: &'a Place,
+    pub after: Lsn,
+    pub principal: Option<PrincipalId>,
+}
+
+/// Result of a watch, which has ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Changed {
+    /// The id that `watch` returned.
+    pub id: WatchId,
+    /// The changed keys, each with the lsn of its last change.
+    pub keys: Vec<(RowKey, Lsn)>,
+    /// The feed was read up to here.
+    pub through: Lsn,
+    /// Whether changes after the requested lsn may be missing because the feed was trimmed, or rows have ended.
+    pub is_gap: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct FeedWatches {
+    next: u64,
+    by_id: BTreeMap<WatchId, FeedWatch>,
+    by_scope: BTreeMap<Vec<u8>, ScopeWatches>,
+    /// Watches that will read their feed once it is complete up to an lsn.
+    due: BTreeSet<(Lsn, WatchId)>,
+    /// Entries of `due` that wait for an ingestion.
+    held_back: Vec<(Lsn, WatchId)>,
+    /// The rows of each running ingestion, oldest first. Keys and lsns ascend within each.
+    ingesting: VecDeque<Arc<[IngestRow]>>,
+    /// Watches that can read now. The principals take turns.
+    ready: BTreeMap<Option<PrincipalId>, ReadyWatches>,
+    last_principal: Option<PrincipalId>,
+    reading: BTreeMap<FeedId, WatchId>,
+}
+
+/// The watches of one keyspace, collection or key.
+#[derive(Debug)]
+struct ScopeWatches {
+    count: usize,
+    asleep: BTreeSet<WatchId>,
+    /// Lsn of the last matching delta since the first of these watches began.
+    joined: Lsn,
+}
+
+/// The watches of one principal that can read now.
+#[derive(Debug, Default)]
+struct ReadyWatches {
+    /// Each watch with the lsn after which it reads.
+    by_cursor: BTreeSet<(Lsn, WatchId)>,
+    /// The same watches by partition, in the order in which they came. Entries that are not in `by_cursor` are outdated.
+    queues: BTreeMap<Partition, VecDeque<(Lsn, WatchId)>>,
+    /// The partition whose queue had the last turn.
+    last_queue: Option<Partition>,
+    is_turn_of_queues: bool,
+}
+
+#[derive(Debug)]
+struct FeedWatch {
+    principal: Option<PrincipalId>,
+    /// The watched keyspace, collection or key, as one of `RowKey::scopes`.
+    scope: Vec<u8>,
+    is_expiring: bool,
+    /// There was no matching change between the requested lsn and this one.
+    through: Lsn,
+    /// An upper bound of the lsns of matching deltas when the watch began.
+    joined: Lsn,
+}
+
+impl FeedWatches {
+    /// Wakes the watches of a delta that was joined or will be ingested.
+    pub(crate) fn joined(&mut self, key: &RowKey, lsn: Lsn) {
+        if self.by_id.is_empty() {
+            return;
+        }
+        for scope in key.scopes() {
+            let Some(watches) = self.by_scope.get_mut(scope) else { continue };
+            watches.joined = lsn;
+            for id in std::mem::take(&mut watches.asleep) {
+                let Some(watch) = self.by_id.get_mut(&id) else { continue };
+                watch.through = watch.through.max(Lsn(lsn.0 - 1));
+                self.due.insert((lsn, id));
+            }
+        }
+    }
+
+    /// Notes rows that have got their lsns, and are not in the feed yet.
+    pub(crate) fn ingest(&mut self, rows: &Arc<[IngestRow]>) {
+        rows.iter().for_each(|row| self.joined(&row.key, row.lsn));
+        self.ingesting.push_back(Arc::clone(rows));
+    }
+
+    /// Notes that the oldest ingestion is in the feed.
+    pub(crate) fn ingested(&mut self) {
+        self.ingesting.pop_front();
+        self.due.extend(self.held_back.drain(..));
+    }
+
+    /// Returns the lowest lsn of the rows in `scope` that are being ingested.
+    fn first_ingesting(&self, scope: &[u8]) -> Option<Lsn> {
+        self.ingesting.iter().find_map(|rows| {
+            let first = rows.get(rows.partition_point(|row| row.key.as_bytes() < scope))?;
+            first.key.scopes().contains(&scope).then_some(first.lsn)
+        })
+    }
+
+    /// Returns the lsn up to which the feed has all changes in `scope`, if the log is complete up to `synced`.
+    fn limit(&self, scope: &[u8], synced: Lsn) -> Lsn {
+        self.first_ingesting(scope).map_or(synced, |first| synced.min(Lsn(first.0 - 1)))
+    }
+
+    /// Returns the lsn up to which a page may go, if a watch has asked for that page.
+    pub(crate) fn page_limit(&self, feed: FeedId, synced: Lsn) -> Option<Lsn> {
+        Some(self.limit(&self.by_id.get(self.reading.get(&feed)?)?.scope, synced))
+    }
+
+    /// Forgets a page whose watch has ended. Returns whether `feed` is such a page.
+    pub(crate) fn drop_orphan(&mut self, feed: FeedId) -> bool {
+        let is_orphan = self.reading.get(&feed).is_some_and(|id| !self.by_id.contains_key(id));
+        is_orphan && self.reading.remove(&feed).is_some()
+    }
+
+    /// Drops all watches after the engine has failed.
+    pub(crate) fn clear(&mut self) {
+        *self = Self { next: self.next, ..Self::default() };
+    }
+
+    /// Adds a watch, which reads its feed once that is complete up to `joined`.
+    fn add(&mut self, asked: WatchRequest<'_>, joined: Lsn, is_expiring: bool) -> WatchId {
+        let WatchRequest { partition, place, after, principal } = asked;
+        let id = WatchId { partition, number: self.next };
+        self.next += 1;
+        let scope = scope_of(partition, place);
+        let first = ScopeWatches { count: 0, asleep: BTreeSet::new(), joined: Lsn(0) };
+        self.by_scope.entry(scope.clone()).or_insert(first).count += 1;
+        self.by_id.insert(id, FeedWatch { principal, scope, is_expiring, through: after, joined });
+        self.due.insert((joined, id));
+        id
+    }
+
+    fn remove(&mut self, id: WatchId) -> Option<FeedWatch> {
+        let watch = self.by_id.remove(&id)?;
+        if let Some(ready) = self.ready.get_mut(&watch.principal) {
+            ready.by_cursor.remove(&(watch.through, id));
+        }
+        let neighbours = self.by_scope.get_mut(&watch.scope)?;
+        neighbours.asleep.remove(&id);
+        neighbours.count -= 1;
+        if neighbours.count == 0 {
+            self.by_scope.remove(&watch.scope);
+        }
+        Some(watch)
+    }
+
+    fn is_asleep(&self, id: WatchId) -> bool {
+        let neighbours = self.by_id.get(&id).and_then(|watch| self.by_scope.get(&watch.scope));
+        neighbours.is_some_and(|neighbours| neighbours.asleep.contains(&id))
+    }
+
+    /// Returns the watch that reads next, if the log is complete up to `synced`.
+    fn take_next(&mut self, synced: Lsn) -> Option<WatchId> {
+        while let Some((lsn, id)) = self.due.first().copied().filter(|(lsn, _)| *lsn <= synced) {
+            self.due.pop_first();
+            if self.by_id.get(&id).is_some_and(|watch| self.limit(&watch.scope, synced) < lsn) {
+                self.held_back.push((lsn, id));
+            } else {
+                self.make_ready(id);
+            }
+        }
+        loop {
+            let later = (Bound::Excluded(self.last_principal), Bound::Unbounded);
+            self.last_principal = *self.ready.range(later).next().or_else(|| self.ready.first_key_value())?.0;
+            match self.ready.get_mut(&self.last_principal)?.take_next() {
+                Some(id) => return Some(id),
+                None => self.ready.remove(&self.last_principal),
+            };
+        }
+    }
+
+    fn make_ready(&mut self, id: WatchId) {
+        let Some((principal, entry)) = self.by_id.get(&id).map(|watch| (watch.principal, (watch.through, id))) else {
+            return;
+        };
+        let ready = self.ready.entry(principal).or_default();
+        if ready.by_cursor.insert(entry) {
+            ready.queues.entry(id.partition).or_default().push_back(entry);
+        }
+    }
+
+    /// Checks a page of the feed for a watch. Returns its result, or `None` if the watch continues.
+    fn read(&mut self, id: WatchId, page: &FeedPage, ended: Lsn) -> Option<Changed> {
+        let watch = self.by_id.get_mut(&id)?;
+        let is_gap = page.floor > watch.through || watch.is_expiring && ended > watch.through;
+        let changes = page.changes.iter().filter(|change| change.key.scopes().contains(&&watch.scope[..]));
+        let keys: Vec<(RowKey, Lsn)> = changes.map(|change| (change.key.clone(), change.lsn)).collect();
+        if is_gap || !keys.is_empty() {
+            self.remove(id);
+            return Some(Changed { id, keys, through: page.next, is_gap });
+        }
+
+        let neighbours = self.by_scope.get_mut(&watch.scope)?;
+        let joined = watch.joined.max(neighbours.joined);
+        if page.finished && joined > page.next {
+            // An unsynced delta hides an earlier delta of the same key. After a crash only the earlier one
+            // may be left, so this part of the feed must be read again.
+            self.due.insert((joined, id));
+            return None;
+        }
+        watch.through = page.next;
+        if page.finished {
+            neighbours.asleep.insert(id);
+        } else {
+            self.make_ready(id);
+        }
+        None
+    }
+}
+
+impl ReadyWatches {
+    /// Removes and returns the watch that reads next. The watch with the latest cursor has least to read, so it gets every
+    /// second turn. The other turns go from partition to partition, so that no watch starves.
+    fn take_next(&mut self) -> Option<WatchId> {
+        self.is_turn_of_queues = !self.is_turn_of_queues;
+        let next = if self.is_turn_of_queues { self.take_queued() } else { self.by_cursor.pop_last() };
+        next.map(|(_, id)| id)
+    }
+
+    /// Removes and returns the first ready watch of the next partition.
+    fn take_queued(&mut self) -> Option<(Lsn, WatchId)> {
+        loop {
+            let later = (self.last_queue.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+            let (&partition, _) = self.queues.range(later).next().or_else(|| self.queues.first_key_value())?;
+            self.last_queue = Some(partition);
+
+            let queue = self.queues.get_mut(&partition)?;
+            let first = std::iter::from_fn(|| queue.pop_front()).find(|entry| self.by_cursor.remove(entry));
+            if queue.is_empty() {
+                self.queues.remove(&partition);
+            }
+            if first.is_some() {
+                return first;
+            }
+        }
+    }
+}
+
+impl Store {
+    /// Waits for a change. `StoreEvent::Changed` follows once.
+    pub fn watch(&mut self, asked: WatchRequest<'_>, out: &mut Vec<StoreEffect>) -> WatchId {
+        let is_expiring = self.rules.lww.ttl_max_s(asked.place.keyspace).is_some();
+        // Deltas that are joined but not synced yet would be missing in a page read now, so wait for them.
+        let is_ingesting = self.watches.first_ingesting(&scope_of(asked.partition, asked.place)).is_some();
+        let joined = if is_ingesting { self.progress.given() } else { self.progress.visible() };
+        let id = self.watches.add(asked, joined, is_expiring);
+        self.read_for_watches(out);
+        id
+    }
+
+    /// Ends a watch. Returns the lsn up to which it found no change.
+    pub fn unwatch(&mut self, id: WatchId) -> Option<Lsn> {
+        let is_asleep = self.watches.is_asleep(id);
+        let watch = self.watches.remove(id)?;
+        Some(if is_asleep { watch.through.max(self.synced()) } else { watch.through })
+    }
+
+    /// Returns the lsn up to which all changes of a watched place are synced and in the feed.
+    #[must_use]
+    pub fn watch_limit(&self, partition: Partition, place: &Place) -> Lsn {
+        self.watches.limit(&scope_of(partition, place), self.synced())
+    }
+
+    /// Returns the lsn up to which everything is synced and in the feeds.
+    #[must_use]
+    pub fn feed_limit(&self) -> Lsn {
+        self.progress.feed_limit().min(self.leases.lsn_limit())
+    }
+
+    /// Returns the last lsn of any change, synced or not.
+    #[must_use]
+    pub fn feed_end(&self) -> Lsn {
+        self.progress.given().max(self.progress.durable())
+    }
+
+    /// Starts to read the feeds that are complete enough. Only a few are read at a time, so that other reads
+    /// get their turn.
+    pub(crate) fn read_for_watches(&mut self, out: &mut Vec<StoreEffect>) {
+        let synced = self.synced();
+        while self.watches.reading.len() < READING_MAX {
+            let Some(id) = self.watches.take_next(synced) else { return };
+            let Some(after) = self.watches.by_id.get(&id).map(|watch| watch.through) else { continue };
+            let partition = id.partition;
+            let rows_max = KEYS_MAX;
+            let bytes_max = PAGE_BYTES;
+            let request = FeedRequest { id: FeedId(0), partition, after, rows_max, bytes_max };
+            let feed = self.feed(request, out);
+            self.watches.reading.insert(feed, id);
+        }
+    }
+
+    /// Passes a page to the watch that requested it. Returns false if the page was not for a watch. `ended`: see `RowsAt`.
+    pub(crate) fn read_for_watch(
+        &mut self,
+        feed: FeedId,
+        page: &FeedPage,
+        ended: Lsn,
+        events: &mut Vec<StoreEvent>,
+    ) -> bool {
+        let Some(id) = self.watches.reading.remove(&feed) else { return false };
+        events.extend(self.watches.read(id, page, ended).map(StoreEvent::Changed));
+        true
+    }
+}
+
+/// Returns the one of `RowKey::scopes` that a watch of `place` covers.
+fn scope_of(partition: Partition, place: &Place) -> Vec<u8> {
+    let key = RowKey::new(partition, place);
+    let [keyspace, _, whole] = key.scopes();
+    if place.collection.is_empty() && place.key.is_empty() { keyspace } else { whole }.to_vec()
+}
+
+/// Most pages read at once for watches.
+const READING_MAX: usize = 2;
+/// Most changes in a page, and so in one report.
+const KEYS_MAX: usize = 256;
+/// Bytes of objects after which a page ends. Only the keys are used.
+const PAGE_BYTES: usize = 1 << 20;
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::id::{Class, KeyspaceId};
+
+    use super::*;
+
+    /// Adds a watch that is due and reads after `through`. Each thousand of numbers belongs to one principal.
+    fn add(watches: &mut FeedWatches, index: u16, number: u64, through: u64) {
+        let partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index };
+        let (place, principal) = (&place("c", ""), Some(PrincipalId(number / 1_000)));
+        watches.next = number;
+        watches.add(WatchRequest { partition, place, after: Lsn(through), principal }, Lsn(9), false);
+    }
+
+    fn place(collection: &'static str, key: &'static str) -> Place {
+        Place { keyspace: KeyspaceId(1), collection: collection.into(), key: key.into() }
+    }
+
+    fn empty_page(next: u64) -> FeedPage {
+        let (changes, damaged, next) = (Vec::new(), Vec::new(), Lsn(next));
+        FeedPage { changes, damaged, next, limit: next, floor: Lsn(0), finished: true }
+    }
+
+    #[test]
+    fn a_delta_touches_only_the_watches_of_its_key_its_collection_and_its_keyspace() {
+        let partition = Partition { class: Class { n: 3, r: 0, w: 0 }, index: 1 };
+        let mut watches = FeedWatches::default();
+        let places =
+            [place("c", "key"), place("c", ""), place("", ""), place("c", "k"), place("cc", ""), place("", "key")];
+        let ids = places
+            .each_ref()
+            .map(|place| watches.add(WatchRequest { partition, place, after: Lsn(0), principal: None }, Lsn(1), false));
+
+        while let Some(id) = watches.take_next(Lsn(1)) {
+            assert_eq!(watches.read(id, &empty_page(1), Lsn(0)), None);
+        }
+
+        watches.joined(&RowKey::new(partition, &places[0]), Lsn(2));
+        assert_eq!(ids.map(|id| watches.is_asleep(id)), [false, false, false, true, true, true]);
+        assert!(ids.iter().all(|id| watches.remove(*id).is_some()));
+        assert!(watches.by_scope.is_empty());
+    }
+
+    #[test]
+    fn a_watch_that_was_awake_during_a_delta_does_not_sleep_before_it_has_read_that_delta() {
+        let mut watches = FeedWatches::default();
+        add(&mut watches, 1, 0, 8);
+        let id = watches.take_next(Lsn(9)).unwrap();
+        watches.joined(&RowKey::new(id.partition, &place("c", "key")), Lsn(10));
+
+        assert_eq!(watches.read(id, &empty_page(9), Lsn(0)), None);
+        assert_eq!([9, 10].map(|synced| watches.take_next(Lsn(synced))), [None, Some(id)]);
+    }
+
+    #[test]
+    fn many_new_watches_starve_neither_a_current_watch_nor_a_lagging_one_of_another_partition() {
+        let mut watches = FeedWatches::default();
+        add(&mut watches, 1, 0, 8);
+        add(&mut watches, 2, 1, 0);
+        add(&mut watches, 3, 2, 8);
+        (3..100).for_each(|number| add(&mut watches, 3, number, 1));
+        add(&mut watches, 3, 100, 7);
+
+        let order: Vec<u64> = std::iter::from_fn(|| watches.take_next(Lsn(9))).map(|id| id.number).collect();
+        assert_eq!((&order[..4], order.len()), (&[0, 2, 1, 100][..], 101));
+    }
+
+    #[test]
+    fn the_watches_of_one_principal_hold_up_that_of_another_for_one_turn_only() {
+        let mut watches = FeedWatches::default();
+        (0..999).for_each(|number| add(&mut watches, 1, number, 8 * (number % 2)));
+        add(&mut watches, 1, 1_000, 4);
+        assert!(std::iter::from_fn(|| watches.take_next(Lsn(9))).take(2).any(|id| id.number == 1_000));
+    }
+}

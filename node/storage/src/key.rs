@@ -1,0 +1,335 @@
+//! Row keys: the place of an object as bytes. Rows, log and memtables sort by them.
+//!
+//! Shape: class (n, r, w: 1 byte each), partition index (2, big-endian), keyspace id (8, big-endian), the
+//! collection with 0x00 written as 0x00 0xff and closed by 0x00 0x00, then the key as it is.
+//! Invariant: byte order of row keys = (partition, keyspace id, collection, key) order, so a partition, a
+//! keyspace in it and a collection in that are each one contiguous range. Source: docs/design/storage.md#rows.
+
+use std::borrow::Cow;
+use std::fmt;
+use std::ops::Bound;
+
+use bytes::Bytes;
+use shoal_protocol::address::Place;
+use shoal_protocol::id::{Class, KeyspaceId, Partition};
+use shoal_protocol::peer::PeerScan;
+use smallvec::SmallVec;
+
+/// The place of an object in a store, as bytes that sort in row order. Short keys, which are most, are stored
+/// inline, so that searching a large map reads no other memory for each comparison.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct RowKey(SmallVec<[u8; INLINE_BYTES]>);
+
+impl RowKey {
+    /// Creates the key of `place`, which belongs to `partition`.
+    #[must_use]
+    pub fn new(partition: Partition, place: &Place) -> Self {
+        let mut bytes = SmallVec::with_capacity(HEAD_BYTES + place.collection.len() + 2 + place.key.len());
+        push_head(&mut bytes, partition, place.keyspace);
+        push_collection(&mut bytes, &place.collection);
+        bytes.extend_from_slice(&place.key);
+        Self(bytes)
+    }
+
+    /// Decodes a stored key; `None` if the bytes are not a valid key.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        split(bytes)?;
+        Some(Self(bytes.into()))
+    }
+
+    #[must_use]
+    pub fn partition(&self) -> Partition {
+        let mut bytes = [0; PARTITION_BYTES];
+        bytes.copy_from_slice(&self.0[..PARTITION_BYTES]);
+        decode_partition(bytes)
+    }
+
+    #[must_use]
+    pub fn keyspace(&self) -> KeyspaceId {
+        let mut id = [0; 8];
+        id.copy_from_slice(&self.0[PARTITION_BYTES..HEAD_BYTES]);
+        KeyspaceId(u64::from_be_bytes(id))
+    }
+
+    #[must_use]
+    pub fn place(&self) -> Place {
+        let (collection, key) = split(&self.0).expect("both constructors make only well-formed keys");
+        let collection = collection.into_owned().into();
+        Place { keyspace: self.keyspace(), collection, key: Bytes::copy_from_slice(key) }
+    }
+
+    /// Returns the prefixes that name the key's keyspace and its collection, and the whole key.
+    pub(crate) fn scopes(&self) -> [&[u8]; 3] {
+        let key_bytes = split(&self.0).map_or(0, |(_, key)| key.len());
+        [&self.0[..HEAD_BYTES], &self.0[..self.0.len() - key_bytes], &self.0]
+    }
+
+    /// Returns the memory of a copy, in addition to its own size.
+    pub(crate) fn heap_bytes(&self) -> usize {
+        if self.0.len() > INLINE_BYTES { self.0.len() } else { 0 }
+    }
+
+    #[must_use]
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Clone for RowKey {
+    /// Copies the bytes at once. The derived function would copy them one by one.
+    fn clone(&self) -> Self {
+        Self(SmallVec::from_slice(&self.0))
+    }
+}
+
+impl fmt::Debug for RowKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "RowKey({:?}, {:?})", self.partition(), self.place())
+    }
+}
+
+/// The rows of a scan: bounds in row-key bytes, and a filter.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RowRange {
+    pub keyspace: KeyspaceId,
+    pub from: Bound<Bytes>,
+    pub to: Bound<Bytes>,
+    /// Only keys with this prefix. If the scan is within one collection, the bounds already ensure that.
+    pub key_prefix: Bytes,
+}
+
+impl RowRange {
+    /// Returns the rows that `scan` asks for. Empty if its `after` is beyond the end.
+    #[must_use]
+    pub fn of(scan: &PeerScan) -> Self {
+        let mut prefix = SmallVec::with_capacity(HEAD_BYTES);
+        push_head(&mut prefix, scan.partition, scan.keyspace);
+        if let Some(collection) = &scan.collection {
+            push_collection(&mut prefix, collection);
+            prefix.extend_from_slice(&scan.prefix);
+        }
+        let prefix = prefix.into_vec();
+        let mut range = Self {
+            keyspace: scan.keyspace,
+            from: Bound::Included(Bytes::copy_from_slice(&prefix)),
+            to: successor(prefix).map_or(Bound::Unbounded, |end| Bound::Excluded(end.into())),
+            key_prefix: scan.prefix.clone(),
+        };
+        if let Some((collection, key)) = &scan.after {
+            let place = Place { keyspace: scan.keyspace, collection: collection.clone(), key: key.clone() };
+            let after = Bytes::copy_from_slice(RowKey::new(scan.partition, &place).as_bytes());
+            range.go_on_behind(after, scan.reverse);
+        }
+        range
+    }
+
+    /// Excludes the rows up to `after`, in scan order. `after` comes from a client, so it must never widen
+    /// the range.
+    fn go_on_behind(&mut self, after: Bytes, reverse: bool) {
+        if reverse {
+            let is_narrower = match &self.to {
+                Bound::Included(to) | Bound::Excluded(to) => after < *to,
+                Bound::Unbounded => true,
+            };
+            if is_narrower {
+                self.to = Bound::Excluded(after);
+            }
+        } else {
+            let is_narrower = match &self.from {
+                Bound::Included(from) | Bound::Excluded(from) => after >= *from,
+                Bound::Unbounded => true,
+            };
+            if is_narrower {
+                self.from = Bound::Excluded(after);
+            }
+        }
+    }
+
+    /// Returns whether no key can be between the bounds. Ordered maps panic on such bounds.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        match (&self.from, &self.to) {
+            (Bound::Included(from), Bound::Included(to)) => from > to,
+            (Bound::Included(from) | Bound::Excluded(from), Bound::Excluded(to))
+            | (Bound::Excluded(from), Bound::Included(to)) => from >= to,
+            (Bound::Unbounded, _) | (_, Bound::Unbounded) => false,
+        }
+    }
+
+    /// Returns whether a key within the bounds passes the filter.
+    #[must_use]
+    pub fn accepts(&self, key: &RowKey) -> bool {
+        self.key_prefix.is_empty() || key.place().key.starts_with(&self.key_prefix)
+    }
+
+    /// Returns the bounds for a map ordered by `RowKey`.
+    #[must_use]
+    pub fn bounds(&self) -> (Bound<RowKey>, Bound<RowKey>) {
+        // These bounds may be invalid keys; they are only compared.
+        let bound = |bound: &Bound<Bytes>| bound.as_ref().map(|bytes| RowKey(bytes[..].into()));
+        (bound(&self.from), bound(&self.to))
+    }
+}
+
+/// A partition, or one keyspace of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Extent {
+    pub partition: Partition,
+    /// `None` means all keyspaces of the partition.
+    pub keyspace: Option<KeyspaceId>,
+}
+
+impl Extent {
+    /// Returns the common prefix of all keys.
+    pub(crate) fn prefix(&self) -> Vec<u8> {
+        let mut prefix = encode_partition(self.partition).to_vec();
+        prefix.extend(self.keyspace.iter().flat_map(|keyspace| keyspace.0.to_be_bytes()));
+        prefix
+    }
+
+    /// Returns the bounds for a map ordered by `RowKey`.
+    pub(crate) fn bounds(&self) -> (Bound<RowKey>, Bound<RowKey>) {
+        let prefix = self.prefix();
+        let from = Bound::Included(RowKey(prefix[..].into()));
+        (from, successor(prefix).map_or(Bound::Unbounded, |end| Bound::Excluded(RowKey(end.into()))))
+    }
+}
+
+/// Returns the bounds of a partition for a map ordered by `RowKey`.
+pub(crate) fn partition_bounds(partition: Partition) -> (Bound<RowKey>, Bound<RowKey>) {
+    Extent { partition, keyspace: None }.bounds()
+}
+
+/// Returns the common prefix of all keys of `partition` in the rows file.
+pub(crate) fn encode_partition(partition: Partition) -> [u8; PARTITION_BYTES] {
+    let [high, low] = partition.index.to_be_bytes();
+    [partition.class.n, partition.class.r, partition.class.w, high, low]
+}
+
+/// Returns the partition with this prefix.
+pub(crate) fn decode_partition(bytes: [u8; PARTITION_BYTES]) -> Partition {
+    let [n, r, w, high, low] = bytes;
+    Partition { class: Class { n, r, w }, index: u16::from_be_bytes([high, low]) }
+}
+
+fn push_head(bytes: &mut SmallVec<[u8; INLINE_BYTES]>, partition: Partition, keyspace: KeyspaceId) {
+    bytes.extend_from_slice(&encode_partition(partition));
+    bytes.extend_from_slice(&keyspace.0.to_be_bytes());
+}
+
+fn push_collection(bytes: &mut SmallVec<[u8; INLINE_BYTES]>, collection: &[u8]) {
+    for &byte in collection {
+        bytes.push(byte);
+        if byte == 0 {
+            bytes.push(0xff);
+        }
+    }
+    bytes.extend_from_slice(&[0, 0]);
+}
+
+/// Splits a key into collection and key.
+fn split(bytes: &[u8]) -> Option<(Cow<'_, [u8]>, &[u8])> {
+    let mut at = HEAD_BYTES;
+    let mut escaped = Vec::new();
+    let mut copied_to = at;
+    loop {
+        at += bytes.get(at..)?.iter().position(|&byte| byte == 0)?;
+        match bytes.get(at + 1)? {
+            0 => break,
+            0xff => {
+                escaped.extend_from_slice(&bytes[copied_to..=at]);
+                at += 2;
+                copied_to = at;
+            }
+            _ => return None,
+        }
+    }
+
+    let key = &bytes[at + 2..];
+    if escaped.is_empty() {
+        return Some((Cow::Borrowed(&bytes[HEAD_BYTES..at]), key));
+    }
+    escaped.extend_from_slice(&bytes[copied_to..at]);
+    Some((Cow::Owned(escaped), key))
+}
+
+/// Returns the smallest bytes above everything with this prefix; `None` if there are none.
+pub(crate) fn successor(mut prefix: Vec<u8>) -> Option<Vec<u8>> {
+    while let Some(last) = prefix.pop() {
+        if last < 0xff {
+            prefix.push(last + 1);
+            return Some(prefix);
+        }
+    }
+    None
+}
+
+/// Length of a partition at the beginning of a key.
+pub(crate) const PARTITION_BYTES: usize = 5;
+const HEAD_BYTES: usize = PARTITION_BYTES + 8;
+/// With its length this makes a slot of 48 bytes, and leaves 25 bytes for the names of collection and key.
+const INLINE_BYTES: usize = 40;
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn partition(index: u16) -> Partition {
+        Partition { class: Class { n: 3, r: 0, w: 0 }, index }
+    }
+
+    fn keys() -> impl Strategy<Value = (Partition, Place)> {
+        let byte = prop_oneof![Just(0u8), Just(1), Just(0xff), any::<u8>()];
+        let bytes = |min| proptest::collection::vec(byte.clone(), min..4);
+        (0u16..2, 0u64..2, bytes(0), bytes(1)).prop_map(|(index, keyspace, collection, key)| {
+            let place = Place { keyspace: KeyspaceId(keyspace), collection: collection.into(), key: Bytes::from(key) };
+            (partition(index), place)
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn row_keys_sort_like_addresses(a in keys(), b in keys()) {
+            prop_assert_eq!(RowKey::new(a.0, &a.1).cmp(&RowKey::new(b.0, &b.1)), a.cmp(&b));
+        }
+
+        #[test]
+        fn a_row_key_gives_its_address_back((partition, place) in keys()) {
+            let key = RowKey::decode(RowKey::new(partition, &place).as_bytes()).expect("a key");
+            prop_assert_eq!((key.partition(), key.place()), (partition, place));
+        }
+
+        #[test]
+        fn any_bytes_decode_to_a_key_or_none(bytes in proptest::collection::vec(prop_oneof![Just(0u8), Just(0xff), any::<u8>()], 0..40)) {
+            if let Some(key) = RowKey::decode(&bytes) {
+                prop_assert_eq!(RowKey::new(key.partition(), &key.place()), key);
+            }
+        }
+
+        #[test]
+        fn a_range_has_exactly_the_rows_that_the_scan_asks_for(
+            rows in proptest::collection::vec(keys(), 0..20), named in keys(), all in any::<bool>(),
+            prefix in proptest::collection::vec(any::<u8>(), 0..2), after in proptest::option::of(keys()), reverse in any::<bool>(),
+        ) {
+            let (partition, place) = named;
+            let after = after.map(|(_, place)| (place.collection, place.key));
+            let scan = PeerScan {
+                partition, keyspace: place.keyspace, collection: (!all).then_some(place.collection.clone()),
+                prefix: prefix.clone().into(), after: after.clone(), reverse, rows_max: 1, bytes_max: 1,
+            };
+            let range = RowRange::of(&scan);
+            for (at, row) in rows {
+                let position = (row.collection.clone(), row.key.clone());
+                let is_behind = after.as_ref().is_none_or(|after| if reverse { position < *after } else { position > *after });
+                let wanted = at == partition && row.keyspace == place.keyspace && is_behind
+                    && (all || row.collection == place.collection) && row.key.starts_with(&prefix);
+                let key = RowKey::new(at, &row);
+                let inside = std::ops::RangeBounds::contains(&range.bounds(), &key) && range.accepts(&key);
+                prop_assert_eq!(inside, wanted);
+            }
+        }
+    }
+}

@@ -1,0 +1,463 @@
+//! Storage of one cell: its objects, in memory and on disk.
+//!
+//! `Store` is the core without I/O: memtables, object cache, log sequence numbers (lsns), leases. It says
+//! what to write and read (`StoreEffect`) and is told when that is done (`StoreDone`). `engine::Engine` does
+//! the work with blocking calls, on redb over a byte-level disk. The host runs an engine in threads; the
+//! simulator runs it in virtual time.
+//!
+//! Shape: **visible object = row ⊔ frozen memtable ⊔ active memtable**, where ⊔ (*join*) merges objects. Storing
+//! a delta joins it into the active memtable without reading its row; only `visible` and `scan` read rows. A full
+//! active memtable is frozen and joined into the rows piece by piece (`Flush`). Each piece is dropped from memory
+//! once it is in the rows, and after the last piece the memtable's log records are dropped, too.
+//! Units: bytes of one budget; see `StoreBudget`. Source: docs/design/storage.md#the-visible-object,
+//! docs/decisions/0015.
+//! Invariants:
+//! - Unsynced data is not shown: a caller shows an object, or acknowledges a delta, only once `synced() >=
+//!   lsn`.
+//! - A row read before a flush is never joined with memtables from after it: each read says which flush it
+//!   saw (`freshness`).
+//! - When an `lww` keyspace drops a losing value, the removal is logged, as a delta of its own or as part of
+//!   the winning one. So the visible object is the join of row and memtables after a crash, too.
+//! - A damaged row is never shown, neither as data nor as absent.
+//! - After a failure the store reports nothing as synced, ready or scanned until the engine was reopened and
+//!   its log replayed.
+
+mod budget;
+mod cell;
+mod effect;
+pub mod engine;
+mod feed;
+mod hint;
+mod joining;
+mod key;
+mod lease;
+mod lww;
+mod maintenance;
+mod memory;
+mod memtable;
+mod progress;
+mod read;
+mod row;
+mod rowset;
+pub mod rules;
+pub mod table;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use shoal_protocol::id::{Actor, Lsn};
+use shoal_protocol::object::DigestKey;
+use shoal_protocol::peer::PeerScan;
+
+use feed::Feeds;
+use feed::watching::FeedWatches;
+use lease::LeaseBook;
+use maintenance::sweeping::Sweeper;
+use memtable::pair::Memtables;
+use progress::StoreProgress;
+use read::cache::Cache;
+use read::loads::Loads;
+use read::scan::{ScanMemtables, Scans, join_page};
+
+pub use budget::{StoreBudget, slowdown};
+pub use cell::{CELLS_COUNT_MAX, CellId, CellPlace};
+pub use effect::{
+    DiskSpace, FeedId, FeedPage, FeedRequest, Flush, Ingest, IngestId, LogEffect, LogRecord, PersistTicket, ReadEffect,
+    Recovered, RepairEvent, RowsEffect, ScanId, ScanPage, ScanRequest, ScanRow, StoreDone, StoreEffect, StoreEvent,
+    StoreFailure,
+};
+pub use feed::watching::{Changed, WatchId, WatchRequest};
+pub use hint::{HintGroup, HintKey, data_partition, hint_partition, is_hint_partition};
+pub use key::{Extent, RowKey, RowRange};
+pub use lease::{DOTS_BLOCK, StoreLeases};
+pub use lww::LwwKeyspaces;
+pub use maintenance::census::{Census, SizedCollection};
+pub use maintenance::dropping::{DropId, DropRows};
+pub use maintenance::gc::{Pass, Passed};
+pub use maintenance::repair::{KeysId, KeysRequest};
+pub use maintenance::row_counts::{Compaction, RowTally, Stock};
+pub use maintenance::sweeping::{FLUSH_DELAY, Sweep, Swept};
+pub use memory::Memory;
+pub use memtable::{Delta, Memtable, MemtableEntry};
+pub use progress::RowsAt;
+pub use read::cache::ObjectRef;
+pub use rowset::{
+    BucketDigest, BucketKeys, CommittedChunk, FeedRow, FeedRows, IngestRow, LoadedRow, PartitionDigests, RowRead,
+    ScannedRow, ScannedRows, StoredRow, VerifyReport, WriteVolume,
+};
+
+/// The visible state of an object.
+#[derive(Debug)]
+pub enum Visible<'a> {
+    /// The object; vacant if there is none. It may be shown once `synced() >= lsn`.
+    Ready(ObjectRef<'a>),
+    /// The row is being read. `StoreEvent::Ready` will name the key.
+    Loading,
+    /// The row cannot be read, so it is unknown whether the object exists.
+    Damaged,
+    /// The engine has failed; wait for `StoreEvent::Reopened`.
+    Failed,
+}
+
+#[derive(Debug)]
+pub struct Store {
+    budget: StoreBudget,
+    rules: StoreRules,
+    leases: LeaseBook,
+    progress: StoreProgress,
+    memtables: Memtables,
+    cache: Cache,
+    loads: Loads,
+    scans: Scans,
+    feeds: Feeds,
+    watches: FeedWatches,
+    sweeper: Sweeper,
+    room: DiskSpace,
+    /// See `StoreDone::Spare`.
+    spare_bytes: Option<u64>,
+    /// Totals written by flushes and ingests since this store was created.
+    written: WriteVolume,
+    persists_count: u64,
+    ingests_count: u64,
+    drops_count: u64,
+    /// Everything up to here must be in the rows soon, even if the memtable is small.
+    flush_to: Lsn,
+}
+
+/// Settings from the system state that affect rows.
+#[derive(Debug, Default)]
+struct StoreRules {
+    digest_key: Option<DigestKey>,
+    /// Keyspaces that keep only the last writer's value. The store treats all others alike, so a new conflict
+    /// mode that drops values needs a rule here; the compiler cannot notice that it is missing.
+    lww: Arc<LwwKeyspaces>,
+}
+
+impl Store {
+    /// Creates the store from what an engine found on disk, and requests the first leases.
+    #[must_use]
+    pub fn new(budget: StoreBudget, recovered: Recovered, out: &mut Vec<StoreEffect>) -> Self {
+        let mut store = Self {
+            budget,
+            rules: StoreRules::default(),
+            leases: LeaseBook::new(recovered.leases, Lsn::default()),
+            progress: StoreProgress::new(Lsn::default(), RowsAt::default()),
+            memtables: Memtables::new(budget, Memtable::default()),
+            cache: Cache::default(),
+            loads: Loads::new(budget),
+            scans: Scans::default(),
+            feeds: Feeds::default(),
+            watches: FeedWatches::default(),
+            sweeper: Sweeper::default(),
+            room: DiskSpace::default(),
+            spare_bytes: None,
+            written: WriteVolume::default(),
+            persists_count: 0,
+            ingests_count: 0,
+            drops_count: 0,
+            flush_to: Lsn::default(),
+        };
+        store.recover(recovered, out);
+        store
+    }
+
+    /// Sets the cluster's key for digests. No memtable is flushed before it is set.
+    pub fn set_digest_key(&mut self, key: DigestKey, out: &mut Vec<StoreEffect>) {
+        self.rules.digest_key = Some(key);
+        self.flush_when_due(out);
+    }
+
+    /// Sets the keyspaces that keep only the last writer's value. The setting of a keyspace never changes. It
+    /// must be set before any delta of the keyspace is applied, and after a restart before `set_digest_key`;
+    /// otherwise losing values would be flushed into rows.
+    pub fn set_lww(&mut self, keyspaces: LwwKeyspaces) {
+        if *self.rules.lww != keyspaces {
+            self.cache.forget_keyspaces(&self.rules.lww.differing(&keyspaces));
+            self.rules.lww = Arc::new(keyspaces);
+        }
+    }
+
+    /// Returns the object of `key`, or starts to read its row.
+    pub fn visible<'a>(&'a mut self, key: &'a RowKey, out: &mut Vec<StoreEffect>) -> Visible<'a> {
+        if !self.progress.serving {
+            return Visible::Failed;
+        }
+        let visible = self.cache.get(key, self.rules.digest_key.as_ref());
+        if matches!(visible, Visible::Loading) {
+            self.loads.want(key, out);
+        }
+        visible
+    }
+
+    /// Returns the memory of a key's object in the cache; 0 if its row would have to be read.
+    #[must_use]
+    pub fn cached_bytes(&self, key: &RowKey) -> usize {
+        self.cache.slot_bytes(key)
+    }
+
+    #[must_use]
+    pub fn memtables_bytes(&self) -> usize {
+        self.memtables.bytes()
+    }
+
+    /// Returns the size of the largest object that was read or changed since the last call. All objects that were joined
+    /// for a page count as one.
+    pub const fn take_used_bytes(&mut self) -> usize {
+        self.cache.take_used_bytes()
+    }
+
+    /// Evicts objects if decoding them has filled the whole budget. Every completion evicts, too, but a refused
+    /// write causes none.
+    pub fn evict(&mut self) {
+        if self.cache.bytes() > self.budget.bytes {
+            self.shrink_cache();
+        }
+    }
+
+    fn shrink_cache(&mut self) {
+        self.cache.shrink_to(self.budget.cache_bytes_max(self.memtables.bytes()));
+    }
+
+    /// Reads a page of visible objects. `StoreEvent::Scanned` follows with the returned id, once everything
+    /// in the page is synced.
+    ///
+    /// Without a collection, the scan's prefix filters the keys of the whole partition; with one, it selects
+    /// a range.
+    pub fn scan(&mut self, scan: &PeerScan, out: &mut Vec<StoreEffect>) -> ScanId {
+        let request = self.scans.begin(|id| ScanRequest {
+            id,
+            range: RowRange::of(scan),
+            reverse: scan.reverse,
+            rows_max: scan.rows_max.max(1) as usize,
+            bytes_max: scan.bytes_max.max(1) as usize,
+        });
+        let id = request.id;
+        if self.progress.serving {
+            out.push(StoreEffect::Reads(ReadEffect::Scan(request)));
+        }
+        id
+    }
+
+    /// Returns whether the engine works: false from `StoreEvent::Failed` to `Reopened`.
+    #[must_use]
+    pub fn is_serving(&self) -> bool {
+        self.progress.serving
+    }
+
+    /// Returns the lsn up to which everything survives any crash.
+    #[must_use]
+    pub fn synced(&self) -> Lsn {
+        self.progress.durable().min(self.leases.lsn_limit())
+    }
+
+    /// Returns the counter for a new dot of `leases().incarnation`, or `None` while the lease for it is not
+    /// durable. Try again after `StoreEvent::Leased`. A counter may stay unused.
+    pub fn mint(&mut self, out: &mut Vec<StoreEffect>) -> Option<u64> {
+        if !self.progress.serving {
+            return None;
+        }
+        let dot = self.leases.dot();
+        self.renew_leases(out);
+        dot
+    }
+
+    /// Returns the same as `mint`, but does not use the counter up.
+    pub fn peek_mint(&mut self, out: &mut Vec<StoreEffect>) -> Option<u64> {
+        if !self.progress.serving {
+            return None;
+        }
+        self.renew_leases(out);
+        self.leases.peek_dot()
+    }
+
+    /// Returns the durable incarnation and lease ends.
+    #[must_use]
+    pub fn leases(&self) -> StoreLeases {
+        self.leases.durable()
+    }
+
+    /// Changes the incarnation. Dots are minted under it once `leases()` shows it (`StoreEvent::Leased`), and
+    /// none are minted until then. If the engine fails before that, call this again.
+    pub fn begin_incarnation(&mut self, incarnation: Actor, out: &mut Vec<StoreEffect>) {
+        if self.progress.serving {
+            out.push(StoreEffect::Log(LogEffect::Lease(self.leases.change_incarnation(incarnation))));
+        }
+    }
+
+    /// Stores `bytes` as the blob `name`; `StoreEvent::Persisted` follows with this ticket. The last blob of
+    /// a name is kept.
+    pub fn persist(&mut self, name: &str, bytes: Bytes, out: &mut Vec<StoreEffect>) -> PersistTicket {
+        let ticket = PersistTicket(self.persists_count);
+        self.persists_count += 1;
+        if self.progress.serving {
+            out.push(StoreEffect::Log(LogEffect::Persist { ticket, name: name.into(), bytes }));
+        }
+        ticket
+    }
+
+    /// Returns how much writers must be slowed down (see `slowdown`): 0 until the memtables or the log are
+    /// half full, 1 when they are full. At 1 the caller must refuse client writes; it still stores deltas
+    /// from peers.
+    #[must_use]
+    pub fn pressure(&self) -> f32 {
+        self.memtables.pressure(self.room())
+    }
+
+    /// Returns the memory of the log's records that wait for the disk.
+    #[must_use]
+    pub const fn unsynced_bytes(&self) -> usize {
+        self.memtables.unsynced_bytes()
+    }
+
+    /// Returns the lsn of the log's last record, synced or not.
+    #[must_use]
+    pub const fn last_appended(&self) -> Lsn {
+        self.progress.appended()
+    }
+
+    /// Returns the room left on the disk. Below `Enough`, the caller must refuse client writes, except those
+    /// that shrink an object.
+    #[must_use]
+    pub fn room(&self) -> DiskSpace {
+        self.room
+    }
+
+    /// Returns the spare bytes of the disk if it is *tight*: they would not suffice if all rows doubled their space.
+    #[must_use]
+    pub const fn spare_if_tight(&self) -> Option<u64> {
+        match self.spare_bytes {
+            Some(spare) if spare / 2 < self.sweeper.rows_bytes => Some(spare),
+            Some(_) | None => None,
+        }
+    }
+
+    /// Handles a completion from the engine.
+    pub fn handle(&mut self, done: StoreDone, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
+        self.shrink_cache();
+        if !self.progress.serving && !matches!(done, StoreDone::Reopened(_)) {
+            // A late completion of a failed engine. Reopening finds out what it did.
+            return;
+        }
+
+        match done {
+            StoreDone::Reopened(recovered) => {
+                let (durable, damaged_count) = (self.progress.durable(), recovered.damaged_records);
+                self.recover(*recovered, out);
+                // A disk can come back in an earlier state, which its own log does not show.
+                let is_earlier = self.progress.durable() < durable;
+                events.push(StoreEvent::Reopened { damaged_records: damaged_count.max(is_earlier.into()) });
+            }
+            StoreDone::Failed(failure) => self.fail(failure, out, events),
+            StoreDone::Synced { through, log_end } => {
+                self.progress.synced(through);
+                self.memtables.synced(through);
+                self.memtables.log_ends(log_end);
+                self.flush_when_big(out);
+                self.flush_frozen(out);
+                self.reveal(events);
+            }
+            StoreDone::Leased(leases) => {
+                self.leases.leased(leases);
+                events.push(StoreEvent::Leased);
+                self.flush_frozen(out);
+                self.reveal(events);
+            }
+            StoreDone::Loaded { rows, at } => self.loaded(rows, at, out, events),
+            StoreDone::Scanned(read) => self.scanned(&read, out, events),
+            StoreDone::FeedRead { id, read } => self.feed_read(id, read, out, events),
+            StoreDone::Weighed { weight } => {
+                self.memtables.add_work(weight);
+                self.flush_when_big(out);
+            }
+            StoreDone::PartlyVerified { partition } => self.verify(partition, out),
+            StoreDone::Repair(event) => self.pass_on(event, events),
+            StoreDone::Flushed { replay_from, paused_at, written } => {
+                self.written.add(&written);
+                self.sweeper.rows_changed();
+                self.flushed(replay_from, paused_at, out);
+                events.push(StoreEvent::Repair(RepairEvent::Flushed));
+            }
+            StoreDone::Ingested { id, keys, written } => {
+                self.written.add(&written);
+                self.sweeper.rows_changed();
+                self.progress.ingested();
+                self.watches.ingested();
+                self.committed(keys.iter());
+                self.cache.forget(keys.iter());
+                let partitions = keys.iter().map(RowKey::partition).collect();
+                events.push(StoreEvent::Repair(RepairEvent::Ingested { id, partitions }));
+                self.reveal(events);
+            }
+            StoreDone::Dropped { work, written } => self.dropped(work, &written, events),
+            StoreDone::Swept(swept) => self.swept(*swept, out, events),
+            StoreDone::Persisted { ticket } => events.push(StoreEvent::Persisted { ticket }),
+            StoreDone::Spare { bytes } => self.spare_bytes = Some(bytes),
+            StoreDone::Space(room) => {
+                // Only a flush shows how much space the memtables need.
+                if (self.room, room) == (DiskSpace::Enough, DiskSpace::Scarce) {
+                    self.flush_all(out);
+                }
+                self.room = room;
+                events.push(StoreEvent::Room);
+            }
+        }
+
+        self.read_for_watches(out);
+    }
+
+    fn scanned(&mut self, read: &ScannedRows, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
+        let Some((request, freshness)) = self.scans.running(read.id) else { return };
+        if freshness.must_repeat(read.at.is_behind(&self.progress.rows)) {
+            out.push(StoreEffect::Reads(ReadEffect::Scan(request.clone())));
+            return;
+        }
+        let lww = self.rules.lww.contains(request.range.keyspace);
+        self.memtables.prepare_scan(&request.range);
+        let tables = ScanMemtables { memtables: self.memtables.tables(), lww };
+        let page = join_page(request, read, &tables, &mut self.cache);
+        if !page.damaged.is_empty() {
+            events.push(StoreEvent::Damaged { keys: page.damaged.clone() });
+        }
+        self.scans.finish(read.id, page);
+        self.reveal(events);
+    }
+
+    fn reveal(&mut self, events: &mut Vec<StoreEvent>) {
+        let synced = self.synced();
+        events.push(StoreEvent::Synced);
+        events.extend(self.scans.release(synced).into_iter().map(|(id, page)| StoreEvent::Scanned { id, page }));
+    }
+
+    fn fail(&mut self, failure: StoreFailure, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
+        self.progress.serving = false;
+        self.loads.clear();
+        self.scans.clear();
+        self.feeds.clear();
+        self.watches.clear();
+        out.push(StoreEffect::Reopen);
+        events.push(StoreEvent::Failed(failure));
+    }
+
+    /// Starts again from what is on disk. New lsns and dots are higher than all that may have been used.
+    fn recover(&mut self, recovered: Recovered, out: &mut Vec<StoreEffect>) {
+        let Recovered { leases, memtable, rows, room, .. } = recovered;
+        let last = memtable.last().max(rows.replay_from).max(rows.ingested);
+        self.leases = LeaseBook::new(leases, last);
+        self.progress = StoreProgress::new(last, rows);
+        self.sweeper.opened(!memtable.is_empty());
+        self.memtables = Memtables::new(self.budget, memtable);
+        self.cache.clear();
+        self.loads.clear();
+        self.scans.clear();
+        self.feeds.clear();
+        self.room = room;
+        out.push(StoreEffect::Log(LogEffect::Trim { replay_from: rows.replay_from }));
+        self.renew_leases(out);
+        self.renew_barrier(out);
+        self.flush_when_big(out);
+    }
+
+    fn renew_leases(&mut self, out: &mut Vec<StoreEffect>) {
+        out.extend(self.leases.wanted().map(|leases| StoreEffect::Log(LogEffect::Lease(leases))));
+    }
+}

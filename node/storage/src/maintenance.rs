@@ -1,0 +1,8 @@
+//! Background work on the rows: expiry, tombstone garbage collection, row counts, and what repair needs.
+
+pub(crate) mod census;
+pub(crate) mod dropping;
+pub(crate) mod gc;
+pub(crate) mod repair;
+pub(crate) mod row_counts;
+pub(crate) mod sweeping;

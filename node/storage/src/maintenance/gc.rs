@@ -1,0 +1,104 @@
+//! The pass in which a store forgets the actors that have ended by the horizon.
+//!
+//! Shape: sweeps read all rows of the complete partitions, chunk by chunk. A row of which nothing is left is removed. A row
+//! that becomes smaller is ingested again.
+//! Source: docs/design/tombstone-gc.md#the-pass.
+//! Invariant: a pass begins when everything that the store held before is in the rows. A row alone could lack a write that
+//! its floor would then remove, and a memtable could hold a value that only a removed tombstone had hidden.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use shoal_protocol::healing::Amount;
+use shoal_protocol::id::{Lsn, Partition};
+use shoal_protocol::time::Day;
+
+use crate::Store;
+use crate::effect::StoreEffect;
+
+/// A pass, and how far it has come.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Pass {
+    pub horizon: Day,
+    pub partitions: Arc<BTreeSet<Partition>>,
+    /// The least row key that was not read yet.
+    pub from: Vec<u8>,
+}
+
+/// The result of one part of a pass.
+#[derive(Clone, Debug)]
+pub struct Passed {
+    /// The part, as it was requested.
+    pub pass: Pass,
+    /// Where the pass continues; `None` after the last row.
+    pub next: Option<Vec<u8>>,
+    /// The removed rows, and the bytes that all rows have lost.
+    pub freed: Amount,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Forgetter {
+    /// The last logged and the last ingested change that must be in the rows.
+    barrier: Option<(Lsn, Lsn)>,
+    pass: Option<Pass>,
+    /// The horizon of the last pass, if that is finished.
+    finished: Day,
+    freed: Amount,
+}
+
+impl Forgetter {
+    pub(crate) fn passed(&mut self, Passed { pass, next, freed }: Passed) {
+        self.freed.keys += freed.keys;
+        self.freed.bytes += freed.bytes;
+        if self.pass.as_ref() == Some(&pass) {
+            self.finished = if next.is_none() { pass.horizon } else { Day::NONE };
+            self.pass = next.map(|from| Pass { from, ..pass });
+        }
+    }
+}
+
+impl Store {
+    /// Ends a running pass, and writes everything that the store holds now to the rows; see `is_past_barrier`.
+    pub fn set_barrier(&mut self, out: &mut Vec<StoreEffect>) {
+        let barrier = (self.flush_all(out), self.last());
+        self.sweeper.forgetter = Forgetter { barrier: Some(barrier), freed: self.freed(), ..Forgetter::default() };
+    }
+
+    /// Returns whether everything from before the last `set_barrier` or `forget` is in the rows.
+    #[must_use]
+    pub fn is_past_barrier(&self) -> bool {
+        let is_past = |(logged, last)| self.flushed_through() >= logged && self.progress.has_ingested(last);
+        self.progress.serving && self.sweeper.forgetter.barrier.is_none_or(is_past)
+    }
+
+    /// Begins a pass over partitions that have every write of the actors that ended by `horizon`. A failure of the store
+    /// ends the pass, because the log may have lost some of these writes.
+    pub fn forget(&mut self, horizon: Day, partitions: Arc<BTreeSet<Partition>>, out: &mut Vec<StoreEffect>) {
+        self.set_barrier(out);
+        self.sweeper.forgetter.pass = Some(Pass { horizon, partitions, from: Vec::new() });
+        self.sweeper.hurry();
+    }
+
+    /// Returns the horizon of the last pass, once that is finished.
+    #[must_use]
+    pub const fn forgotten(&self) -> Day {
+        self.sweeper.forgetter.finished
+    }
+
+    /// Returns the rows that passes have removed since the process began, and the bytes that they have freed.
+    #[must_use]
+    pub const fn freed(&self) -> Amount {
+        self.sweeper.forgetter.freed
+    }
+
+    /// Sets the barrier again after the store was reopened, if there was one.
+    pub(crate) fn renew_barrier(&mut self, out: &mut Vec<StoreEffect>) {
+        if self.sweeper.forgetter.barrier.is_some() {
+            self.set_barrier(out);
+        }
+    }
+
+    pub(crate) fn next_pass(&self) -> Option<&Pass> {
+        self.sweeper.forgetter.pass.as_ref().filter(|_| self.is_past_barrier())
+    }
+}

@@ -1,0 +1,212 @@
+//! Operations of a store for repair: change feed, digests, verification, bulk loading, and dropping rows.
+//!
+//! Sources: docs/design/storage.md#digests, docs/design/storage.md#change-feed.
+//! Invariants: a feed shows only synced changes; digests describe exactly the rows, so a caller first flushes
+//! the memtables.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use shoal_protocol::id::{Lsn, Partition};
+use shoal_protocol::repair::KeyPaging;
+
+use super::dropping::{DropId, DropRows};
+use crate::Store;
+use crate::effect::{
+    FeedId, FeedRequest, Ingest, IngestId, ReadEffect, RepairEvent, RowsEffect, ScanId, ScanRequest, StoreEffect,
+    StoreEvent,
+};
+use crate::feed::{FeedContent, join_feed};
+use crate::hint::all_hints;
+use crate::key::{Extent, RowKey};
+use crate::read::freshness::Committed;
+use crate::rowset::{FeedRows, IngestRow, WriteVolume};
+
+/// Identifies a listing of keys of one store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct KeysId(pub u64);
+
+/// A request to list rows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeysRequest {
+    /// Repeated with the list.
+    pub id: KeysId,
+    pub partition: Partition,
+    pub buckets: BTreeSet<u16>,
+    /// List only rows that changed after this lsn, if the change feed reaches back that far.
+    pub after: Option<Lsn>,
+    pub paging: KeyPaging,
+    /// Most bytes of keys and digests. One row is listed in any case, or without paging one bucket.
+    pub bytes_max: usize,
+}
+
+impl Store {
+    /// Reads the changes of a partition after an lsn. `RepairEvent::Feed` follows with this id.
+    pub fn feed(&mut self, wanted: FeedRequest, out: &mut Vec<StoreEffect>) -> FeedId {
+        let request = self.feeds.begin(|id| FeedRequest { id, rows_max: wanted.rows_max.max(1), ..wanted });
+        let id = request.id;
+        if self.progress.serving {
+            out.push(StoreEffect::Reads(ReadEffect::Feed(request)));
+        }
+        id
+    }
+
+    /// Reads the digests of a partition's rows. `RepairEvent::Digests` follows. Memtables are not included:
+    /// call `flush` first.
+    pub fn read_digests(&self, partition: Partition, out: &mut Vec<StoreEffect>) {
+        if self.progress.serving {
+            out.push(StoreEffect::Reads(ReadEffect::Digests { partition, limit: self.feed_limit() }));
+        }
+    }
+
+    /// Lists the partitions that have rows. `RepairEvent::Partitions` follows.
+    pub fn list_partitions(&self, out: &mut Vec<StoreEffect>) {
+        if self.progress.serving {
+            out.push(StoreEffect::Reads(ReadEffect::Partitions));
+        }
+    }
+
+    /// Lists the rows of some buckets, without memtables. `RepairEvent::Keys` follows.
+    pub fn list_keys(&self, request: KeysRequest, out: &mut Vec<StoreEffect>) {
+        if self.progress.serving {
+            out.push(StoreEffect::Reads(ReadEffect::Keys(request)));
+        }
+    }
+
+    /// Computes the digests of a partition's rows again and compares them. `RepairEvent::Verified` follows.
+    /// Does nothing before the digest key is set.
+    pub fn verify(&self, partition: Partition, out: &mut Vec<StoreEffect>) {
+        if let Some(digest_key) = self.rules.digest_key.clone().filter(|_| self.progress.serving) {
+            out.push(StoreEffect::Rows(RowsEffect::Verify { partition, digest_key }));
+        }
+    }
+
+    /// Joins canonical objects, in row order, into the rows without writing them to the log. They are durable
+    /// and visible when `RepairEvent::Ingested` follows with this id. After a failure before that, any part of
+    /// them may be stored. Returns `None` while the store does not serve or the digest key is not set.
+    pub fn ingest(&mut self, rows: Vec<(RowKey, Bytes)>, out: &mut Vec<StoreEffect>) -> Option<IngestId> {
+        let digest_key = self.rules.digest_key.clone().filter(|_| self.progress.serving)?;
+        let id = IngestId(self.ingests_count);
+        self.ingests_count += 1;
+        let rows: Arc<[_]> =
+            rows.into_iter().map(|(key, object)| IngestRow { key, object, lsn: self.leases.lsn() }).collect();
+        if let (Some(first), Some(last)) = (rows.first(), rows.last()) {
+            self.progress.ingest(first.lsn, last.lsn);
+        }
+        self.watches.ingest(&rows);
+        self.renew_leases(out);
+        let lww = Arc::clone(&self.rules.lww);
+        out.push(StoreEffect::Rows(RowsEffect::Ingest(Ingest { id, rows, lww, digest_key, room: self.room })));
+        Some(id)
+    }
+
+    /// Removes every row of `extent` for good, memtables included, if its newest delta is synced and at or
+    /// below `through`, or if it cannot be read. `RepairEvent::Dropped` follows with this id; after it, no
+    /// crash brings the rows back. Until then, reads may or may not show them. If the engine fails before,
+    /// any part of them may be gone, and the caller must repeat the call. The partition's change feed is cut
+    /// off at `through`, so that its readers notice the gap. Returns `None` while the store does not serve.
+    pub fn drop_rows(&mut self, extent: Extent, through: Lsn, out: &mut Vec<StoreEffect>) -> Option<DropId> {
+        if !self.progress.serving {
+            return None;
+        }
+        let id = DropId(self.drops_count);
+        self.drops_count += 1;
+        let through = through.min(self.synced());
+        // All other deltas of the extent are in the rows when this work begins, because the same lane flushes
+        // them before it.
+        self.memtables.drop_range(&extent, through);
+        self.cache.forget_extent(&extent);
+        out.push(StoreEffect::Rows(RowsEffect::Drop(DropRows { id, extent, through })));
+        Some(id)
+    }
+
+    /// Reads a page of all hints kept here, for any node. `StoreEvent::Scanned` follows with this id.
+    pub fn scan_hints(&mut self, after: Option<&RowKey>, out: &mut Vec<StoreEffect>) -> ScanId {
+        let mut range = all_hints();
+        if let Some(after) = after {
+            range.from = Bound::Excluded(Bytes::copy_from_slice(after.as_bytes()));
+        }
+        let (rows_max, bytes_max) = (HINTS_ROWS_MAX, HINTS_BYTES_MAX);
+        let request = self.scans.begin(|id| ScanRequest { id, range, reverse: false, rows_max, bytes_max });
+        let id = request.id;
+        if self.progress.serving {
+            out.push(StoreEffect::Reads(ReadEffect::Scan(request)));
+        }
+        id
+    }
+
+    /// Returns the bytes written to the rows so far, and to the log since it was last opened.
+    #[must_use]
+    pub fn written(&self) -> (WriteVolume, u64) {
+        (self.written, self.memtables.log_end())
+    }
+
+    /// Returns the highest lsn in use.
+    #[must_use]
+    pub fn last(&self) -> Lsn {
+        self.leases.last_lsn()
+    }
+
+    pub(crate) fn dropped(&mut self, work: DropRows, written: &WriteVolume, events: &mut Vec<StoreEvent>) {
+        self.written.add(written);
+        self.sweeper.rows_changed();
+        self.progress.dropped();
+        self.touch_reads(&Committed::Any);
+        // Rows read in between may have been read before the removal.
+        self.cache.forget_extent(&work.extent);
+        events.push(StoreEvent::Repair(RepairEvent::Dropped { id: work.id, partition: work.extent.partition }));
+    }
+
+    pub(crate) fn feed_read(
+        &mut self,
+        id: FeedId,
+        read: FeedRows,
+        out: &mut Vec<StoreEffect>,
+        events: &mut Vec<StoreEvent>,
+    ) {
+        let (limit, content) = match self.watches.page_limit(id, self.synced()) {
+            Some(limit) => (limit, FeedContent::Keys),
+            None => (self.feed_limit(), FeedContent::Objects),
+        };
+        let Some((request, freshness)) = self.feeds.running(id) else { return };
+        if self.watches.drop_orphan(id) {
+            return self.feeds.finish(id);
+        }
+        if freshness.must_repeat(read.at.is_behind(&self.progress.rows)) {
+            out.push(StoreEffect::Reads(ReadEffect::Feed(request.clone())));
+            return;
+        }
+        self.memtables.put_in_order(request.partition);
+        let ended = read.at.ended;
+        let mut page = join_feed(request, read, self.memtables.tables(), limit, content);
+        // A sweep removes the rows of a dropped keyspace before their entries in the feed.
+        page.damaged.retain(|key| !self.sweeper.is_dropped(key));
+        self.feeds.finish(id);
+        if !page.damaged.is_empty() {
+            events.push(StoreEvent::Damaged { keys: page.damaged.clone() });
+        }
+        if !self.read_for_watch(id, &page, ended, events) {
+            events.push(StoreEvent::Repair(RepairEvent::Feed { id, page }));
+        }
+    }
+
+    /// Passes on a result of the engine, after the damaged rows that a listing of keys has met.
+    pub(crate) fn pass_on(&mut self, event: RepairEvent, events: &mut Vec<StoreEvent>) {
+        if let RepairEvent::Keys { keys, .. } = &event
+            && !keys.damaged.is_empty()
+        {
+            events.push(StoreEvent::Damaged { keys: keys.damaged.clone() });
+        }
+        if matches!(&event, RepairEvent::Verified { report, .. } if !report.uncounted.is_empty()) {
+            self.sweeper.rows_changed();
+        }
+        events.push(StoreEvent::Repair(event));
+    }
+}
+
+/// Most rows in a page of hints.
+const HINTS_ROWS_MAX: usize = 1_000;
+/// Bytes after which a page of hints ends.
+const HINTS_BYTES_MAX: usize = 1 << 20;

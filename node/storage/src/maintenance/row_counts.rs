@@ -1,0 +1,74 @@
+//! The stock of a store: how many rows of each kind its keyspaces have.
+//!
+//! Units: rows, and bytes of their keys and values. Memtables are not included.
+
+use std::collections::BTreeMap;
+
+use shoal_protocol::id::KeyspaceId;
+use shoal_protocol::time::WallTime;
+
+/// The content of a store's rows, as the last sweep found it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Stock {
+    /// The keyspaces that have rows or hints.
+    pub keyspaces: BTreeMap<KeyspaceId, RowTally>,
+    /// When the next row is due to lose expired values, or to be removed.
+    pub next_expiry: Option<WallTime>,
+    /// Number of stored tallies, which a sweep has to read.
+    pub tallies_count: usize,
+    /// By how many bytes the rows have shrunk since their peak in this file. A compaction gives that space back.
+    pub reclaimable_bytes: u64,
+    pub compaction: Compaction,
+}
+
+/// Whether the rows are copied into a smaller file (docs/design/storage.md#compaction), by ascending priority.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Compaction {
+    /// Too little would be gained, or the disk has no room for the copy.
+    #[default]
+    Needless,
+    /// The store waits for its turn.
+    Wanted,
+    Running,
+}
+
+/// The rows of one keyspace. Each row is in exactly one of the four counts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RowTally {
+    /// Rows with content, and unreadable rows.
+    pub live: u64,
+    /// Rows without content: it was deleted, or has expired in a `siblings` keyspace.
+    pub tombstones: u64,
+    /// Rows of an `lww` keyspace in which every value has expired and lost its bytes.
+    pub expired: u64,
+    /// Writes that are kept for other nodes.
+    pub hints: u64,
+    pub bytes: u64,
+}
+
+impl RowTally {
+    /// Returns the number of rows of all kinds.
+    #[must_use]
+    pub const fn rows(&self) -> u64 {
+        self.live + self.tombstones + self.expired + self.hints
+    }
+
+    pub fn add(&mut self, other: &Self) {
+        self.live += other.live;
+        self.tombstones += other.tombstones;
+        self.expired += other.expired;
+        self.hints += other.hints;
+        self.bytes += other.bytes;
+    }
+
+    /// Returns this tally without `other`; `None` if it cannot have contained it.
+    pub(crate) fn without(&self, other: &Self) -> Option<Self> {
+        Some(Self {
+            live: self.live.checked_sub(other.live)?,
+            tombstones: self.tombstones.checked_sub(other.tombstones)?,
+            expired: self.expired.checked_sub(other.expired)?,
+            hints: self.hints.checked_sub(other.hints)?,
+            bytes: self.bytes.checked_sub(other.bytes)?,
+        })
+    }
+}

@@ -1,0 +1,210 @@
+//! Sweeps: free the rows of dropped keyspaces, rows that have ended, the bytes of expired values, and what is forgotten
+//! (`forgetting`). They also count what is left.
+//!
+//! Shape: a sweep is one bounded piece of work for the lane that writes rows. It runs when the rows have changed or
+//! a value has expired, at most once a second. If work is left, the next sweep follows at once. A sweep sees only
+//! the rows, so removals and expiring values stay in a memtable for a few seconds at most.
+//! Source: docs/design/storage.md#sweeps.
+//! Invariant: a sweep finds its work in the rows, and needs no note of what has happened. So a crash, a replay of
+//! the log, or a late transfer only causes another sweep.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use shoal_protocol::id::{KeyspaceId, Partition};
+use shoal_protocol::object::Object;
+use shoal_protocol::time::{Instant, WallTime};
+
+use super::gc::{Forgetter, Pass, Passed};
+use super::row_counts::{Compaction, Stock};
+use crate::Store;
+use crate::effect::{DiskSpace, RepairEvent, RowsEffect, StoreEffect, StoreEvent};
+use crate::key::RowKey;
+use crate::lww::LwwKeyspaces;
+use crate::rowset::WriteVolume;
+
+/// A request for one sweep.
+#[derive(Clone, Debug)]
+pub struct Sweep {
+    /// Keyspaces whose rows and hints are removed.
+    pub dropped: Arc<BTreeSet<KeyspaceId>>,
+    /// Values that have expired by this time lose their bytes; with `None`, no value does.
+    pub expired_by: Option<WallTime>,
+    /// Keyspaces that keep only the last writer's value.
+    pub lww: Arc<LwwKeyspaces>,
+    /// Whether a compaction may begin or go on. If not, one that is under way is given up.
+    pub may_compact: bool,
+    /// The next part of a pass that forgets.
+    pub pass: Option<Pass>,
+    /// If space is scarce, a row keeps expired values whose removal could take more space than it frees.
+    pub room: DiskSpace,
+}
+
+/// The result of a sweep.
+#[derive(Clone, Debug, Default)]
+pub struct Swept {
+    /// Partitions that have lost rows.
+    pub purged: BTreeSet<Partition>,
+    /// The removed rows: those of expiring keyspaces, and forgotten ones.
+    pub ended: Vec<RowKey>,
+    /// What the sweep's part of a pass has done.
+    pub passed: Option<Passed>,
+    /// Objects without their expired values or forgotten actors, in row order. The store must still ingest them.
+    pub expired: Vec<(RowKey, Bytes)>,
+    pub stock: Stock,
+    /// Whether the sweep has left work for another one.
+    pub is_unfinished: bool,
+    pub written: WriteVolume,
+}
+
+/// Decides when a store sweeps.
+#[derive(Debug, Default)]
+pub(crate) struct Sweeper {
+    dropped: Arc<BTreeSet<KeyspaceId>>,
+    stock: Stock,
+    /// The bytes of all keyspaces in `stock`.
+    pub(crate) rows_bytes: u64,
+    /// Whether the rows or the dropped keyspaces have changed since the last sweep began.
+    is_outdated: bool,
+    /// Whether a memtable may have a delta that a sweep should see.
+    is_flush_wanted: bool,
+    flush_at: Option<Instant>,
+    /// While a sweep runs: the store's count of drops when it began.
+    running: Option<u64>,
+    next_at: Instant,
+    pub(crate) forgetter: Forgetter,
+}
+
+impl Sweeper {
+    /// Starts again after the store was opened.
+    pub(crate) fn opened(&mut self, has_replayed: bool) {
+        self.running = None;
+        self.stock.compaction = Compaction::Needless;
+        self.is_outdated = true;
+        self.is_flush_wanted = has_replayed;
+    }
+
+    /// Notes a new delta. If the disk `is_tight`, every delta is flushed soon, because only that shows the space of its row.
+    pub(crate) fn joined(&mut self, delta: &Object, is_tight: bool) {
+        self.is_flush_wanted = self.is_flush_wanted || is_tight || delta.is_vacant() || !delta.expiring().is_empty();
+    }
+
+    /// Lets the next sweep begin at once.
+    pub(crate) fn hurry(&mut self) {
+        self.next_at = Instant(0);
+    }
+
+    pub(crate) fn rows_changed(&mut self) {
+        self.is_outdated = true;
+    }
+
+    pub(crate) fn is_dropped(&self, key: &RowKey) -> bool {
+        self.dropped.contains(&key.keyspace())
+    }
+}
+
+impl Store {
+    /// Sets the keyspaces that were dropped. Their rows and hints are removed by the next sweeps.
+    pub fn set_dropped(&mut self, keyspaces: &Arc<BTreeSet<KeyspaceId>>) {
+        if self.sweeper.dropped != *keyspaces {
+            self.sweeper.dropped = Arc::clone(keyspaces);
+            self.sweeper.is_outdated = true;
+            self.sweeper.is_flush_wanted = true;
+            self.cache.forget_keyspaces(keyspaces);
+        }
+    }
+
+    /// Returns the content of the rows at the last sweep.
+    #[must_use]
+    pub const fn stock(&self) -> &Stock {
+        &self.sweeper.stock
+    }
+
+    /// Returns when `sweep` must be called next.
+    #[must_use]
+    pub fn next_sweep(&self) -> Option<Instant> {
+        let Sweeper { stock, is_outdated, is_flush_wanted, running, next_at, .. } = &self.sweeper;
+        let waits = stock.next_expiry.is_some() || stock.compaction == Compaction::Wanted || self.next_pass().is_some();
+        let may_have_work = running.is_none() && (*is_outdated || waits);
+        let is_ready = self.progress.serving && self.rules.digest_key.is_some();
+        (is_ready && (may_have_work || *is_flush_wanted)).then_some(*next_at)
+    }
+
+    /// Begins a sweep if one is due. Values that have expired by `expired_by` lose their bytes for good, on all
+    /// replicas. So pass only a time that has certainly passed. `has_turn` says that no other store of the node compacts
+    /// its file.
+    pub fn sweep(&mut self, now: Instant, expired_by: Option<WallTime>, has_turn: bool, out: &mut Vec<StoreEffect>) {
+        if self.next_sweep().is_none_or(|at| now < at) {
+            return;
+        }
+        let tallies_count = u32::try_from(self.sweeper.stock.tallies_count).unwrap_or(u32::MAX);
+        // Writing rows takes room before it frees any. Without room the store would fail, and stop its reads, too.
+        let has_room = self.room < DiskSpace::None;
+        let pass = self.next_pass().filter(|_| has_room).cloned();
+        let period = if pass.is_some() { PASS_PERIOD } else { PERIOD_MIN };
+        self.sweeper.next_at = now + period.max(PERIOD_PER_TALLY * tallies_count);
+
+        if self.sweeper.is_flush_wanted && *self.sweeper.flush_at.get_or_insert(now + FLUSH_DELAY) <= now && has_room {
+            self.sweeper.is_flush_wanted = false;
+            self.sweeper.flush_at = None;
+            self.flush_all(out);
+        }
+
+        // The commits of one sweep after the other could keep such a page from ever being finished.
+        if self.repeats_a_page() {
+            return;
+        }
+
+        let sweeper = &mut self.sweeper;
+        let expired_by = expired_by.filter(|_| has_room);
+        let is_expiry_due = sweeper.stock.next_expiry.zip(expired_by).is_some_and(|(next, by)| next <= by);
+        let may_compact = has_turn && sweeper.stock.compaction != Compaction::Needless && self.room < DiskSpace::Low;
+        if sweeper.running.is_none() && (sweeper.is_outdated || is_expiry_due || may_compact || pass.is_some()) {
+            sweeper.is_outdated = false;
+            sweeper.running = Some(self.drops_count);
+            if may_compact {
+                sweeper.stock.compaction = Compaction::Running;
+            }
+            let (dropped, lww) = (Arc::clone(&sweeper.dropped), Arc::clone(&self.rules.lww));
+            let sweep = Sweep { dropped, expired_by, lww, may_compact, pass, room: self.room };
+            out.push(StoreEffect::Rows(RowsEffect::Sweep(sweep)));
+        }
+    }
+
+    pub(crate) fn swept(&mut self, swept: Swept, out: &mut Vec<StoreEffect>, events: &mut Vec<StoreEvent>) {
+        let Swept { purged, ended, passed, expired, stock, is_unfinished, written } = swept;
+        passed.into_iter().for_each(|passed| self.sweeper.forgetter.passed(passed));
+        if !ended.is_empty() {
+            self.progress.dropped();
+            self.committed(ended.iter());
+            self.cache.forget(ended.iter());
+        }
+        self.written.add(&written);
+        self.sweeper.rows_bytes = stock.keyspaces.values().map(|tally| tally.bytes).sum();
+        self.sweeper.stock = stock;
+        if is_unfinished {
+            self.sweeper.is_outdated = true;
+            self.sweeper.next_at = Instant(0);
+        }
+
+        // If rows were dropped after the sweep began, ingesting its objects could bring some of them back.
+        if self.sweeper.running.take() == Some(self.drops_count) && !expired.is_empty() {
+            self.ingest(expired, out);
+        }
+        if !purged.is_empty() {
+            events.push(StoreEvent::Repair(RepairEvent::Purged { partitions: purged }));
+        }
+    }
+}
+
+/// Shortest time between two sweeps that have finished their work.
+const PERIOD_MIN: Duration = Duration::from_secs(1);
+/// Time between two sweeps while a pass runs. Guess: several times as long as it takes to read a chunk of rows.
+const PASS_PERIOD: Duration = Duration::from_millis(50);
+/// Time between two sweeps for each stored tally. Guess: a hundred times as long as it takes to read one.
+const PERIOD_PER_TALLY: Duration = Duration::from_micros(20);
+/// Longest stay of a removal or an expiring value in the active memtable. Guess: a busy store fills a memtable in
+/// this time anyway, and an operator can wait this long for the counts.
+pub const FLUSH_DELAY: Duration = Duration::from_secs(5);

@@ -1,0 +1,438 @@
+//! The two memtables of a store: the active one takes deltas; the frozen one is moved into the rows piece by
+//! piece.
+//!
+//! Shape: `active` is frozen when it reaches its limit in memory, in the log or in flush work. The flush begins once
+//! everything in it is synced, so rows never have data that the log lacks. Pieces are taken from the end, and
+//! each is dropped once it is in the rows, so memory becomes free while the flush is running. `replay_from`
+//! is set with the last piece. If the flush of a piece pauses, the remainder of that piece is the next one.
+//! Units: bytes as `Memtable::bytes` counts them, and bytes of the log as `Synced` reports them.
+//! Invariant: at most one memtable is frozen, and at most one of its pieces is being flushed; no key is in
+//! both the piece and the rest.
+
+use std::collections::VecDeque;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use shoal_protocol::causality::Context;
+use shoal_protocol::id::{Lsn, Partition};
+
+use super::{Delta, Memtable, MemtableEntry};
+use crate::budget::StoreBudget;
+use crate::effect::{DiskSpace, LogRecord};
+use crate::key::{Extent, RowKey, RowRange};
+
+#[derive(Debug)]
+pub(crate) struct Memtables {
+    active: Memtable,
+    frozen: Option<FrozenMemtable>,
+    /// Length of the log.
+    log_end: u64,
+    /// The lsn and the memory of each record that waits for the disk. A repeated delta grows no memtable, and its client may have left.
+    unsynced: VecDeque<(Lsn, usize)>,
+    unsynced_bytes: usize,
+    /// Length of the log when `active` began.
+    active_from: u64,
+    /// The flush work of all memtables so far, and of those before `active`.
+    work: u64,
+    work_before: u64,
+    budget: StoreBudget,
+}
+
+#[derive(Debug)]
+struct FrozenMemtable {
+    /// Entries not yet passed to the flush.
+    rest: Memtable,
+    /// The piece being flushed.
+    piece: Option<Arc<Memtable>>,
+    /// Whether the flush of `piece` has paused, and must be requested again.
+    is_paused: bool,
+    /// The drops since `piece` was passed to the flush. They apply to its remainder after a pause.
+    drops: Vec<(Extent, Lsn)>,
+    pieces_count: u64,
+    /// Whether the piece is the last one. An empty `rest` does not tell, because a drop can empty it.
+    is_ending: bool,
+    log_from: u64,
+    work_before: u64,
+}
+
+/// A piece of a frozen memtable.
+pub(crate) struct Piece {
+    pub(crate) rows: Arc<Memtable>,
+    /// Set for the last piece: the last lsn of the memtable.
+    pub(crate) replay_from: Option<Lsn>,
+    pub(crate) is_first: bool,
+}
+
+/// The parts in which something may be held. For the same key, older parts come first.
+pub(crate) type Parts<T> = [Option<T>; 3];
+
+impl Memtables {
+    /// Starts with the replayed log, all of which is synced.
+    pub(crate) fn new(budget: StoreBudget, replayed: Memtable) -> Self {
+        let (unsynced, unsynced_bytes) = Default::default();
+        Self {
+            active: replayed,
+            frozen: None,
+            log_end: 0,
+            unsynced,
+            unsynced_bytes,
+            active_from: 0,
+            work: 0,
+            work_before: 0,
+            budget,
+        }
+    }
+
+    /// Joins `delta`. For an `lww` keyspace, `lost` is used as in `Memtable::join_lww`.
+    pub(crate) fn join(&mut self, key: &RowKey, delta: Delta<'_>, lost: Option<&mut Context>) {
+        match lost {
+            Some(lost) => self.active.join_lww(key, delta, lost),
+            None => self.active.join(key, delta),
+        }
+    }
+
+    /// Replaces the entry of an object by the whole object. Returns whether the entry was a whole object before.
+    pub(crate) fn hold(&mut self, key: &RowKey, whole: &[u8], lsn: Lsn, heals: bool) -> bool {
+        self.active.hold(key, whole, lsn, heals)
+    }
+
+    /// Removes what is held of `extent` up to an lsn, except for the piece being flushed.
+    pub(crate) fn drop_range(&mut self, extent: &Extent, through: Lsn) {
+        self.active.drop_range(&extent.bounds(), through);
+        if let Some(frozen) = &mut self.frozen {
+            frozen.rest.drop_range(&extent.bounds(), through);
+            frozen.drops.push((*extent, through));
+        }
+    }
+
+    /// Prepares the memtables for readers of a partition's changes. The piece being flushed is small, and is left as it
+    /// is.
+    pub(crate) fn put_in_order(&mut self, partition: Partition) {
+        self.active.put_in_order(partition);
+        if let Some(frozen) = &mut self.frozen {
+            frozen.rest.put_in_order(partition);
+        }
+    }
+
+    /// Prepares the memtables for a scan, as `put_in_order` does for readers of changes.
+    pub(crate) fn prepare_scan(&mut self, range: &RowRange) {
+        if !range.is_empty() {
+            let (bounds, frozen) = (range.bounds(), self.frozen.as_mut().map(|frozen| &mut frozen.rest));
+            frozen.into_iter().chain([&mut self.active]).for_each(|memtable| memtable.prepare_range(&bounds));
+        }
+    }
+
+    pub(crate) fn tables(&self) -> Parts<&Memtable> {
+        let frozen = self.frozen.as_ref();
+        [frozen.map(|frozen| &frozen.rest), frozen.and_then(|frozen| frozen.piece.as_deref()), Some(&self.active)]
+    }
+
+    /// Returns the entries of `key`.
+    pub(crate) fn entries(&self, key: &RowKey) -> Parts<&MemtableEntry> {
+        self.tables().map(|memtable| memtable?.get(key))
+    }
+
+    /// Returns whether there is any entry of `partition`.
+    pub(crate) fn holds(&self, partition: Partition) -> bool {
+        self.tables().into_iter().flatten().any(|memtable| memtable.has(partition))
+    }
+
+    /// Returns the highest lsn that is not being flushed yet; `None` if there is none.
+    pub(crate) fn last(&self) -> Option<Lsn> {
+        if self.active.is_empty() {
+            self.frozen.as_ref().map(|frozen| frozen.rest.last())
+        } else {
+            Some(self.active.last())
+        }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.tables().iter().flatten().map(|memtable| memtable.bytes()).sum()
+    }
+
+    pub(crate) fn log_end(&self) -> u64 {
+        self.log_end
+    }
+
+    /// Counts a record until it is synced.
+    pub(crate) fn appended(&mut self, record: &LogRecord) {
+        let bytes = RECORD_BYTES + record.key.as_bytes().len() + record.delta.len();
+        self.unsynced.push_back((record.lsn, bytes));
+        self.unsynced_bytes += bytes;
+    }
+
+    pub(crate) fn synced(&mut self, through: Lsn) {
+        while let Some((_, bytes)) = self.unsynced.pop_front_if(|(lsn, _)| *lsn <= through) {
+            self.unsynced_bytes -= bytes;
+        }
+    }
+
+    /// Returns the memory of the records that wait for the disk.
+    pub(crate) const fn unsynced_bytes(&self) -> usize {
+        self.unsynced_bytes
+    }
+
+    pub(crate) fn log_ends(&mut self, log_end: u64) {
+        self.log_end = self.log_end.max(log_end);
+        // Records can be synced after their memtable was frozen. An unused memtable is never flushed, so they must not count for it.
+        if self.active.last() == Lsn::default() {
+            self.active_from = self.log_end;
+        }
+    }
+
+    /// Returns whether the active memtable has an entry of `key`.
+    pub(crate) fn is_active(&self, key: &RowKey) -> bool {
+        self.active.get(key).is_some()
+    }
+
+    /// Counts flush work for the active memtable.
+    pub(crate) const fn add_work(&mut self, weight: usize) {
+        self.work += weight as u64;
+    }
+
+    pub(crate) const fn counted_work(&self) -> u64 {
+        self.work
+    }
+
+    /// Returns whether the active memtable has reached its limit of flush work.
+    pub(crate) fn has_most_work(&self) -> bool {
+        self.work - self.work_before >= self.budget.flush_work_max() as u64 && !self.active.is_empty()
+    }
+
+    /// Returns whether both memtables together have so much flush work that the flush must not rest.
+    pub(crate) fn is_urgent(&self) -> bool {
+        let before = self.frozen.as_ref().map_or(self.work_before, |frozen| frozen.work_before);
+        self.work - before >= self.budget.flush_work_max() as u64 / 4
+    }
+
+    /// Returns whether the active memtable should be frozen. While space is short, the log must not grow into the reserve. Without
+    /// any room, a flush could fail.
+    pub(crate) fn is_big(&self, room: DiskSpace) -> bool {
+        let log_bytes_max = match room {
+            DiskSpace::Enough | DiskSpace::None => self.budget.log_bytes / 2,
+            DiskSpace::Scarce | DiskSpace::Low => self.budget.log_bytes / 64,
+        };
+        self.active.bytes() >= self.budget.memtable_bytes_max()
+            || self.has_most_work()
+            || self.active.has_swollen_entry()
+            || (self.log_end - self.active_from >= log_bytes_max as u64 && !self.active.is_empty())
+    }
+
+    /// Returns whether the active memtable's entry of `key` is swollen.
+    pub(crate) fn is_swollen(&self, key: &RowKey) -> bool {
+        self.active.has_swollen_entry() && self.active.get(key).is_some_and(|entry| entry.is_swollen())
+    }
+
+    /// Freezes the active memtable, unless another one is frozen or it has had no delta after `flushed`. One that a drop has
+    /// emptied is frozen, too, because a caller may wait until its last lsn is flushed.
+    pub(crate) fn freeze(&mut self, flushed: Lsn) {
+        if self.frozen.is_none() && (!self.active.is_empty() || self.active.last() > flushed) {
+            let rest = std::mem::take(&mut self.active);
+            self.frozen = Some(FrozenMemtable {
+                rest,
+                piece: None,
+                is_paused: false,
+                drops: Vec::new(),
+                pieces_count: 0,
+                is_ending: false,
+                log_from: self.active_from,
+                work_before: std::mem::replace(&mut self.work_before, self.work),
+            });
+            self.active_from = self.log_end;
+        }
+    }
+
+    /// Returns the next piece to flush, if everything in the frozen memtable is synced and no other piece is
+    /// being flushed.
+    pub(crate) fn next_piece(&mut self, synced: Lsn) -> Option<Piece> {
+        let budget = self.budget;
+        let is_idle = |frozen: &FrozenMemtable| frozen.piece.is_none() || frozen.is_paused;
+        let frozen = self.frozen.as_mut().filter(|frozen| is_idle(frozen) && frozen.rest.last() <= synced)?;
+        let split = || Arc::new(frozen.rest.split_end(PIECE_ROWS_MAX, budget.piece_bytes_max()));
+        let rows = Arc::clone(frozen.piece.get_or_insert_with(split));
+        frozen.is_paused = false;
+        frozen.drops.clear();
+        frozen.pieces_count += 1;
+        frozen.is_ending = frozen.rest.is_empty();
+        let replay_from = frozen.is_ending.then(|| frozen.rest.last());
+        Some(Piece { rows, replay_from, is_first: frozen.pieces_count == 1 })
+    }
+
+    /// Removes the piece that is in the rows now, if there was one.
+    pub(crate) fn flushed(&mut self) -> Option<Arc<Memtable>> {
+        let piece = self.frozen.as_mut()?.piece.take()?;
+        self.frozen.take_if(|frozen| frozen.is_ending);
+        Some(piece)
+    }
+
+    /// Removes the part of the piece before `left`, which is in the rows now, and returns its keys.
+    pub(crate) fn paused(&mut self, left: &RowKey) -> Vec<RowKey> {
+        let Some(FrozenMemtable { piece: Some(piece), is_paused, drops, .. }) = &mut self.frozen else {
+            return Vec::new();
+        };
+        let (piece, done) = (Arc::make_mut(piece), (Bound::Unbounded, Bound::Excluded(left.clone())));
+        let keys = piece.range(done.clone()).map(|(key, _)| key.clone()).collect();
+        piece.drop_range(&done, piece.last());
+        for (extent, through) in drops {
+            piece.drop_range(&extent.bounds(), *through);
+        }
+        *is_paused = true;
+        keys
+    }
+
+    /// Returns 0 while the memtables together hold less than the size at which one is frozen and at most half
+    /// of the log is used, 1 when memtables or log are full, and more beyond that. Unsynced records count like memtables.
+    /// While space is short, a far shorter log counts as full, but only for large writers.
+    pub(crate) fn pressure(&self, room: DiskSpace) -> f32 {
+        let log_from = self.frozen.as_ref().map_or(self.active_from, |frozen| frozen.log_from);
+        let log = (self.log_end - log_from) as f32 / self.budget.log_bytes as f32;
+        let begin = self.budget.memtable_bytes_max();
+        let full = self.budget.memtables_bytes_max();
+        let written: usize = self.tables().iter().flatten().map(|memtable| memtable.written_bytes()).sum();
+        let memory = written.max(self.unsynced_bytes).saturating_sub(begin) as f32 / (full - begin) as f32;
+        let short_log = match room {
+            DiskSpace::Enough | DiskSpace::None => 0.0,
+            DiskSpace::Scarce | DiskSpace::Low => (2.0 * log * SHORT_LOG_PART - 1.0).min(SHORT_LOG_PRESSURE_MAX),
+        };
+        (2.0 * log - 1.0).max(short_log).max(memory).max(0.0)
+    }
+}
+
+/// While space is short, the log is full at its size divided by this: by default a quarter of the disk's reserve.
+const SHORT_LOG_PART: f32 = 8.0;
+/// The log can be long already when space becomes short. This pressure stops all large writers, and no others.
+const SHORT_LOG_PRESSURE_MAX: f32 = 1.75;
+/// Memory of a record beside its key and its delta.
+const RECORD_BYTES: usize = size_of::<LogRecord>();
+/// Rows of a piece: one chunk of the rows file. Source: docs/design/storage.md#rows.
+const PIECE_ROWS_MAX: usize = 8_000;
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::address::Place;
+    use shoal_protocol::id::{Class, KeyspaceId};
+    use shoal_protocol::object::Object;
+
+    use super::*;
+
+    const BUDGET: StoreBudget = StoreBudget { bytes: 64 << 10, log_bytes: 1 << 20 };
+
+    /// Joins deltas under new keys until `memtables` hold this many bytes.
+    fn fill(memtables: &mut Memtables, lsns: &mut std::ops::RangeFrom<u64>, bytes: usize) {
+        while memtables.bytes() < bytes {
+            let lsn = lsns.next().unwrap();
+            let place = Place { keyspace: KeyspaceId(1), collection: "".into(), key: lsn.to_string().into() };
+            let key = RowKey::new(Partition { class: Class { n: 3, r: 2, w: 2 }, index: 1 }, &place);
+            let object = Object::default();
+            memtables.join(&key, Delta { object: &object, bytes: &object.encode(), lsn: Lsn(lsn), heals: false }, None);
+        }
+    }
+
+    #[test]
+    fn records_that_are_synced_after_their_memtable_was_frozen_cause_no_pressure_after_its_flush() {
+        let mut memtables = Memtables::new(BUDGET, Memtable::default());
+        fill(&mut memtables, &mut (1..), 1);
+        memtables.freeze(Lsn(0));
+        memtables.log_ends(2 * BUDGET.log_bytes as u64);
+        assert!(
+            memtables.pressure(DiskSpace::Enough) > 1.0
+                && memtables.next_piece(Lsn(1)).is_some()
+                && memtables.flushed().is_some()
+        );
+        assert!(memtables.pressure(DiskSpace::Enough) <= 0.0);
+    }
+
+    #[test]
+    fn records_that_wait_for_the_disk_raise_the_pressure() {
+        let mut memtables = Memtables::new(BUDGET, Memtable::default());
+        let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: "k".into() };
+        let key = RowKey::new(place.partition(Class { n: 3, r: 2, w: 2 }), &place);
+        let delta = bytes::Bytes::from(vec![0; BUDGET.bytes / 8]);
+        (1..=8).for_each(|lsn| {
+            memtables.appended(&LogRecord { lsn: Lsn(lsn), key: key.clone(), delta: delta.clone(), heals: false })
+        });
+        assert!(memtables.pressure(DiskSpace::Enough) > 1.0);
+        memtables.synced(Lsn(4));
+        assert!(memtables.pressure(DiskSpace::Enough) <= 0.0 && memtables.unsynced_bytes() > 4 * delta.len());
+    }
+
+    #[test]
+    fn a_reader_of_the_feed_does_not_raise_the_pressure() {
+        let mut memtables = Memtables::new(BUDGET, Memtable::default());
+        fill(&mut memtables, &mut (1..), BUDGET.memtables_bytes_max());
+        let (bytes, pressure) = (memtables.bytes(), memtables.pressure(DiskSpace::Enough));
+        memtables.put_in_order(Partition { class: Class { n: 3, r: 2, w: 2 }, index: 1 });
+        assert!(memtables.bytes() > bytes && memtables.pressure(DiskSpace::Enough) <= pressure);
+    }
+
+    #[test]
+    fn the_log_stays_short_while_disk_space_is_short() {
+        let mut memtables = Memtables::new(BUDGET, Memtable::default());
+        fill(&mut memtables, &mut (1..), 1);
+        memtables.log_ends(BUDGET.log_bytes as u64 / 32);
+        assert!(memtables.is_big(DiskSpace::Low) && !memtables.is_big(DiskSpace::Enough));
+    }
+
+    #[test]
+    fn while_disk_space_is_short_a_short_log_stops_large_writers_only() {
+        let mut memtables = Memtables::new(BUDGET, Memtable::default());
+        fill(&mut memtables, &mut (1..), 1);
+        for part in [4, 2] {
+            memtables.log_ends(BUDGET.log_bytes as u64 / part);
+            assert!(memtables.pressure(DiskSpace::Enough) <= 0.0);
+            assert!((1.6..2.0).contains(&memtables.pressure(DiskSpace::Scarce)));
+        }
+    }
+
+    #[test]
+    fn a_flush_reaches_the_last_lsn_even_if_a_drop_has_removed_its_deltas() {
+        let partition = Partition { class: Class { n: 3, r: 2, w: 2 }, index: 1 };
+        for dropped_at in 0..3 {
+            let mut memtables = Memtables::new(BUDGET, Memtable::default());
+            fill(&mut memtables, &mut (1..), BUDGET.memtable_bytes_max());
+            let (last, mut flushed) = (memtables.last().unwrap(), Lsn(0));
+            for step in 0..100 {
+                if step == dropped_at {
+                    memtables.drop_range(&Extent { partition, keyspace: None }, last);
+                }
+                memtables.flushed();
+                memtables.freeze(flushed);
+                flushed = memtables.next_piece(last).and_then(|piece| piece.replay_from).unwrap_or(flushed);
+            }
+            assert_eq!((flushed, memtables.last()), (last, None), "dropped at step {dropped_at}");
+        }
+    }
+
+    #[test]
+    fn a_flush_gives_way_to_new_deltas_piece_by_piece_and_ends_with_replay_from() {
+        let mut memtables = Memtables::new(BUDGET, Memtable::default());
+        let mut lsns = 1..;
+        fill(&mut memtables, &mut lsns, BUDGET.memtable_bytes_max());
+        assert!(memtables.is_big(DiskSpace::Enough) && memtables.pressure(DiskSpace::Enough) <= 0.01);
+
+        memtables.freeze(Lsn(0));
+        let last = memtables.last().unwrap();
+        assert!(memtables.next_piece(Lsn(last.0 - 1)).is_none(), "a part of it is not synced");
+
+        fill(&mut memtables, &mut lsns, BUDGET.memtables_bytes_max());
+        assert!(memtables.pressure(DiskSpace::Enough) > 1.0, "the last delta went beyond the limit");
+
+        let (mut rows_count, mut pieces_count) = (0, 0);
+        while let Some(piece) = memtables.next_piece(last) {
+            let before = memtables.bytes();
+            let rows = piece.rows;
+            assert!(memtables.next_piece(last).is_none(), "only one piece at a time");
+            assert_eq!(
+                (piece.is_first, piece.replay_from.is_some()),
+                (pieces_count == 0, rows_count + rows.iter().len() as u64 == last.0)
+            );
+            assert!(piece.replay_from.is_none_or(|replay_from| replay_from == last));
+            (rows_count, pieces_count) = (rows_count + rows.iter().len() as u64, pieces_count + 1);
+            memtables.flushed();
+            assert_eq!(memtables.bytes(), before - rows.bytes());
+        }
+
+        assert!((pieces_count, rows_count) >= (5, last.0), "{pieces_count} pieces of {rows_count} rows");
+        assert!(memtables.last() > Some(last) && memtables.pressure(DiskSpace::Enough) < 0.01);
+    }
+}

@@ -1,0 +1,119 @@
+//! Reads of rows for requests that need their objects.
+//!
+//! Invariant: the number of simultaneous reads is limited so that objects of the largest size still fit into
+//! the store's memory. Other reads wait in order.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use super::freshness::{Committed, Freshness};
+use crate::budget::StoreBudget;
+use crate::effect::{StoreEffect, push_load};
+use crate::key::RowKey;
+
+#[derive(Debug)]
+pub(crate) struct Loads {
+    wanted: BTreeSet<RowKey>,
+    waiting: VecDeque<RowKey>,
+    reading: BTreeMap<RowKey, Freshness>,
+    reading_count_max: usize,
+    /// Reads since the store was created.
+    pub(crate) count: u64,
+}
+
+impl Loads {
+    pub(crate) const fn new(budget: StoreBudget) -> Self {
+        let reading_count_max = budget.bytes / OBJECT_BYTES + 1;
+        Self {
+            wanted: BTreeSet::new(),
+            waiting: VecDeque::new(),
+            reading: BTreeMap::new(),
+            reading_count_max,
+            count: 0,
+        }
+    }
+
+    /// Requests the row of `key`, unless it is already being read.
+    pub(crate) fn want(&mut self, key: &RowKey, out: &mut Vec<StoreEffect>) {
+        if self.wanted.insert(key.clone()) {
+            self.count += 1;
+            self.waiting.push_back(key.clone());
+            self.advance(out);
+        }
+    }
+
+    /// Returns the state of the read of `key`, if one has begun.
+    pub(crate) fn reading(&mut self, key: &RowKey) -> Option<&mut Freshness> {
+        self.reading.get_mut(key)
+    }
+
+    pub(crate) fn is_reading(&self) -> bool {
+        !self.reading.is_empty()
+    }
+
+    pub(crate) fn touch(&mut self, committed: &Committed<'_>) {
+        self.reading.iter_mut().for_each(|(key, freshness)| freshness.touch(committed.has(key)));
+    }
+
+    /// Notes that `key` was read.
+    pub(crate) fn done(&mut self, key: &RowKey) {
+        self.wanted.remove(key);
+        self.reading.remove(key);
+    }
+
+    /// Starts as many waiting reads as the limit allows.
+    pub(crate) fn advance(&mut self, out: &mut Vec<StoreEffect>) {
+        while self.reading.len() < self.reading_count_max {
+            let Some(key) = self.waiting.pop_front() else { return };
+            self.reading.insert(key.clone(), Freshness::default());
+            push_load(key, out);
+        }
+    }
+
+    /// Drops all reads.
+    pub(crate) fn clear(&mut self) {
+        self.wanted.clear();
+        self.waiting.clear();
+        self.reading.clear();
+    }
+}
+
+/// Largest size of one object by default.
+const OBJECT_BYTES: usize = 4 << 20;
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use shoal_protocol::address::Place;
+    use shoal_protocol::id::{Class, KeyspaceId, Partition};
+
+    use super::*;
+    use crate::effect::ReadEffect;
+
+    #[test]
+    fn no_more_rows_are_read_at_once_than_fit_into_memory() {
+        let partition = Partition { class: Class { n: 3, r: 2, w: 2 }, index: 1 };
+        let key = |number: u8| {
+            let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: vec![number].into() };
+            RowKey::new(partition, &place)
+        };
+        let read = |out: &mut Vec<StoreEffect>| match out.pop() {
+            Some(StoreEffect::Reads(ReadEffect::Load { keys })) => keys,
+            _ => Vec::new(),
+        };
+
+        let mut loads = Loads::new(StoreBudget { bytes: OBJECT_BYTES, log_bytes: 1 });
+        let mut out = Vec::new();
+        (1..=4).chain(1..=4).for_each(|number| loads.want(&key(number), &mut out));
+        assert_eq!((read(&mut out), loads.count), (vec![key(1), key(2)], 4));
+
+        loads.done(&key(1));
+        loads.done(&key(1));
+        loads.advance(&mut out);
+        assert_eq!(read(&mut out), [key(3)]);
+        assert!(loads.reading(&key(3)).is_some() && loads.reading(&key(1)).is_none());
+
+        loads.clear();
+        loads.want(&key(4), &mut out);
+        assert_eq!(read(&mut out), [key(4)]);
+    }
+}

@@ -1,0 +1,214 @@
+//! Scans: pages of rows joined with the memtables.
+//!
+//! Shape: the engine reads a page of rows, and the core joins it with the memtables' entries in the same key
+//! range. A page that was read before the last flush is read again: the flushed deltas are neither in the
+//! page nor in the memtables.
+//! Invariants: a page is in scan order, has every visible object of its range, and is returned only when
+//! everything in it is synced. An object that lies in one place only keeps its canonical bytes unchanged.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use shoal_protocol::id::Lsn;
+use shoal_protocol::object::Object;
+
+use super::cache::Cache;
+use super::freshness::{Committed, Freshness};
+use crate::Visible;
+use crate::effect::{ScanId, ScanPage, ScanRequest, ScanRow};
+use crate::key::RowKey;
+use crate::memtable::pair::Parts;
+use crate::memtable::{Memtable, MemtableEntry};
+use crate::rowset::{ScannedRow, ScannedRows};
+
+/// The scans of one store.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Scans {
+    next: u64,
+    running: BTreeMap<ScanId, (ScanRequest, Freshness)>,
+    /// Finished pages that may still have unsynced content.
+    held: Vec<(Lsn, ScanId, ScanPage)>,
+}
+
+impl Scans {
+    pub(crate) fn begin(&mut self, request: impl FnOnce(ScanId) -> ScanRequest) -> ScanRequest {
+        let id = ScanId(self.next);
+        self.next += 1;
+        let request = request(id);
+        self.running.insert(id, (request.clone(), Freshness::default()));
+        request
+    }
+
+    /// Returns the request of a page, if it is still pending.
+    pub(crate) fn running(&mut self, id: ScanId) -> Option<(&ScanRequest, &mut Freshness)> {
+        self.running.get_mut(&id).map(|(request, freshness)| (&*request, freshness))
+    }
+
+    pub(crate) fn is_reading(&self) -> bool {
+        !self.running.is_empty()
+    }
+
+    pub(crate) fn is_repeating(&self) -> bool {
+        self.running.values().any(|(_, freshness)| freshness.is_repeated())
+    }
+
+    pub(crate) fn touch(&mut self, committed: &Committed<'_>) {
+        for (request, freshness) in self.running.values_mut() {
+            freshness.touch(!request.range.is_empty() && committed.has_between(request.range.bounds()));
+        }
+    }
+
+    pub(crate) fn finish(&mut self, id: ScanId, page: ScanPage) {
+        self.running.remove(&id);
+        let lsn = page.rows.iter().map(|row| row.lsn).max().unwrap_or_default();
+        self.held.push((lsn, id, page));
+    }
+
+    /// Removes and returns the pages in which everything is synced.
+    pub(crate) fn release(&mut self, synced: Lsn) -> Vec<(ScanId, ScanPage)> {
+        self.held.extract_if(.., |(lsn, _, _)| *lsn <= synced).map(|(_, id, page)| (id, page)).collect()
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.running.clear();
+        self.held.clear();
+    }
+}
+
+/// The memtables, and whether the keyspace keeps only the last writer's value.
+pub(crate) struct ScanMemtables<'a> {
+    pub(crate) memtables: Parts<&'a Memtable>,
+    pub(crate) lww: bool,
+}
+
+/// The row and the memtable entries of one key.
+#[derive(Default)]
+struct KeyParts<'a> {
+    row: Option<&'a ScannedRow>,
+    entries: Parts<&'a MemtableEntry>,
+}
+
+/// Builds the page of visible objects from `read` and the memtables. Takes an object that would have to be
+/// joined from the cache, if it is there.
+pub(crate) fn join_page(
+    request: &ScanRequest,
+    read: &ScannedRows,
+    tables: &ScanMemtables<'_>,
+    cache: &mut Cache,
+) -> ScanPage {
+    let (found, mut finished) = gather(request, read, tables);
+    let mut page = ScanPage { nameless_count: read.nameless_count, ..ScanPage::default() };
+    let (mut bytes, mut joined_bytes) = (0, 0);
+
+    let in_order: Box<dyn Iterator<Item = _>> =
+        if request.reverse { Box::new(found.into_iter().rev()) } else { Box::new(found.into_iter()) };
+    for (key, found) in in_order {
+        if page.rows.len() >= request.rows_max || bytes >= request.bytes_max || joined_bytes >= JOINED_BYTES_MAX {
+            finished = false;
+            break;
+        }
+        match at_hand(&key, &found, cache).or_else(|| visible(&found, tables.lww, cache)) {
+            Some((object, lsn)) => {
+                bytes += object.len();
+                page.rows.push(ScanRow { key, object, lsn });
+            }
+            None => page.damaged.push(key),
+        }
+        joined_bytes += cache.take_used_bytes();
+    }
+
+    cache.note_used(joined_bytes);
+    page.finished = finished;
+    page
+}
+
+/// Collects the keys in the part of the range that every source covers. Also returns whether the range ends
+/// there.
+fn gather<'a>(
+    request: &ScanRequest,
+    read: &'a ScannedRows,
+    tables: &ScanMemtables<'a>,
+) -> (BTreeMap<RowKey, KeyParts<'a>>, bool) {
+    let mut found: BTreeMap<RowKey, KeyParts<'a>> = BTreeMap::new();
+    for row in &read.rows {
+        found.entry(row.key.clone()).or_default().row = Some(row);
+    }
+
+    // Beyond this key, at least one source has not been read.
+    let mut horizon = if read.finished { None } else { read.rows.last().map(|row| row.key.clone()) };
+    for (index, memtable) in tables.memtables.iter().enumerate() {
+        let Some(memtable) = memtable.filter(|_| !request.range.is_empty()) else { continue };
+        let entries = memtable.range(request.range.bounds()).filter(|(key, _)| request.range.accepts(key));
+        let mut entries: Box<dyn Iterator<Item = _>> =
+            if request.reverse { Box::new(entries.rev()) } else { Box::new(entries) };
+        let mut last = None;
+        for (key, entry) in entries.by_ref().take(request.rows_max) {
+            found.entry(key.clone()).or_default().entries[index] = Some(entry);
+            last = Some(key);
+        }
+        if entries.next().is_some() {
+            horizon = nearer(request.reverse, horizon, last.cloned());
+        }
+    }
+
+    let finished = horizon.is_none();
+    if let Some(horizon) = horizon {
+        found.retain(|key, _| if request.reverse { *key >= horizon } else { *key <= horizon });
+    }
+    (found, finished)
+}
+
+fn nearer(reverse: bool, a: Option<RowKey>, b: Option<RowKey>) -> Option<RowKey> {
+    match (a, b) {
+        (Some(a), Some(b)) => Some(if reverse { a.max(b) } else { a.min(b) }),
+        (a, b) => a.or(b),
+    }
+}
+
+/// Returns an object from the cache, if it has entries in a memtable.
+fn at_hand(key: &RowKey, found: &KeyParts<'_>, cache: &mut Cache) -> Option<(Bytes, Lsn)> {
+    let is_joined = found.entries.iter().flatten().next().is_some();
+    let Visible::Ready(mut visible) = is_joined.then(|| cache.get(key, None))? else { return None };
+    Some((visible.bytes(), visible.lsn()))
+}
+
+/// Joins a row with its memtable entries and returns canonical bytes. `None` if the row is damaged and no
+/// entry repairs it.
+fn visible(found: &KeyParts<'_>, lww: bool, cache: &mut Cache) -> Option<(Bytes, Lsn)> {
+    let entries = found.entries.iter().flatten();
+    if found.row.is_some_and(|row| row.damaged) && !entries.clone().any(|entry| entry.heals) {
+        return None;
+    }
+    let stored = found.row.and_then(|row| row.object.as_ref());
+    match (stored, entries.clone().next(), entries.clone().count()) {
+        (Some((bytes, lsn)), None, _) => return Some((bytes.clone(), *lsn)),
+        (None, Some(entry), 1) if !lww => {
+            cache.note_used(entry.bytes());
+            return Some((Bytes::from(entry.encoded().into_owned()), entry.lsn));
+        }
+        (Some(_) | None, Some(_) | None, _) => {}
+    }
+
+    let mut lsn = Lsn::default();
+    let mut object = Object::default();
+    if let Some((bytes, row_lsn)) = stored {
+        // The checksum was right, so the bytes should decode. If they do not, the row counts as damaged.
+        object = Object::decode_shared(bytes).ok()?;
+        lsn = *row_lsn;
+    }
+    for entry in entries {
+        // The result says nothing about the work: either side can remove most of the other.
+        let delta = entry.object();
+        cache.note_used(object.weight() + delta.weight());
+        object.merge_into(&delta);
+        lsn = lsn.max(entry.lsn);
+        if lww {
+            // Prune after each join, like flushes and `Store::with_memtables`.
+            object.prune_lww();
+        }
+    }
+    Some((object.encode(), lsn))
+}
+
+/// Memory of the objects after which the event loop joins no more rows for one completion. Joining them can take 20 ms.
+pub(crate) const JOINED_BYTES_MAX: usize = 4 << 20;

@@ -1,0 +1,229 @@
+//! Data that the engine reads from the rows and writes into them: rows, pages, parts of a feed, digests, and
+//! amounts.
+//!
+//! Invariant: damaged data is marked as damaged; it is never returned as content nor left out as absent.
+
+use bytes::Bytes;
+use shoal_protocol::id::{Lsn, Partition};
+use shoal_protocol::object::Digest;
+
+use crate::effect::ScanId;
+use crate::key::RowKey;
+use crate::maintenance::census::Census;
+use crate::progress::RowsAt;
+
+/// One row, as read.
+#[derive(Clone, Debug)]
+pub struct LoadedRow {
+    pub key: RowKey,
+    /// `None` if the reader has stopped before this row, because the earlier ones were large.
+    pub row: Option<RowRead>,
+    /// Bytes of other rows that were fetched in the search for this one.
+    pub wasted_bytes: usize,
+}
+
+#[derive(Clone, Debug)]
+pub enum RowRead {
+    /// There is no row.
+    Absent,
+    /// A row with a correct checksum.
+    Found(StoredRow),
+    /// The row is unreadable, or replaced an unreadable one.
+    Damaged {
+        /// The deltas flushed since; not the whole object.
+        rest: Option<StoredRow>,
+    },
+}
+
+#[derive(Clone, Debug)]
+pub struct StoredRow {
+    /// Canonical bytes, which decode.
+    pub object: Bytes,
+    /// Lsn of the newest delta in the object.
+    pub lsn: Lsn,
+    pub digest: Digest,
+}
+
+/// A page of rows in scan order.
+#[derive(Clone, Debug)]
+pub struct ScannedRows {
+    pub id: ScanId,
+    pub rows: Vec<ScannedRow>,
+    /// Number of rows with an unreadable key.
+    pub nameless_count: usize,
+    /// Bytes of other rows that were fetched in the search for these.
+    pub wasted_bytes: usize,
+    /// Whether the range ends with these rows. An unfinished page has at least one row.
+    pub finished: bool,
+    /// State of the rows when they were read.
+    pub at: RowsAt,
+}
+
+/// One row of a page.
+#[derive(Clone, Debug)]
+pub struct ScannedRow {
+    pub key: RowKey,
+    /// Canonical bytes and the lsn of the newest delta. For a damaged row, only the deltas flushed since.
+    pub object: Option<(Bytes, Lsn)>,
+    /// Whether the row is unreadable, or replaced an unreadable one.
+    pub damaged: bool,
+}
+
+/// Part of a partition's change feed: rows in the order of their last change.
+#[derive(Clone, Debug)]
+pub struct FeedRows {
+    /// Rows with their last change in `(after, through]`, ascending, including vacant objects.
+    pub rows: Vec<FeedRow>,
+    /// Rows changed in this part that cannot be read.
+    pub damaged: Vec<RowKey>,
+    /// The feed is complete only above this. A reader with a lower `after` has missed changes and must
+    /// compare digests.
+    pub floor: Lsn,
+    /// Lsn from which to request the next page.
+    pub through: Lsn,
+    /// Whether the feed ends here.
+    pub finished: bool,
+    /// State of the rows when they were read.
+    pub at: RowsAt,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FeedRow {
+    pub key: RowKey,
+    /// Canonical bytes.
+    pub object: Bytes,
+    /// Lsn of the newest delta in the object.
+    pub lsn: Lsn,
+}
+
+/// Bucket digests of a partition. They match its rows exactly.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PartitionDigests {
+    /// Buckets that are not empty, ascending.
+    pub buckets: Vec<(u16, BucketDigest)>,
+    /// Number of rows in all buckets.
+    pub rows_count: u64,
+    /// Whether the stored digests were damaged, so that these were computed from the rows.
+    pub recomputed: bool,
+    /// Later changes of these rows have a higher lsn.
+    pub through: Lsn,
+    /// State of the rows when they were read.
+    pub at: RowsAt,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BucketDigest {
+    /// Sum of the digests of its readable rows, modulo 2^128.
+    pub sum: u128,
+    /// Number of rows.
+    pub count: u32,
+}
+
+/// The rows of some buckets of a partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BucketKeys {
+    /// Readable rows with their digests, bucket by bucket, each in row order.
+    pub keys: Vec<(RowKey, Digest)>,
+    /// Rows that are unreadable, or replaced an unreadable one.
+    pub damaged: Vec<RowKey>,
+    /// Whether the rows do not add up to their digests. Some may be missing without a trace of their keys.
+    pub has_lost_rows: bool,
+    /// The last bucket listed. The caller must request the later ones again.
+    pub through: u16,
+    /// The last row listed, if further rows of that bucket are left out.
+    pub cut_after: Option<RowKey>,
+}
+
+/// Result of verifying rows.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct VerifyReport {
+    /// Number of partitions verified.
+    pub partitions: u64,
+    /// Number of rows verified.
+    pub rows: u64,
+    /// Bytes of their keys and values.
+    pub rows_bytes: u64,
+    /// Statistics of the rows.
+    pub census: Census,
+    /// Rows that cannot be read, that replaced an unreadable one, or that have the wrong digest.
+    pub damaged_rows: Vec<RowKey>,
+    /// Number of rows of which even the key cannot be read.
+    pub nameless_count: u64,
+    /// Buckets with a digest that is unreadable or does not match their rows.
+    pub digests_wrong: Vec<(Partition, u16)>,
+    /// Partitions with unreadable or wrong counts.
+    pub counts_wrong: Vec<Partition>,
+    /// Partitions with wrong tallies or missing expiries. This is not damage: version 0.1.0 keeps neither.
+    pub uncounted: Vec<Partition>,
+    /// Number of entries in the change feeds, including outdated ones.
+    pub feed_entries: u64,
+    /// Number of unreadable entries.
+    pub feed_damaged: u64,
+    /// Number of rows above the feed's floor without an entry.
+    pub feed_missing: u64,
+    /// Description of the first damage found.
+    pub first_damage: Option<String>,
+}
+
+impl VerifyReport {
+    /// Returns whether rows may be missing without a trace of their keys. Only digests and counts show that.
+    #[must_use]
+    pub const fn has_lost_rows(&self) -> bool {
+        self.nameless_count > 0 || !self.digests_wrong.is_empty() || !self.counts_wrong.is_empty()
+    }
+}
+
+/// Amount of data written by flushes and ingests: keys and values, not pages.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WriteVolume {
+    pub chunks: u64,
+    pub rows: u64,
+    pub rows_bytes: u64,
+    /// The weight of the objects that were merged.
+    pub weight: u64,
+    pub digests_bytes: u64,
+    /// Bytes of the change feed, counts, tallies and expiries.
+    pub feed_bytes: u64,
+}
+
+/// A chunk of rows that was committed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CommittedChunk {
+    pub rows: u64,
+    /// Bytes of all keys and values written.
+    pub bytes: u64,
+    /// Whether it is the first chunk of its flush.
+    pub is_first: bool,
+    /// See `Flush::is_urgent`.
+    pub is_urgent: bool,
+}
+
+impl CommittedChunk {
+    /// Describes a chunk by what it has written.
+    pub(crate) const fn of(written: &WriteVolume, is_first: bool) -> Self {
+        let bytes = written.rows_bytes + written.digests_bytes + written.feed_bytes;
+        Self { rows: written.rows, bytes, is_first, is_urgent: false }
+    }
+}
+
+/// One row of a bulk load: a whole object, or the state of another replica.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IngestRow {
+    pub key: RowKey,
+    /// Canonical bytes. The receiver has decoded them once to check them.
+    pub object: Bytes,
+    /// A new lsn of this store, unique and above everything flushed before.
+    pub lsn: Lsn,
+}
+
+impl WriteVolume {
+    /// Adds the amount of other work.
+    pub fn add(&mut self, other: &Self) {
+        self.chunks += other.chunks;
+        self.rows += other.rows;
+        self.rows_bytes += other.rows_bytes;
+        self.weight += other.weight;
+        self.digests_bytes += other.digests_bytes;
+        self.feed_bytes += other.feed_bytes;
+    }
+}

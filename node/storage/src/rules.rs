@@ -1,0 +1,140 @@
+//! Safety rules for the transition between layouts, for forgetting and for conditional writes, each of which a test can switch off.
+//!
+//! Shape: code that keeps a rule first asks `is_broken`. With debug assertions, a test can break one
+//! rule for its thread, which is enough because one thread runs a whole simulated history. In a release
+//! build the check is compiled away.
+//! Source: docs/design/layouts.md#from-one-layout-to-the-next, docs/design/tombstone-gc.md,
+//! docs/design/conditional-writes.md#rules.
+//! Invariant: only tests break rules.
+
+use std::cell::Cell;
+
+/// A rule that can be broken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rule {
+    /// A request needs a quorum in each active layout, by that layout's own R and W.
+    EveryQuorum,
+    /// P: a node that takes over a partition has pulled it from N - W + 1 old holders.
+    PullsFromEnough,
+    /// A partition is pulled only from fenced holders.
+    PullsFromFenced,
+    /// A partition is not pulled from a node that is itself catching up.
+    PullsFromSynced,
+    /// F: this many old holders know the successor before a layout is retired.
+    Fences,
+    /// S: this many new holders have all data before a layout is retired.
+    Syncs,
+    /// A member counts as synced from the start only under layouts that name its current store.
+    NamedStore,
+    /// A node that lost a partition pulls it from N - W + 1 others.
+    RecoversFromEnough,
+    /// A node that is catching up never answers that a key is absent.
+    NeverAbsent,
+    /// A former owner keeps a partition while any active layout lists it as a holder.
+    PastOwner,
+    /// A former owner ends its comparisons of a partition when it drops the partition.
+    CopiesNothingBack,
+    /// All members of a first layout vote for it.
+    AllVote,
+    /// The writes of an actor that has ended are refused.
+    ActorsEnd,
+    /// A store closes a day only when it has delivered the hints from before.
+    HintsFirst,
+    /// A store settles a day only when it has compared its partitions with the other holders in the round.
+    SettlesByComparing,
+    /// A round has enough holders of every partition.
+    EnoughHolders,
+    /// A store that was not in the round of the horizon shows no row before it has taken over.
+    BehindWaits,
+    /// A store that is behind drops the content of ended actors that a complete holder lacks.
+    TakesOver,
+    /// A store takes over only from a holder that is complete.
+    TakesFromComplete,
+    /// A row stays until the actors that have removed its content have ended.
+    RemoversEnd,
+    /// Hints lose the content of the actors that have ended by the horizon.
+    HintsAreSifted,
+    /// A replica accepts no ballot of an epoch before the one that it has promised.
+    PromisesAreKept,
+    /// A replica promises each epoch once.
+    EpochsAreUnique,
+    /// A replica that is catching up does not vote.
+    VotesNeedMemory,
+    /// A replica that has promised a later epoch does not vouch for its state in a read.
+    CopiesAreNoVotes,
+    /// A read shows only a state that a majority vouches for.
+    ReadsNeedVotes,
+    /// The vote of a store that was replaced since does not count.
+    ReplacedStoresDoNotVote,
+    /// A write that finds its receipt is not made again.
+    ReceiptsAreRead,
+    /// A refused write gets a receipt, too.
+    RefusalsGetReceipts,
+    /// A write is not made if its receipt may have been dropped.
+    DroppedReceiptsCount,
+    /// The age of a lease counts from its latest renewal.
+    RenewalsResetAges,
+}
+
+impl Rule {
+    /// The rules of conditional writes.
+    pub const CONDITIONAL: [Self; 10] = [
+        Self::PromisesAreKept,
+        Self::EpochsAreUnique,
+        Self::VotesNeedMemory,
+        Self::CopiesAreNoVotes,
+        Self::ReadsNeedVotes,
+        Self::ReplacedStoresDoNotVote,
+        Self::ReceiptsAreRead,
+        Self::RefusalsGetReceipts,
+        Self::DroppedReceiptsCount,
+        Self::RenewalsResetAges,
+    ];
+
+    /// The rules of forgetting.
+    pub const FORGETTING: [Self; 9] = [
+        Self::ActorsEnd,
+        Self::HintsFirst,
+        Self::SettlesByComparing,
+        Self::EnoughHolders,
+        Self::BehindWaits,
+        Self::TakesOver,
+        Self::TakesFromComplete,
+        Self::RemoversEnd,
+        Self::HintsAreSifted,
+    ];
+    /// The rules of transitions and of formation.
+    pub const LAYOUTS: [Self; 11] = [
+        Self::EveryQuorum,
+        Self::PullsFromEnough,
+        Self::PullsFromFenced,
+        Self::PullsFromSynced,
+        Self::Fences,
+        Self::Syncs,
+        Self::NamedStore,
+        Self::RecoversFromEnough,
+        Self::NeverAbsent,
+        Self::PastOwner,
+        Self::AllVote,
+    ];
+
+    /// Returns whether a test has broken this rule.
+    #[inline]
+    #[must_use]
+    pub fn is_broken(self) -> bool {
+        cfg!(debug_assertions) && BROKEN.get() == Some(self)
+    }
+
+    /// Breaks this rule and no other for the nodes that this thread runs; `None` restores all.
+    ///
+    /// # Panics
+    /// If a rule is given in a build without debug assertions.
+    pub fn break_only(rule: Option<Self>) {
+        assert!(cfg!(debug_assertions) || rule.is_none(), "no rule can be broken in a release build");
+        BROKEN.set(rule);
+    }
+}
+
+thread_local! {
+    static BROKEN: Cell<Option<Rule>> = const { Cell::new(None) };
+}

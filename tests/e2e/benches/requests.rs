@@ -1,0 +1,58 @@
+//! Puts and gets beside the limits of this machine: an echo over bare QUIC, and the group commit of one log.
+//!
+//!     cargo bench -p shoal-tests --all-features --bench requests
+//!
+//! Rounds in which each has its turn; ratios are formed inside a round, all figures are medians over rounds.
+
+use shoal_e2e::requests::{Outcome, Requests, Spent, Turn, median};
+
+fn main() -> Outcome<()> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(run())
+}
+
+async fn run() -> Outcome<()> {
+    let mut requests = Requests::start(KEYS_COUNT).await?;
+    println!("{KEYS_COUNT} keys, {ROUNDS_COUNT} rounds");
+    println!("{:<20}{:>8}{:>10}{:>10}{:>14}{:>16}", "", "CLIENTS", "OPS/S", "CPU us", "RATIO OF OPS", "CPU OF AN ECHO");
+
+    for in_flight in [64, 256] {
+        let mut rounds = Vec::new();
+        for _ in 0..ROUNDS_COUNT {
+            let mut round = Vec::new();
+            for (turn, count) in TURNS {
+                round.push(requests.take(turn, in_flight, count).await?);
+            }
+            rounds.push(round);
+        }
+
+        let lines = [
+            (ECHO, "echo", ECHO),
+            (GET, "get / echo", ECHO),
+            (SYNC, "log alone", SYNC),
+            (PUT, "put / log alone", SYNC),
+        ];
+        for (at, name, limit) in lines {
+            let of = |figure: fn(&Spent) -> f64| median(rounds.iter().map(|round| figure(&round[at])));
+            let rates = rounds.iter().map(|round| round[at].per_second() / round[limit].per_second());
+            let cpu = rounds.iter().map(|round| round[at].cpu_us() / round[ECHO].cpu_us());
+            println!(
+                "{name:<20}{in_flight:>8}{:>10.0}{:>10.1}{:>14.2}{:>16.1}",
+                of(Spent::per_second),
+                of(Spent::cpu_us),
+                median(rates),
+                median(cpu)
+            );
+        }
+    }
+    Ok(())
+}
+
+// Where each has its turn.
+const ECHO: usize = 0;
+const GET: usize = 1;
+const SYNC: usize = 2;
+const PUT: usize = 3;
+const TURNS: [(Turn, u64); 4] =
+    [(Turn::Echo, 500_000), (Turn::Get, 50_000), (Turn::Sync, 100_000), (Turn::Put, 25_000)];
+const KEYS_COUNT: u64 = 10_000;
+const ROUNDS_COUNT: usize = 5;

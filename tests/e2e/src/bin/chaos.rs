@@ -1,0 +1,35 @@
+//! Causes faults in a cluster of real processes, and checks its promises by the answers that clients got.
+//!
+//! `chaos --seed 7 --rounds 200` takes about an hour. `chaos --upgrade-from PROGRAM` is a part of
+//! `scripts/test upgrade`. The exit code is 0 if no promise was broken, 1 if one was, 2 for wrong usage.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::Parser;
+use shoal_e2e::chaos::{ROUNDS_LEAST, play, upgrade};
+
+/// Run rounds of faults.
+#[derive(Parser)]
+struct Arguments {
+    /// Seed of the random faults and requests.
+    #[arg(long, default_value_t = 0)]
+    seed: u64,
+    /// Number of rounds. The first ones cause each kind of fault once.
+    #[arg(long, default_value_t = ROUNDS_LEAST)]
+    rounds: usize,
+    /// Instead of faults, upgrade from this `shoal` program, go back, and upgrade again.
+    #[arg(long)]
+    upgrade_from: Option<PathBuf>,
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> ExitCode {
+    let Arguments { seed, rounds, upgrade_from } = Arguments::parse();
+    let report = match upgrade_from {
+        Some(program) => upgrade(seed, &program.canonicalize().expect("the program exists")).await,
+        None => play(seed, rounds).await,
+    };
+    print!("{report}");
+    if report.findings.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}

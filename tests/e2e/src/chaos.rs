@@ -1,0 +1,207 @@
+//! The chaos test: real nodes in their own processes and real faults. The check uses only the answers that clients
+//! got.
+//!
+//! Shape: `servers` are the nodes, and `links` is the network between them. `workers` write and read all the time.
+//! `callers` write conditionally and take locks.
+//! `storm` kills, stops, pauses, isolates and wipes nodes. `history` checks the answers. After each round all nodes
+//! must have recovered. At the end each node must be able to read everything.
+//! Invariants: the test needs no privileges. It waits for conditions, never for a time. If a condition never holds,
+//! the test runner ends the test and prints the last state. A seed gives the same faults and the same random
+//! choices. But processes run at their own pace, so no two histories are equal.
+#![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "nodes are real processes with files")]
+
+mod callers;
+pub mod history;
+mod links;
+mod servers;
+mod storm;
+mod workers;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::Path;
+
+use futures_util::future::{join_all, join3};
+use shoal_client::{Class, Client, Conflict, KeyspaceLayout, KeyspaceSpec, Liveness, QuorumMode};
+use shoal_sim::cluster::dice::Dice;
+use shoal_sim::cluster::stage::CONSISTENT;
+
+use self::callers::SharedCalls;
+use self::servers::Servers;
+use self::storm::Round;
+use self::workers::{KEYSPACE, Work, Worker, read};
+use crate::programs::beside;
+
+/// The result of a chaos test.
+#[derive(Clone, Debug)]
+pub struct Report {
+    /// Number of events by name.
+    pub figures: BTreeMap<String, usize>,
+    /// The broken promises.
+    pub findings: Vec<String>,
+}
+
+/// Number of rounds in which each kind of fault happens once.
+pub const ROUNDS_LEAST: usize = storm::Fault::ALL.len();
+
+/// Starts a cluster, runs this number of rounds with faults, and checks the answers of all clients.
+pub async fn play(seed: u64, rounds: usize) -> Report {
+    let servers = Servers::start(NODES_COUNT, &beside("shoal")).await;
+    live_through(seed, servers, CALLERS_COUNT, async |dice, servers, probes, work| {
+        for round in Round::draw(dice, rounds, NODES_COUNT) {
+            println!("{round}");
+            round.begin(servers).await;
+            work.operations(round.lasting).await;
+            round.end(servers);
+            until_whole(probes, work).await;
+        }
+    })
+    .await
+}
+
+/// Starts a cluster with another version of the program, upgrades it to the version of this build, goes back, and
+/// upgrades it again, one node after the other. Checks the answers of all clients.
+pub async fn upgrade(seed: u64, from: &Path) -> Report {
+    let own = beside("shoal");
+    let servers = Servers::start(UPGRADED_NODES_COUNT, from).await;
+    // A consistent keyspace would end the way back.
+    live_through(seed, servers, 0, async |_, servers, probes, work| {
+        for program in [&own, from, &own] {
+            for node in 0..UPGRADED_NODES_COUNT {
+                println!("node{node} is replaced by {}", program.display());
+                servers.stop(node).await;
+                work.operations(OPERATIONS_WITHOUT_A_NODE).await;
+                servers.install(node, program);
+                servers.start_again(node);
+                until_whole(probes, work).await;
+            }
+        }
+    })
+    .await
+}
+
+/// Runs clients while `events` happen to the cluster, and checks the answers.
+async fn live_through(
+    seed: u64,
+    mut servers: Servers,
+    callers_count: usize,
+    events: impl AsyncFnOnce(&mut Dice, &mut Servers, &[Client], &Work),
+) -> Report {
+    let mut dice = Dice::new(seed);
+    let first = servers.client(Client::builder()).await;
+    create(&first, KEYSPACE, SPEC).await;
+    let mut callers = Vec::new();
+    for _ in 0..callers_count {
+        create(&first, callers::KEYSPACE, CONSISTENT).await;
+        callers.push((servers.client(Client::builder()).await, dice.number()));
+    }
+
+    let work = Work::default();
+    let mut workers = Vec::new();
+    for number in 0..WORKERS_COUNT {
+        let builder = Client::builder();
+        let builder = if number % 3 == 0 { builder.sessionless() } else { builder };
+        let client = servers.client(builder).await;
+        workers.push(Worker::new(format!("client{number}"), client, dice.number(), &work).await);
+    }
+    let probes = join_all((0..servers.count()).map(|node| servers.client_of(node))).await;
+    let happen = async {
+        events(&mut dice, &mut servers, &probes, &work).await;
+        work.end();
+    };
+    let shared = SharedCalls::new();
+    let call = callers.into_iter().map(|(client, seed)| shared.call_randomly(client, seed, &work));
+    join3(happen, join_all(workers.into_iter().map(Worker::run)), join_all(call)).await;
+    if callers_count > 0 {
+        shared.read_all(&first).await;
+    }
+
+    let places: Vec<_> = work.history().places().collect();
+    join_all(probes.iter().enumerate().map(async |(node, probe)| {
+        let keyspace = probe.keyspace(KEYSPACE).await.unwrap();
+        for place in &places {
+            while let seen @ (Err(_) | Ok(false)) = read(&keyspace, *place, &work, &format!("node{node}")).await {
+                println!("node{node} does not show {place}: {seen:?}");
+            }
+        }
+    }))
+    .await;
+    let (mut figures, calls) = (work.history().figures(), shared.calls.into_inner().unwrap());
+    calls.endings().for_each(|ending| *figures.entry(ending.into()).or_default() += 1);
+    let report = Report { figures, findings: [work.findings(), calls.findings()].concat() };
+    if !report.findings.is_empty() {
+        println!("data and logs of the nodes are in {}", servers.keep_files().display());
+    }
+    report
+}
+
+async fn create(client: &Client, name: &str, spec: KeyspaceSpec) {
+    while let Err(error) = client.keyspace(name).await {
+        println!("no keyspace yet: {error}");
+        let _ = client.create_keyspace(name, spec).await;
+    }
+}
+
+/// Waits until every node serves, is connected to every other one, and has complete data.
+async fn until_whole(probes: &[Client], work: &Work) {
+    let mut last = String::new();
+    while let Err(lacking) = is_whole(probes).await {
+        if lacking != last {
+            println!("the cluster has not recovered yet: {lacking}");
+            last = lacking;
+        }
+        // Wait for a few operations first, because the clients need the processor, too.
+        work.operations(OPERATIONS_BETWEEN_LOOKS).await;
+    }
+}
+
+/// Checks whether all nodes have recovered. The error names the first condition that does not hold.
+async fn is_whole(probes: &[Client]) -> Result<(), String> {
+    let asked = join_all(probes.iter().map(Client::status)).await;
+    let statuses = asked.into_iter().collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
+    for viewer in &statuses {
+        viewer.serving.clone().map_err(|why| format!("{}: {why}", viewer.name))?;
+        for other in &statuses {
+            let Some(seen) = viewer.members.iter().find(|member| member.endpoint.node == other.node) else {
+                return Err(format!("{} does not know {}", viewer.name, other.name));
+            };
+            // A node may not have noticed yet that another one has lost its data. Then it still reports the lost
+            // store.
+            let is_new = seen.incarnation == Some(other.incarnation);
+            let state = (seen.liveness, seen.linked, seen.in_layout, seen.catching_up, is_new);
+            if state != (Liveness::Alive, true, true, false, true) {
+                let what = "(liveness, linked, in the layout, catching up, names its present store)";
+                return Err(format!("{} says of {}: {state:?} {what}", viewer.name, other.name));
+            }
+        }
+    }
+    Ok(())
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (what, times) in &self.figures {
+            writeln!(f, "  {times:>7} {what}")?;
+        }
+        self.findings.iter().try_for_each(|finding| writeln!(f, "BROKEN {finding}"))
+    }
+}
+
+/// Each key is on three of the nodes, so one of them is left even if two nodes fail.
+const NODES_COUNT: usize = 5;
+/// The smallest cluster in which each key has a quorum while one node is replaced.
+const UPGRADED_NODES_COUNT: usize = 3;
+/// Number of clients. Every third one works without a session.
+const WORKERS_COUNT: usize = 6;
+/// Number of clients that write conditionally.
+const CALLERS_COUNT: usize = 4;
+const OPERATIONS_BETWEEN_LOOKS: u64 = 10;
+const OPERATIONS_WITHOUT_A_NODE: u64 = 100;
+const SPEC: KeyspaceSpec = KeyspaceSpec {
+    class: Class { n: 3, r: 0, w: 0 },
+    layout: KeyspaceLayout::Collection,
+    conflict: Conflict::Siblings,
+    quorum: QuorumMode::Strict,
+    ttl_s: None,
+    ttl_max_s: None,
+};

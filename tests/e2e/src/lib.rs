@@ -1,0 +1,5 @@
+//! Tools for tests and benchmarks with real sockets, files and processes.
+
+pub mod chaos;
+pub mod programs;
+pub mod requests;

@@ -1,0 +1,19 @@
+//! A short chaos test with real processes. For a longer one:
+//! `cargo run -p shoal-tests --all-features --bin chaos -- --seed 1 --rounds 100`.
+
+use shoal_e2e::chaos::{ROUNDS_LEAST, play};
+
+#[tokio::test]
+async fn real_nodes_keep_their_promises_during_each_kind_of_fault() {
+    let report = play(0, ROUNDS_LEAST).await;
+    println!("{report}");
+    assert_eq!(report.findings, Vec::<String>::new());
+    for ending in ["conditional writes made", "locks acquired", "linearizable reads"] {
+        assert!(report.figures.contains_key(ending), "no {ending}: {report}");
+    }
+    for what in ["register", "set", "collection", "counter"] {
+        for figure in ["writes acknowledged", "reads"] {
+            assert!(report.figures.contains_key(&format!("{what} {figure}")), "no {what} {figure}: {report}");
+        }
+    }
+}

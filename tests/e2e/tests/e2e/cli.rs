@@ -1,0 +1,32 @@
+//! The command line from outside: the real binary, real processes, their output and exit codes.
+//!
+//! The tests run the `shoal` binary beside this test binary. `scripts/test` and `cargo build` build all
+//! binaries of the workspace; `cargo test -p shoal-tests` alone does not. No test sleeps: it repeats a
+//! question until the answer is as expected, and the test runner ends a test that hangs.
+
+mod access;
+mod attacks;
+mod backup;
+mod certificates;
+mod clocks;
+mod cluster;
+mod consistent;
+mod data;
+mod dev;
+mod disk;
+mod examples;
+mod gc;
+mod http;
+mod https;
+mod import;
+mod life;
+mod members;
+mod modes;
+mod own_data;
+mod program;
+mod refusals;
+mod repair;
+mod secrets;
+mod servers;
+mod service;
+mod watch;

@@ -1,0 +1,223 @@
+//! Conditional writes and locks, on the command line and over HTTP.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::process::Stdio;
+
+use serde_json::{Value, json};
+use shoal_e2e::programs::beside;
+
+use super::program::{Dev, signal};
+
+fn version(dev: &Dev, address: &str) -> String {
+    serde_json::from_str::<Value>(&dev.run(&["get", "--json", address]).ok()).unwrap()["version"].to_string()
+}
+
+#[test]
+fn names_are_unique_and_stock_stays_above_its_bound() {
+    let dev = Dev::start();
+    dev.run(&["put", "core/names/ada", "1", "--if-absent"]).ok();
+    dev.run(&["put", "core/names/ada", "2", "--if-absent"]).fails("exists", 5);
+    let first = version(&dev, "core/names/ada");
+    dev.run(&["put", "core/names/ada", "3", "--if-version", &first]).ok();
+    dev.run(&["del", "core/names/ada", "--if-version", &first]).fails("changed", 5);
+    assert_eq!(dev.run(&["get", "core/names/ada"]).ok(), "3\n");
+    dev.run(&["del", "core/names/ada", "--if-version", &version(&dev, "core/names/ada")]).ok();
+    dev.run(&["put", "core/names/ada", "4", "--if-version", &first]).fails("absent", 5);
+
+    assert_eq!(dev.run(&["add", "core/stock/lamp", "4"]).ok(), "4\n");
+    assert_eq!(dev.run(&["add", "core/stock/lamp", "-3", "--least", "0"]).ok(), "1\n");
+    dev.run(&["add", "core/stock/lamp", "-3", "--least", "0"]).fails("too_little", 5);
+    assert_eq!(dev.run(&["next", "core/ids/order", "--count", "100"]).ok(), "1\n");
+    assert_eq!(dev.run(&["next", "core/ids/order"]).ok(), "101\n");
+
+    dev.run(&["clear", "core/ids", "--yes"]).ok();
+    assert_eq!(dev.run(&["next", "core/ids/order"]).ok(), "1\n");
+
+    // No condition is ignored, and no write gets around the votes.
+    dev.run(&["put", "app/names/ada", "1", "--if-absent"]).fails("usage", 2);
+    dev.run(&["counter", "add", "core/stock/lamp", "1"]).fails("bad_request", 2);
+    assert_eq!(dev.run(&["get", "core/stock/lamp"]).ok(), "1\n");
+}
+
+#[test]
+fn a_holder_that_is_paused_past_its_lease_cannot_overwrite_the_work_of_the_next_one() {
+    let dev = Dev::start();
+    let shoal = beside("shoal").display().to_string();
+    let write = |value: &str| format!("{shoal} put core/reports/today {value} --fence $SHOAL_FENCE");
+
+    let script = format!("echo holds; read line; {}; echo exit $?", write("1"));
+    let mut command = dev.place.command(&["lock", "core/locks/report", "--for", "5", "--", "sh", "-c", &script]);
+    let mut first = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(first.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert_eq!(lines.next().unwrap(), "holds");
+    dev.run(&["lock", "core/locks/report", "--wait", "0", "--", "true"]).fails("held", 5);
+
+    signal("-STOP", first.id());
+    dev.run(&["lock", "core/locks/report", "--for", "600", "--", "sh", "-c", &write("2")]).ok();
+
+    // The first command still believes that it holds the lock.
+    writeln!(first.stdin.as_ref().unwrap()).unwrap();
+    assert_eq!(lines.next().unwrap(), "exit 5");
+    assert_eq!(dev.run(&["get", "core/reports/today"]).ok(), "2\n");
+    signal("-CONT", first.id());
+    assert_eq!(first.wait().unwrap().code(), Some(5));
+
+    let exit = dev.place.command(&["lock", "core/locks/report", "--wait", "0", "--", "sh", "-c", "exit 42"]).status();
+    assert_eq!(exit.unwrap().code(), Some(42));
+}
+
+#[test]
+fn a_wrong_fencing_token_is_replaced_and_earlier_holders_stay_refused() {
+    let dev = Dev::start();
+    let (key, wrong) = ("core/reports/today", u64::MAX.to_string());
+    dev.run(&["put", key, "1", "--fence", &wrong]).ok();
+    dev.run(&["put", key, "2", "--fence", "7"]).fails("fenced", 5);
+    let without_token = ask(&dev, "POST", &format!("data/{key}"), "Accept: */*", &format!(r#"{{"refence":{wrong}}}"#));
+    assert_eq!(without_token.0, 400);
+
+    dev.run(&["refence", key, "--wrong", &wrong, "--fence", "7"]).ok();
+    assert_eq!(dev.run(&["get", key]).ok(), "1\n");
+    dev.run(&["refence", key, "--wrong", &wrong, "--fence", "6"]).fails("fenced", 5);
+    dev.run(&["put", key, "2", "--fence", "6"]).fails("fenced", 5);
+    dev.run(&["put", key, "2", "--fence", "7"]).ok();
+    assert_eq!(ask(&dev, "POST", &format!("data/{key}"), "Shoal-Fence: 5", r#"{"refence":7}"#).0, 200);
+}
+
+#[test]
+fn a_lock_is_kept_until_the_children_of_a_stopped_command_have_ended() {
+    let dev = Dev::start();
+    let child = "trap 'echo cleans; read line <&3; exit' TERM; echo holds; while :; do sleep 1; done";
+    let script = format!("exec 3<&0; ({child}) & wait");
+    let mut command = dev.place.command(&["lock", "core/locks/job", "--for", "600", "--", "sh", "-c", &script]);
+    let mut holder = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(holder.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert_eq!(lines.next().unwrap(), "holds");
+
+    signal("-HUP", holder.id());
+    assert_eq!(lines.next().unwrap(), "cleans");
+    dev.run(&["lock", "core/locks/job", "--wait", "0", "--", "true"]).fails("held", 5);
+    // This closes the standard input, for which the child waits.
+    assert_eq!(holder.wait().unwrap().code(), Some(143));
+    dev.run(&["lock", "core/locks/job", "--wait", "0", "--", "true"]).ok();
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn the_children_of_a_command_at_a_terminal_end_when_the_lock_is_lost() {
+    let dev = Dev::start();
+    let terminal = std::fs::File::options().read(true).write(true).open("/dev/ptmx").unwrap();
+    let script = "test -t 0 || exit; sh -c 'trap \"\" TERM; echo $$; exec sleep 600' & wait";
+    let mut command = dev.place.command(&["lock", "core/locks/job", "--for", "5", "--", "sh", "-c", script]);
+    let mut holder = command.stdin(terminal).stdout(Stdio::piped()).spawn().unwrap();
+    let child = BufReader::new(holder.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+
+    dev.run(&["del", "core/locks/job"]).ok();
+    assert_eq!(holder.wait().unwrap().code(), Some(5));
+    let stat = std::fs::read_to_string(format!("/proc/{child}/stat"));
+    assert!(!stat.as_ref().is_ok_and(|stat| !stat.contains(") Z")), "{stat:?}");
+}
+
+#[test]
+fn backups_keep_values_and_no_locks_and_versions_grow_across_a_restore() {
+    let dev = Dev::start();
+    dev.run(&["add", "core/stock/lamp", "4"]).ok();
+    dev.run(&["put", "core/names/gone", "1"]).ok();
+    dev.run(&["del", "core/names/gone"]).ok();
+    let shoal = beside("shoal").display().to_string();
+    let exported = dev.run(&["lock", "core/locks/export", "--for", "600", "--", &shoal, "export", "core"]).ok();
+    dev.run(&["lock", "core/locks/export", "--for", "600", "--", &shoal, "backup", "create", "saved"]).ok();
+    assert_eq!(exported.matches("lamp").count(), 1);
+    assert!(!exported.contains("gone") && !exported.contains("locks"), "{exported}");
+
+    let stock = || version(&dev, "core/stock/lamp").parse::<u64>().unwrap();
+    let lock = ["lock", "core/locks/export", "--for", "600", "--wait", "0", "--", "sh", "-c", "echo $SHOAL_FENCE"];
+    let fence = || dev.run(&lock).ok().trim().parse::<u64>().unwrap();
+    let (old_version, old_fence) = (stock(), fence());
+
+    dev.run(&["keyspace", "drop", "core"]).ok();
+    let restored = dev.run(&["restore", "saved", "--keyspace", "core"]);
+    assert!(restored.err.contains("advance the sequences"), "{}", restored.err);
+    restored.ok();
+    assert!(stock() > old_version && fence() > old_fence);
+    assert_eq!(dev.run(&["add", "core/stock/lamp", "1"]).ok(), "5\n");
+}
+
+#[test]
+fn an_import_can_leave_existing_keys_alone() {
+    let dev = Dev::start();
+    dev.run(&["put", "core/names/ada", "0"]).ok();
+    let lines =
+        [("ada", 1), ("bob", 2), ("bob", 3)].map(|(key, value)| json!({ "key": key, "value": { "json": value } }));
+    let file = dev.place.write("names.ndjson", &lines.map(|line| format!("{line}\n")).concat());
+    let import = |keyspace| dev.run(&["import", keyspace, &file, "--collection", "names", "--if-absent", "--json"]);
+
+    let counts: Value = serde_json::from_str(&import("core").ok()).unwrap();
+    assert_eq!(counts, json!({ "lines": 3, "imported": 1, "skipped": 2, "failed": 0 }));
+    assert_eq!(["core/names/ada", "core/names/bob"].map(|key| dev.run(&["get", key]).ok()), ["0\n", "2\n"]);
+    import("app").fails("usage", 2);
+}
+
+#[test]
+fn a_preview_refuses_the_records_that_a_consistent_keyspace_refuses() {
+    let dev = Dev::start();
+    let file = dev.place.write("counter.ndjson", r#"{"collection":"u","key":"c","type":"counter","value":5}"#);
+    dev.run(&["import", "app", &file, "--dry-run"]).ok();
+    dev.run(&["import", "core", &file, "--dry-run"]).fails("import", 1);
+}
+
+#[test]
+fn each_update_of_a_benchmark_counts_once() {
+    let dev = Dev::start();
+    let mix =
+        ["--mix", "update", "--keys", "1", "--clients", "4", "--rounds", "1", "--count", "20", "--seconds", "600"];
+    dev.run(&[&["bench", "--keyspace", "core"], &mix[..]].concat()).ok();
+    assert_eq!(dev.run(&["get", "core/bench-0/bench-number-00000000"]).ok(), "20\n");
+}
+
+/// Sends a request with one more header. Returns the status, the ETag and the document.
+fn ask(dev: &Dev, method: &str, path: &str, header: &str, body: &str) -> (u16, String, Value) {
+    let mut stream = TcpStream::connect(dev.address(0)).unwrap();
+    let usual = format!("Host: localhost\r\nContent-Type: application/json\r\nContent-Length: {}", body.len());
+    write!(stream, "{method} /v1/{path} HTTP/1.0\r\n{usual}\r\n{header}\r\n\r\n{body}").unwrap();
+    let text = std::io::read_to_string(stream).unwrap();
+
+    let (head, document) = text.split_once("\r\n\r\n").unwrap();
+    let etag = head.lines().find_map(|line| line.strip_prefix("etag: ")).unwrap_or_default();
+    (head.split(' ').nth(1).unwrap().parse().unwrap(), etag.into(), serde_json::from_str(document).unwrap_or_default())
+}
+
+#[test]
+fn http_has_the_usual_conditional_requests() {
+    let dev = Dev::start();
+    let ada = |method, header: &str, body| ask(&dev, method, "data/core/names/ada", header, body);
+
+    let (status, first, _) = ada("PUT", "If-None-Match: *", "1");
+    assert_eq!(status, 200);
+    assert_eq!(ada("PUT", "If-None-Match: *", "2").0, 412);
+    assert_eq!(ada("GET", &format!("If-None-Match: {first}"), "").0, 304);
+
+    let (_, second, _) = ada("PUT", &format!("If-Match: {first}"), "3");
+    assert_eq!(ada("DELETE", &format!("If-Match: {first}"), "").2["code"], "changed");
+    let (_, etag, record) = ada("GET", "Accept: */*", "");
+    assert_eq!((etag, &record["values"][0]["json"]), (second, &json!(3)));
+    assert_eq!(ada("PUT", "If-Match: nonsense", "4").0, 400);
+    assert_eq!(ask(&dev, "PUT", "data/app/names/ada", "If-None-Match: *", "1").0, 501);
+
+    // A ticket with an old stamp is replaced once. Then all repetitions get the first answer.
+    for ticket in ["a:1", "b:2", "c:3", "d:4"] {
+        ada("POST", &format!("Shoal-Ticket: {ticket}"), r#"{"add":0}"#);
+    }
+    let (status, _, refusal) = ada("POST", "Shoal-Ticket: a:1", r#"{"add":1}"#);
+    assert_eq!((status, &refusal["code"]), (409, &json!("ticket_refused")));
+    let ticket = format!("Shoal-Ticket: {}", refusal["ticket"].as_str().unwrap());
+    assert_eq!([0, 1].map(|_| ada("POST", &ticket, r#"{"add":1}"#).2["value"].clone()), [4, 4]);
+
+    assert_eq!(ada("POST", &ticket, r#"{"add":2}"#).2["code"], "ticket_refused", "another write cannot use it");
+
+    let batch =
+        r#"[{"at":"core/locks/a","acquire":"me","for_s":600},{"at":"core/names/ada","put":5,"if_absent":true}]"#;
+    let (_, _, answers) = ask(&dev, "POST", "batch", "Accept: */*", batch);
+    assert_eq!(answers[1]["code"], "exists");
+    assert_eq!(ask(&dev, "GET", "data/core/locks/a", "Accept: */*", "").2["lease"]["fence"], answers[0]["fence"]);
+}

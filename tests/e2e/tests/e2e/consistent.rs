@@ -1,0 +1,89 @@
+//! The native client with consistent keyspaces, against real nodes.
+
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use shoal_client::{Client, Collection, Condition};
+use shoal_protocol::client::{KeyspaceLayout, KeyspaceSpec};
+use shoal_server::testing::Cluster;
+use shoal_sim::cluster::stage::CONSISTENT;
+
+const LONG: Duration = Duration::from_secs(600);
+
+async fn start() -> (Cluster, Collection) {
+    let cluster = Cluster::start(3).await.unwrap();
+    let client = cluster.client().await.unwrap();
+    client.create_keyspace("core", KeyspaceSpec { layout: KeyspaceLayout::Collection, ..CONSISTENT }).await.unwrap();
+    (cluster, all(&client).await)
+}
+
+async fn all(client: &Client) -> Collection {
+    client.keyspace("core").await.unwrap().collection("all").unwrap()
+}
+
+#[tokio::test]
+async fn concurrent_updates_and_additions_through_all_nodes_count_once() {
+    let (cluster, own) = start().await;
+    own.versioned("stock").unwrap().add(50, ..).await.unwrap();
+
+    let sales = join_all((0..3).map(async |node| {
+        let all = all(&cluster.client_of(node).await.unwrap()).await;
+        let (list, stock) = (all.versioned("list").unwrap(), all.versioned("stock").unwrap());
+        list.update(|nodes: Option<Vec<usize>>| [nodes.unwrap_or_default(), vec![node]].concat()).await.unwrap();
+        join_all((0..30).map(|_| stock.add(-1, 0..))).await
+    }));
+
+    let mut left: Vec<i64> = sales.await.into_iter().flatten().filter_map(Result::ok).collect();
+    left.sort_unstable();
+    assert_eq!(left, (0..50).collect::<Vec<_>>());
+    let nodes: Vec<usize> = own.versioned("list").unwrap().read().await.unwrap().value().unwrap().unwrap();
+    assert_eq!(nodes.len(), 3);
+}
+
+#[tokio::test]
+async fn versions_grow_across_a_delete_and_scans_and_watches_show_them() {
+    let (_cluster, all) = start().await;
+    let key = all.versioned("name").unwrap();
+    let mut states = key.watch().await.unwrap();
+    assert_eq!(states.next().await.unwrap().unwrap().version(), None);
+
+    let first = key.create("ada").await.unwrap();
+    assert_eq!(states.next().await.unwrap().unwrap().version(), Some(first));
+    key.delete(Condition::Version(first)).await.unwrap();
+    assert_eq!(states.next().await.unwrap().unwrap().version(), None);
+    assert_eq!(all.scan().rows().count().await, 0);
+
+    let second = key.create("bob").await.unwrap();
+    assert!(second > first);
+    assert_eq!(key.replace(first, "eve").await.unwrap_err().code(), "changed");
+    assert_eq!(all.scan().rows().map(|row| row.unwrap().version).collect::<Vec<_>>().await, [Some(second)]);
+}
+
+#[tokio::test]
+async fn a_lock_passes_to_a_waiter_and_a_holder_learns_of_its_loss() {
+    let (_cluster, all) = start().await;
+    let lock = all.lock("job").unwrap();
+    let first = lock.clone().hold_for(LONG).try_acquire().await.unwrap();
+    let fence = first.fence();
+    assert_eq!(lock.try_acquire().await.unwrap_err().code(), "held");
+
+    let lock = lock.hold_for(Duration::from_secs(3));
+    let (second, released) = tokio::join!(lock.acquire(), first.release());
+    let second = released.and(second).unwrap();
+    assert!(second.fence() > fence);
+
+    all.versioned("job").unwrap().delete(Condition::Always).await.unwrap();
+    second.lost().await;
+    assert_eq!(second.release().await.unwrap_err().code(), "not_held");
+}
+
+#[tokio::test]
+async fn writes_that_merge_are_refused() {
+    let (_cluster, all) = start().await;
+    all.versioned("key").unwrap().create(&1).await.unwrap();
+
+    assert!(all.counter("key").unwrap().add(1).await.is_err());
+    assert!(all.register("key").unwrap().add_sibling(&2).await.is_err());
+    assert_eq!(all.register("key").unwrap().read().await.unwrap().value::<i64>().unwrap(), Some(1));
+}

@@ -1,0 +1,62 @@
+//! The native client with crowded keys, against real nodes.
+
+use shoal_client::{BatchAnswer, Class, Conflict, KeyspaceLayout, KeyspaceSpec, Operation, QuorumMode};
+use shoal_server::config::limits::ServerLimits;
+use shoal_server::testing::Cluster;
+
+#[tokio::test]
+async fn a_session_in_a_crowded_key_stays_exact_and_further_ones_write_at_least_once() {
+    let mut limits = ServerLimits::default();
+    limits.node.objects.crowd_sessions_max = 1;
+    limits.disk.log_segment_bytes = 1 << 20;
+    limits.disk.reserve_bytes = 1 << 20;
+    let cluster = Cluster::start_with(3, limits).await.unwrap();
+    let (first, second) = (cluster.client().await.unwrap(), cluster.client().await.unwrap());
+    let (class, layout, conflict) = (Class { n: 3, r: 0, w: 3 }, KeyspaceLayout::Key, Conflict::Siblings);
+    let spec = KeyspaceSpec { class, layout, conflict, quorum: QuorumMode::Strict, ttl_s: None, ttl_max_s: None };
+    first.create_keyspace("app", spec).await.unwrap();
+    let early = first.keyspace("app").await.unwrap().key("likes").unwrap();
+    let app = second.keyspace("app").await.unwrap();
+    let late = app.key("likes").unwrap();
+
+    assert!(!early.counter().add(1).await.unwrap().at_least_once);
+    assert!(late.counter().add(10).await.unwrap().at_least_once);
+    assert!(!early.counter().add(100).await.unwrap().at_least_once);
+
+    let mut batch = second.batch();
+    for key in [&late, &app.key("other").unwrap(), &late] {
+        batch.operate(key, Operation::CounterAdd { by: 1_000 });
+    }
+    let answers = batch.send().await.unwrap().into_iter().map(Result::unwrap);
+    let said = answers.map(|answer| matches!(answer, BatchAnswer::Written(written) if written.at_least_once));
+    assert_eq!(said.collect::<Vec<_>>(), [true, false, true]);
+    assert_eq!(early.counter().read().await.unwrap(), 2_111);
+
+    assert!(late.delete().await.unwrap().at_least_once);
+    assert!(early.read().await.unwrap().is_absent());
+}
+
+#[tokio::test]
+async fn a_map_with_more_counters_than_a_delta_can_name_is_deleted() {
+    let cluster = Cluster::start(1).await.unwrap();
+    let client = cluster.client().await.unwrap();
+    let (class, layout, conflict) = (Class { n: 1, r: 1, w: 1 }, KeyspaceLayout::Key, Conflict::Siblings);
+    let spec = KeyspaceSpec { class, layout, conflict, quorum: QuorumMode::Strict, ttl_s: None, ttl_max_s: None };
+    client.create_keyspace("app", spec).await.unwrap();
+    let app = client.keyspace("app").await.unwrap();
+    let keys = ["deleted", "cleared"].map(|name| app.key(name).unwrap());
+    for key in &keys {
+        for field in 0..600 {
+            let operation = Box::new(Operation::CounterAdd { by: 1 });
+            let mut batch = client.batch();
+            batch.operate(key, Operation::MapUpdate { field: field.to_string(), operation });
+            batch.send().await.unwrap().remove(0).unwrap();
+        }
+    }
+
+    assert!(keys[0].delete().await.unwrap().at_least_once);
+    assert_eq!(app.scan().delete().await.unwrap().rows, 1);
+    for key in &keys {
+        assert!(key.read().await.unwrap().is_absent());
+    }
+}

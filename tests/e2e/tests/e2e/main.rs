@@ -1,0 +1,23 @@
+//! End-to-end tests: real sockets, files and processes. They are one program, so that only one has to be linked.
+//!
+//! Some need outside tools, so plain `cargo test` leaves them out. `scripts/test` runs them.
+
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "these tests write files and start processes")]
+
+use std::alloc::System;
+
+use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
+
+/// Counts allocations, for `client`.
+#[global_allocator]
+static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+
+mod chaos;
+mod cli;
+mod client;
+mod consistent;
+mod cpu;
+mod crowded_keys;
+mod debian;
+mod server;
+mod storage;

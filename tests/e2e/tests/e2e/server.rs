@@ -1,0 +1,17 @@
+//! A server as seen from outside: by strangers, by clients that break the rules, and by other nodes.
+
+mod api;
+mod caller;
+mod cluster;
+mod frozen;
+mod gc;
+mod https;
+mod limits;
+mod meeting;
+mod members;
+mod processors;
+mod refusals;
+mod scope;
+mod start;
+mod tracing;
+mod web;

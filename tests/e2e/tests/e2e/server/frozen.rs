@@ -1,0 +1,186 @@
+//! Clients and nodes of earlier versions: this version understands what they send, and they understand its answers
+//! (docs/formats/evolution.md).
+//!
+//! Shape: each file in `tests/wire` has frames from real connections to a node of one version: all frames of a
+//! client's session, and samples of those between two nodes. A line is `client` or `node`, the kind of the frame, its
+//! request id, and its body in hex. A test sends the requests to a node of this version. Like a real client, it takes
+//! ids and contexts from the answers that it gets.
+//!
+//! To record this version, for example before a release:
+//! `ACCEPT_WIRE=1 cargo nextest run --workspace --all-features the_session_of_this_version_is_recorded`
+
+mod relay;
+mod script;
+mod shape;
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::fs;
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use shoal_gossip::{Gossip, GossipConfig, Input};
+use shoal_protocol::client::{ClientCall, ClientHello, ClientResponse, Welcome};
+use shoal_protocol::codec::{self, CodecError};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::frame::{Frame, FrameKind};
+use shoal_protocol::id::{NodeId, RequestId};
+use shoal_protocol::peer::{PeerCall, PeerHello, PeerResponse, Refusal};
+use shoal_protocol::time::Instant;
+use shoal_server::tls::Role;
+
+use self::shape::{Learned, has_only_grown, variant};
+use super::caller::{Caller, Lone, peer_hello};
+
+/// One line of a recording.
+#[derive(Clone, Debug)]
+struct Line {
+    is_client: bool,
+    frame: Frame,
+}
+
+fn folder() -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../wire")
+}
+
+/// Returns the recordings of all versions, by the names of their files.
+fn recordings() -> BTreeMap<String, Vec<Line>> {
+    let files = fs::read_dir(folder()).unwrap().map(|file| file.unwrap().path());
+    let read = |path: PathBuf| {
+        let text = fs::read_to_string(&path).unwrap();
+        (path.display().to_string(), text.lines().map(Line::parse).collect())
+    };
+    let all: BTreeMap<_, _> = files.map(read).collect();
+    assert!(!all.is_empty());
+    all
+}
+
+impl Line {
+    fn parse(line: &str) -> Self {
+        let [who, kind, request, body] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
+        let byte = |at| u8::from_str_radix(&body[at..at + 2], 16).unwrap();
+        let body: Vec<u8> = (0..body.len()).step_by(2).map(byte).collect();
+        let kind = KINDS.into_iter().find(|known| format!("{known:?}") == kind).unwrap();
+        let frame = Frame { kind, request: RequestId(request.parse().unwrap()), body: body.into() };
+        Self { is_client: who == "client", frame }
+    }
+
+    fn write(&self, out: &mut String) {
+        let Frame { kind, request, body } = &self.frame;
+        let who = if self.is_client { "client" } else { "node" };
+        write!(out, "{who} {kind:?} {} ", request.0).unwrap();
+        body.iter().for_each(|byte| write!(out, "{byte:02x}").unwrap());
+        out.push('\n');
+    }
+
+    /// Decodes the body and encodes it again.
+    fn renewed(&self) -> Result<Bytes, CodecError> {
+        fn again<T: serde::Serialize + serde::de::DeserializeOwned>(body: &[u8]) -> Result<Bytes, CodecError> {
+            codec::decode::<T>(body).map(|message| codec::encode(&message).freeze())
+        }
+        let body = &self.frame.body;
+        match (self.frame.kind, self.is_client) {
+            (FrameKind::Hello, true) => again::<ClientHello>(body),
+            (FrameKind::Welcome, true) => again::<Welcome>(body),
+            (FrameKind::Request, true) => again::<ClientCall>(body),
+            (FrameKind::Response, true) => again::<Result<ClientResponse, RequestError>>(body),
+            (FrameKind::Hello | FrameKind::Welcome, false) => again::<PeerHello>(body),
+            (FrameKind::Request, false) => again::<PeerCall>(body),
+            (FrameKind::Response, false) => again::<PeerResponse>(body),
+            (FrameKind::Goodbye, _) => again::<RequestError>(body),
+            (FrameKind::Gossip | FrameKind::Trace, _) => unreachable!("no MessagePack"),
+        }
+    }
+}
+
+/// If this version writes the same message with the same fields at the same places, the earlier version can read it.
+#[test]
+fn messages_of_earlier_versions_are_read_and_have_only_grown() {
+    for (file, lines) in recordings() {
+        for line in lines.iter().filter(|line| line.frame.kind != FrameKind::Gossip) {
+            let Frame { kind, body, .. } = &line.frame;
+            let what = format!("{file}: {kind:?} {}", variant(body));
+            let renewed = line.renewed().unwrap_or_else(|error| panic!("{what}: {error}"));
+            assert!(has_only_grown(body, &renewed), "{what}: was\n{body:?}, is\n{renewed:?}");
+        }
+    }
+}
+
+#[test]
+fn gossip_of_earlier_versions_is_read() {
+    let own = peer_hello(shoal_protocol::id::ClusterId(1), NodeId(7)).member;
+    for (file, lines) in recordings() {
+        let mut gossip = Gossip::new(GossipConfig::default(), own.clone(), [1; 32], Instant(0));
+        let frames = lines.into_iter().map(|line| line.frame).filter(|frame| frame.kind == FrameKind::Gossip);
+        for bytes in frames.map(|frame| frame.body) {
+            gossip.handle(Instant(0), Input::Message { from: NodeId(8), bytes }, &mut Vec::new());
+        }
+        assert_eq!(gossip.dropped(), shoal_gossip::Dropped::default(), "{file}");
+        assert!(gossip.members().count() > 1, "{file} describes no member");
+    }
+}
+
+/// Plays a client's session, and expects the same kind of answer to each request as in the recording.
+#[tokio::test]
+async fn a_client_of_an_earlier_version_gets_the_answers_that_it_knows() {
+    for (file, lines) in recordings() {
+        let pair = script::Pair::start(None).await;
+        let mut caller = Caller::stranger(pair.a.facts().local_address).await;
+        let mut learned = Learned::default();
+        let mut answers = BTreeMap::new();
+        for Line { frame, .. } in lines.iter().filter(|line| line.is_client) {
+            if matches!(frame.kind, FrameKind::Hello | FrameKind::Request) {
+                caller.say_body(frame.kind, frame.request.0, &learned.translate(&frame.body)).await;
+                continue;
+            }
+            while !answers.contains_key(&frame.request) {
+                let answer = caller.frame().await;
+                answers.insert(answer.request, answer);
+            }
+            let answer = answers.remove(&frame.request).unwrap();
+            let (expected, found) = (variant(&frame.body), variant(&answer.body));
+            assert_eq!((answer.kind, found), (frame.kind, expected), "{file}, request {}", frame.request.0);
+            learned.learn(&frame.body, &answer.body);
+        }
+    }
+}
+
+/// Sends each sample of a request, and expects answers that are not the refusal of an unknown request.
+#[tokio::test]
+async fn a_node_of_an_earlier_version_gets_answers_that_it_knows() {
+    for (file, lines) in recordings() {
+        let node = Lone::start().await;
+        let frames = || lines.iter().filter(|line| !line.is_client).map(|line| &line.frame);
+        let hello = frames().find(|frame| frame.kind == FrameKind::Hello).unwrap();
+        let from = codec::decode::<PeerHello>(&hello.body).unwrap().member.node;
+        let mut caller = Caller::peer(node.address(), Some(Role::Node(from))).await;
+        caller.say_body(FrameKind::Hello, 0, &hello.body).await;
+        let _: PeerHello = caller.hear(FrameKind::Welcome).await;
+        for request in frames().filter(|frame| frame.kind == FrameKind::Request) {
+            caller.say_body(FrameKind::Request, request.request.0, &request.body).await;
+            let answer: PeerResponse = caller.hear(FrameKind::Response).await;
+            let what = variant(&request.body);
+            assert_ne!(answer, PeerResponse::Refused(Refusal::Unsupported), "{file}: {what}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_session_of_this_version_is_recorded() {
+    let path = folder().join(concat!(env!("CARGO_PKG_VERSION"), ".txt"));
+    if std::env::var_os("ACCEPT_WIRE").is_some() {
+        let mut text = String::new();
+        script::record().await.iter().for_each(|line| line.write(&mut text));
+        fs::write(&path, text).unwrap();
+    }
+    assert!(path.exists(), "ACCEPT_WIRE=1 records {}", path.display());
+}
+
+const KINDS: [FrameKind; 6] = [
+    FrameKind::Hello,
+    FrameKind::Welcome,
+    FrameKind::Request,
+    FrameKind::Response,
+    FrameKind::Goodbye,
+    FrameKind::Gossip,
+];

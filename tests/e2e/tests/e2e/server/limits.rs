@@ -1,0 +1,161 @@
+//! A node at its limits: the clients that exceed them, and the other clients.
+
+use bytes::Bytes;
+use shoal_protocol::address::{KeyspaceName, Place};
+use shoal_protocol::client::{
+    BATCH_COUNT_MAX, BatchItem, ClientCall, ClientRequest, ClusterRequest, Get, KeyspaceLayout, KeyspaceRequest,
+    KeyspaceSpec, QuorumMode,
+};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::frame::{CLOSE_SLOW_READER, FrameKind};
+use shoal_protocol::id::{Class, KeyspaceId};
+use shoal_protocol::object::Conflict;
+use shoal_server::config::ServerConfig;
+use shoal_server::config::limits::{LinkLimits, ServerLimits};
+use shoal_server::{RunningServer, Server};
+
+use super::caller::{Caller, Lone, config, serving};
+
+#[tokio::test]
+async fn a_client_that_stops_reading_loses_its_connection_and_does_not_delay_others() {
+    let outbox_bytes_max = 256 << 10;
+    let node = Lone::start_with(LinkLimits { outbox_bytes_max, ..LinkLimits::default() }).await;
+    let mut bystander = Caller::client(node.address()).await;
+    let mut caller = Caller::client(node.address()).await;
+
+    // The client sends requests and reads nothing, until the answers exceed the buffers of the transport and
+    // the node.
+    let close = loop {
+        match caller.try_ask(ClientRequest::Cluster(ClusterRequest::Status)).await {
+            Ok(()) => assert_eq!(bystander.status().await.node, node.server.facts().node),
+            Err(Some(close)) => break close,
+            Err(None) => caller = Caller::client(node.address()).await,
+        }
+    };
+    let reason = String::from_utf8(close.reason.to_vec()).unwrap();
+    assert_eq!(close.error_code, quinn::VarInt::from_u32(CLOSE_SLOW_READER), "{reason}");
+    // The answers waiting at the end: the limit, plus the answer that exceeded it.
+    let waiting: usize = reason.split(' ').find_map(|word| word.parse().ok()).unwrap();
+    assert!((outbox_bytes_max..outbox_bytes_max + (64 << 10)).contains(&waiting), "{reason}");
+
+    bystander.status().await;
+    node.goes_on().await;
+}
+
+#[tokio::test]
+async fn a_client_that_reads_nothing_for_too_long_loses_its_connection_below_the_limit() {
+    let node = Lone::start_with(LinkLimits { stalled_ms_max: 50, ..LinkLimits::default() }).await;
+    let mut caller = Caller::client(node.address()).await;
+    let close = loop {
+        match caller.try_ask(ClientRequest::Cluster(ClusterRequest::Status)).await {
+            Ok(()) => {}
+            Err(Some(close)) => break close,
+            Err(None) => caller = Caller::client(node.address()).await,
+        }
+    };
+    let reason = String::from_utf8(close.reason.to_vec()).unwrap();
+    assert_eq!(close.error_code, quinn::VarInt::from_u32(CLOSE_SLOW_READER), "{reason}");
+    assert!(reason.contains("nothing for 50 ms"), "{reason}");
+    node.goes_on().await;
+}
+
+#[tokio::test]
+async fn a_client_that_loses_its_place_to_another_one_frees_its_memory() {
+    let data = tempfile::tempdir().unwrap();
+    let mut limits = ServerLimits::default();
+    limits.load.connections_max = 1;
+    let server = serving(ServerConfig { limits, ..config(data.path(), "a") }).await;
+    let held_bytes = async || {
+        let figures = server.status().await.unwrap().figures;
+        figures.into_iter().find(|(name, _)| name == "client_held_bytes").unwrap().1
+    };
+
+    // The client reads nothing, so its answers pile up.
+    let mut caller = Caller::client(server.facts().local_address).await;
+    while held_bytes().await < 50_000 {
+        caller.try_ask(ClientRequest::Cluster(ClusterRequest::Status)).await.unwrap();
+    }
+    let _next = Caller::client(server.facts().local_address).await;
+    while held_bytes().await > 0 {
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Starts a node on which every change of a keyspace stays unfinished, because the other two members are
+/// dead.
+async fn alone_of_three(limits: ServerLimits) -> (RunningServer, tempfile::TempDir) {
+    let data = tempfile::tempdir().unwrap();
+    let of = |name: &str, seeds: Vec<String>| ServerConfig {
+        expect: 3,
+        found_alone: false,
+        seeds,
+        limits,
+        ..config(&data.path().join(name), name)
+    };
+    let node = Server::start(of("a", Vec::new())).await.unwrap();
+    let seed = vec![node.facts().local_address.to_string()];
+    let others = [Server::start(of("b", seed.clone())).await.unwrap(), Server::start(of("c", seed)).await.unwrap()];
+    assert!(node.serves().await);
+    for other in others {
+        assert!(other.serves().await);
+        other.kill().await;
+    }
+    (node, data)
+}
+
+fn creation() -> ClientRequest {
+    let class = Class { n: 3, r: 0, w: 0 };
+    let layout = KeyspaceLayout::Key;
+    let conflict = Conflict::Lww;
+    let spec = KeyspaceSpec { class, layout, conflict, quorum: QuorumMode::Strict, ttl_s: None, ttl_max_s: None };
+    ClientRequest::Keyspace(KeyspaceRequest::Create { name: KeyspaceName::new("k").unwrap(), spec })
+}
+
+#[tokio::test]
+async fn above_the_memory_limit_requests_are_overloaded_but_the_status_is_available() {
+    let mut limits = ServerLimits::default();
+    limits.node.client_bytes_max = 100;
+    let (node, _data) = alone_of_three(limits).await;
+    let address = node.facts().local_address;
+    let (mut one, mut other) = (Caller::client(address).await, Caller::client(address).await);
+
+    // With no other request in progress, a request of any size is accepted.
+    let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
+    let items = vec![BatchItem::Get(Get { place, r: None, min_ctx: None }); BATCH_COUNT_MAX + 1];
+    let large = ClientCall { deadline_ms: 60_000, request: ClientRequest::Batch(items) };
+    one.say(FrameKind::Request, 1, &large).await;
+    assert!(matches!(one.answer().await, (1, Err(RequestError::Limit { .. }))));
+
+    // This request stays unfinished and takes memory from all others.
+    one.say(FrameKind::Request, 2, &ClientCall { deadline_ms: 60_000, request: creation() }).await;
+    one.status().await;
+    other.say(FrameKind::Request, 1, &large).await;
+    assert!(matches!(other.answer().await, (1, Err(RequestError::Overloaded { retry_after_ms: 1.. }))));
+    assert_eq!(other.status().await.node, node.facts().node);
+
+    // When its client disconnects, the memory is released.
+    drop(one);
+    loop {
+        other.say(FrameKind::Request, 2, &large).await;
+        match other.answer().await {
+            (2, Err(RequestError::Overloaded { .. })) => {}
+            (2, Err(RequestError::Limit { .. })) => break,
+            answer => panic!("{answer:?}"),
+        }
+    }
+}
+
+#[tokio::test]
+async fn above_the_request_limit_requests_are_overloaded() {
+    let mut limits = ServerLimits::default();
+    limits.node.requests_max = 1;
+    let (node, _data) = alone_of_three(limits).await;
+    let address = node.facts().local_address;
+    let (mut one, mut other) = (Caller::client(address).await, Caller::client(address).await);
+    one.say(FrameKind::Request, 1, &ClientCall { deadline_ms: 60_000, request: creation() }).await;
+    one.status().await;
+    other.ask(1, ClientRequest::Keyspace(KeyspaceRequest::List)).await;
+    let answer = other.answer().await;
+    assert!(matches!(answer, (1, Err(RequestError::Overloaded { .. }))), "{answer:?}");
+    assert!(matches!(other.status().await, status if status.serving.is_ok()));
+}

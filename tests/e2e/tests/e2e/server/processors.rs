@@ -1,0 +1,75 @@
+//! Nodes with several event loops.
+
+use futures_util::future::join_all;
+use shoal_client::Client;
+use shoal_server::config::{ConfigError, ServerConfig};
+use shoal_server::testing::Cluster;
+use shoal_server::{Server, StartError};
+
+use super::caller::{Caller, config, serving};
+use super::cluster::SIBLINGS;
+
+/// Lets each client add 1 to the counter of each collection, all at the same time. Returns the counters.
+async fn add_everywhere(clients: &[Client]) -> Vec<i64> {
+    let counters = async |client: &Client| {
+        let app = client.keyspace("app").await.unwrap();
+        (0..COLLECTIONS_COUNT)
+            .map(|n| app.collection(n.to_string()).unwrap().counter("hits").unwrap())
+            .collect::<Vec<_>>()
+    };
+    let of_clients = join_all(clients.iter().map(counters)).await;
+    join_all(of_clients.iter().flatten().map(async |counter| counter.add(1).await.unwrap())).await;
+    join_all(of_clients[0].iter().map(async |counter| counter.read().await.unwrap())).await
+}
+
+const COLLECTIONS_COUNT: usize = 24;
+
+#[tokio::test]
+async fn every_write_counts_once_while_nodes_with_several_loops_fail_stop_and_return() {
+    let mut cluster = Cluster::start_on_processors(3, 3).await.unwrap();
+    let clients = join_all((0..6).map(async |_| cluster.client().await.unwrap())).await;
+    clients[0].create_keyspace("app", SIBLINGS).await.unwrap();
+    assert_eq!(add_everywhere(&clients).await, [6; COLLECTIONS_COUNT]);
+
+    cluster.kill(0).await;
+    cluster.settled().await.unwrap();
+    assert_eq!(add_everywhere(&clients).await, [12; COLLECTIONS_COUNT]);
+
+    cluster.restart(0).await.unwrap();
+    cluster.settled().await.unwrap();
+    cluster.stop(1).await.unwrap();
+    assert_eq!(add_everywhere(&clients).await, [18; COLLECTIONS_COUNT]);
+
+    cluster.restart(1).await.unwrap();
+    cluster.cut(0, 2).await;
+    cluster.settled().await.unwrap();
+    assert_eq!(add_everywhere(&clients).await, [24; COLLECTIONS_COUNT]);
+}
+
+#[tokio::test]
+async fn a_second_node_cannot_share_the_port_of_a_node_with_several_loops() {
+    let data = tempfile::tempdir().unwrap();
+    let first = serving(ServerConfig { processors: 4, ..config(&data.path().join("a"), "a") }).await;
+    let listen = first.facts().local_address;
+    let second = Server::start(ServerConfig { processors: 4, listen, ..config(&data.path().join("b"), "b") }).await;
+    assert!(matches!(second, Err(StartError::PortInUse { transport: "UDP", .. })), "{second:?}");
+
+    // The kernel spreads these clients over the loops.
+    let mut callers = join_all((0..16).map(|_| Caller::client(listen))).await;
+    for caller in &mut callers {
+        assert_eq!(caller.status().await.node, first.facts().node);
+    }
+    let (stopped, _) =
+        tokio::join!(first.shutdown(), join_all(callers.into_iter().map(async |mut caller| caller.goodbye().await)));
+    stopped.unwrap();
+    serving(ServerConfig { processors: 1, listen, ..config(&data.path().join("a"), "a") }).await;
+}
+
+#[tokio::test]
+async fn too_few_and_too_many_processors_are_refused() {
+    let data = tempfile::tempdir().unwrap();
+    for processors in [0, 17] {
+        let started = Server::start(ServerConfig { processors, ..config(data.path(), "a") }).await;
+        assert!(matches!(started, Err(StartError::Config(ConfigError::BadProcessors))), "{started:?}");
+    }
+}

@@ -1,0 +1,145 @@
+//! Runs simulated histories. Prints their scenarios, how often which event happened, and every broken rule.
+//!
+//! `sim 0 --count 10000 --mix` takes a night on two cores: it uses all cores, and each history has all kinds of
+//! faults at once.
+//! The exit code is 0 if no rule was broken, 1 if one was, 2 for wrong usage. The same seed always gives the
+//! same history.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::process::ExitCode;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc;
+use std::thread;
+
+use clap::Parser;
+use shoal_sim::cluster::mutant::Mutant;
+use shoal_sim::cluster::stories::STORIES;
+use shoal_sim::cluster::story::Story;
+use shoal_sim::cluster::{Options, Report, run};
+
+/// Run the simulated history of a seed.
+#[derive(Parser)]
+struct Arguments {
+    /// The seed.
+    seed: u64,
+    /// Number of histories, with this seed and those after it. If there are several, only those that break a
+    /// rule are printed, and a sum of all.
+    #[arg(long, default_value_t = 1)]
+    count: u64,
+    /// Number of histories to run at the same time. By default, one for each core.
+    #[arg(long)]
+    jobs: Option<usize>,
+    /// Number of operations that clients begin, instead of a random one.
+    #[arg(long)]
+    steps: Option<usize>,
+    /// Print every message and every effect.
+    #[arg(long)]
+    trace: bool,
+    /// Build this fault into the system.
+    #[arg(long)]
+    mutant: Option<Mutant>,
+    /// Use all kinds of faults at once: nodes join and leave, disks are lost or restored, bits flip.
+    #[arg(long)]
+    mix: bool,
+    /// Let a day last seconds and nodes stay away for days, so that nodes forget. Includes `--mix`.
+    #[arg(long)]
+    days: bool,
+    /// Let clients write conditionally and take locks, and check that their calls are linearizable.
+    #[arg(long, conflicts_with_all = ["days", "watches", "story"])]
+    consistent: bool,
+    /// Let clients watch collections and keys.
+    #[arg(long)]
+    watches: bool,
+    /// Give each node several workers, as `--processors` does.
+    #[arg(long)]
+    workers: bool,
+    /// Run this story instead of a random history.
+    #[arg(long, value_parser = story)]
+    story: Option<&'static Story>,
+}
+
+fn story(name: &str) -> Result<&'static Story, String> {
+    let names = || STORIES.iter().map(|(known, _)| format!("\n  {known}")).collect::<String>();
+    let found = STORIES.iter().find(|(known, _)| *known == name).map(|(_, story)| story);
+    found.ok_or_else(|| format!("the stories are{}", names()))
+}
+
+fn main() -> ExitCode {
+    let arguments = Arguments::parse();
+    match play(&arguments, &mut io::stdout().lock()) {
+        Ok(0) => ExitCode::SUCCESS,
+        // The reader of the output has closed it. That is not an error.
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
+        Ok(_) | Err(_) => ExitCode::FAILURE,
+    }
+}
+
+/// Runs the histories. Returns how many of them broke a rule.
+fn play(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
+    let Arguments { seed, count, jobs, steps, trace, mutant, mix, days, consistent, watches, workers, story } =
+        *arguments;
+    let options = Options { steps, trace, mutant, mix, days, consistent, watches, workers, story };
+    let jobs = jobs.or_else(|| thread::available_parallelism().ok().map(Into::into)).unwrap_or(1);
+
+    let next = AtomicU64::new(0);
+    let (sender, reports) = mpsc::sync_channel(jobs);
+    let mut broken = Vec::new();
+    let mut sum: BTreeMap<&str, u64> = BTreeMap::new();
+    thread::scope(|scope| {
+        for _ in 0..jobs {
+            let next = &next;
+            let sender = sender.clone();
+            scope.spawn(move || {
+                let turns = || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|turn| *turn < count);
+                // Sending fails when the output was closed. Then the thread ends.
+                std::iter::from_fn(turns).try_for_each(|turn| sender.send(run(seed + turn, options)).ok())
+            });
+        }
+        drop(sender);
+        for report in reports {
+            for (what, times) in &report.figures {
+                *sum.entry(what).or_default() += times;
+            }
+            if !report.findings.is_empty() {
+                broken.push(report.scenario.seed);
+            }
+            if count == 1 || !report.findings.is_empty() {
+                print(&report, out)?;
+                out.flush()?;
+            }
+        }
+        io::Result::Ok(())
+    })?;
+
+    if count > 1 {
+        print_figures(&sum, out)?;
+    }
+    if broken.is_empty() {
+        writeln!(out, "no rule was broken in {count} histories")?;
+    } else {
+        broken.sort_unstable();
+        writeln!(out, "{} of {count} histories broke a rule: {broken:?}", broken.len())?;
+    }
+    Ok(broken.len() as u64)
+}
+
+fn print(report: &Report, out: &mut impl Write) -> io::Result<()> {
+    for line in &report.trace {
+        writeln!(out, "{line}")?;
+    }
+    write!(out, "{}", report.scenario)?;
+    print_figures(&report.figures, out)?;
+    writeln!(out, "  {} events in {:?}, trace {:016x}", report.events, report.lasted, report.hash)?;
+    for finding in &report.findings {
+        writeln!(out, "BROKEN {finding}")?;
+    }
+    Ok(())
+}
+
+fn print_figures(figures: &BTreeMap<&str, u64>, out: &mut impl Write) -> io::Result<()> {
+    for (what, times) in figures {
+        writeln!(out, "  {times:>7} {what}")?;
+    }
+    Ok(())
+}

@@ -1,0 +1,266 @@
+//! The simulated world: the real node, engine, session and retry code, in virtual time, from a seed.
+//!
+//! What: `run(seed, options)` plays one history. Machines start and form a cluster, and keyspaces are created. Then
+//! clients work while the *nemesis* causes faults in links, disks, clocks and machines. At the end all faults stop,
+//! operations with unknown outcomes are repeated, and every key is read once from all replicas. The checkers
+//! compare the result with the answers that clients got.
+//! Shape: `world` has the nodes with their machines, disks and network. `client`, `workload` and `history` are the
+//! clients and their knowledge. `faults` causes faults. `ending` and `oracle` check the result.
+//! Invariants: one seeded generator, no clock, no thread; one seed gives one trace.
+//! Source: docs/design/README.md#failures.
+
+mod admin;
+mod client;
+mod conditional;
+pub mod costs;
+pub mod crowd;
+mod days;
+pub mod dice;
+pub mod disk;
+mod ending;
+mod fallbacks;
+pub mod faults;
+mod history;
+mod lasting;
+mod mix;
+pub mod mutant;
+mod oracle;
+pub mod paper;
+mod rot;
+pub mod scenario;
+pub mod silence;
+pub mod stage;
+pub mod stories;
+pub mod story;
+mod sweeps;
+pub mod trace;
+mod watcher;
+mod workload;
+pub mod world;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use shoal_protocol::time::Instant;
+use shoal_storage::rules::Rule;
+
+use self::admin::Admin;
+use self::client::Client;
+use self::dice::Dice;
+use self::history::History;
+use self::mutant::Mutant;
+use self::scenario::Scenario;
+use self::story::Story;
+use self::trace::Trace;
+use self::watcher::Watcher;
+use self::world::{Outside, Wake, World};
+
+/// Options of a history.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Options {
+    /// Number of operations that clients begin; `None` to draw it from the seed.
+    pub steps: Option<usize>,
+    /// Whether to keep the text of the trace.
+    pub trace: bool,
+    /// The built-in fault that the checkers must notice.
+    pub mutant: Option<Mutant>,
+    /// Whether to add the faults of `mix`: nodes come and go, disks are lost, bits flip.
+    pub mix: bool,
+    /// Whether to play a history of `days`, which has the faults of `mix`, too.
+    pub days: bool,
+    /// Whether to play a history of conditional writes.
+    pub consistent: bool,
+    /// A story to play instead of the random events.
+    pub story: Option<&'static Story>,
+    /// Whether collections and keys are watched.
+    pub watches: bool,
+    /// Whether each node has several workers, whose messages to each other take time.
+    pub workers: bool,
+}
+
+/// The result of a history.
+#[derive(Clone, Debug)]
+pub struct Report {
+    /// The scenario.
+    pub scenario: Scenario,
+    /// Broken rules; none in a correct system.
+    pub findings: Vec<String>,
+    /// Hash of everything that was delivered and done.
+    pub hash: u64,
+    /// Events in the trace.
+    pub events: u64,
+    /// Duration in virtual time.
+    pub lasted: Duration,
+    /// Number of events by name.
+    pub figures: BTreeMap<&'static str, u64>,
+    /// The trace as text, if it was kept.
+    pub trace: Vec<String>,
+}
+
+/// Plays the history of a seed.
+#[must_use]
+pub fn run(seed: u64, options: Options) -> Report {
+    Rule::break_only(options.mutant.and_then(Mutant::rule));
+    let mut sim = Sim::new(seed, options);
+    sim.play(options);
+    let World { findings, trace, figures, now, .. } = sim.world;
+    Report {
+        scenario: sim.scenario,
+        findings,
+        hash: trace.hash(),
+        events: trace.events(),
+        lasted: now.since(Instant(0)),
+        figures,
+        trace: trace.into_lines(),
+    }
+}
+
+/// One history being played.
+#[derive(Debug)]
+struct Sim {
+    scenario: Scenario,
+    world: World,
+    history: History,
+    clients: Vec<Client>,
+    admin: Admin,
+    watchers: Vec<Watcher>,
+    watches: bool,
+    /// Whether the nemesis causes faults now.
+    is_stormy: bool,
+}
+
+impl Sim {
+    fn new(seed: u64, options: Options) -> Self {
+        let mut dice = Dice::new(seed);
+        let mut scenario = Scenario::draw(seed, &mut dice, options.steps);
+        if options.mix || options.days {
+            scenario.mix(&mut dice);
+        }
+        if options.days {
+            scenario.shorten_days(&mut dice);
+        }
+        if options.consistent {
+            scenario.make_consistent();
+        }
+        if options.workers {
+            (scenario.workers, scenario.stores) = (dice.pick(&[2, 3, 4]), dice.pick(&[1, 2, 3, 4]));
+        }
+        if let Some(story) = options.story {
+            story.set(&mut scenario);
+        }
+        let mut world = World::new(&scenario, dice, Trace::new(options.trace));
+        world.mutant = options.mutant;
+        let share = scenario.steps / scenario.clients;
+        let clients = (0..scenario.clients).map(|index| Client::new(index, world.skew(), share)).collect();
+        let admin = Admin::new(scenario.clients);
+        let history = History::default();
+        let watchers = Vec::new();
+        let watches = options.watches;
+        Self { scenario, world, history, clients, admin, watchers, watches, is_stormy: false }
+    }
+
+    fn play(&mut self, options: Options) {
+        if self.scenario.faults.from_start {
+            self.storm();
+        }
+        if !self.set_up() {
+            self.calm();
+            if !self.set_up() {
+                self.world.find("progress", "the cluster does not form, or keyspaces cannot be made");
+                return;
+            }
+        }
+
+        if self.watches {
+            self.begin_watches();
+        }
+        self.storm();
+        for (at, act) in self.scenario.script.clone() {
+            self.world.wake(at, Wake::Act(act));
+        }
+        if options.days {
+            return self.live_days();
+        } else if options.consistent {
+            return self.call_conditionally();
+        }
+        for client in 0..self.clients.len() {
+            self.world.wake(Duration::ZERO, Wake::Client(client));
+        }
+        if let Some(story) = options.story {
+            self.tell(story);
+        }
+
+        self.work();
+        self.end();
+    }
+
+    /// Lets clients work and the administrator interfere, until all operations have ended or `WORK_MAX` has passed.
+    fn work(&mut self) {
+        let until = self.world.now + WORK_MAX;
+        let mut plays = self.world.dice.index(3);
+        let mut leavers = self.scenario.leavers.clone();
+        while self.world.now < until && !self.clients.iter().all(Client::is_done) {
+            if plays > 0 && self.world.dice.percent(20) {
+                plays -= 1;
+                self.meddle();
+            }
+            if !leavers.is_empty() && self.world.dice.percent(10) {
+                leavers.retain(|node| !self.let_any_leave(*node));
+            }
+            self.run_for(Duration::from_millis(300));
+        }
+    }
+
+    fn storm(&mut self) {
+        if !self.is_stormy {
+            self.is_stormy = true;
+            self.world.wake(Duration::ZERO, Wake::Nemesis);
+        }
+    }
+
+    fn calm(&mut self) {
+        self.is_stormy = false;
+        self.world.heal();
+    }
+
+    fn run_for(&mut self, time: Duration) {
+        self.run_until(self.world.now + time, |_| false);
+    }
+
+    /// Runs until `goal` holds, at most until `end`. Returns whether it holds.
+    fn run_until(&mut self, end: Instant, goal: impl Fn(&Self) -> bool) -> bool {
+        while !goal(self) {
+            let Some(outside) = self.world.next(end) else { return goal(self) };
+            self.happen(outside);
+        }
+        true
+    }
+
+    fn happen(&mut self, outside: Outside) {
+        let world = &mut self.world;
+        let history = &mut self.history;
+        match outside {
+            Outside::Answer { client, attempt, outcome } if client > self.clients.len() => {
+                self.watchers[client - self.clients.len() - 1].answered(world, attempt, *outcome);
+            }
+            Outside::Answer { client, attempt, outcome } => match self.clients.get_mut(client) {
+                Some(client) => client.answered(world, history, attempt, *outcome),
+                None => self.admin.answered(attempt, *outcome),
+            },
+            Outside::Wake(Wake::Client(client)) => self.clients[client].woken(world, history),
+            Outside::Wake(Wake::Watcher(index, attempt)) => self.watchers[index].woken(world, attempt),
+            Outside::Wake(Wake::Operation(client, op)) => self.clients[client].drive(world, history, op),
+            Outside::Wake(Wake::Nemesis) if self.is_stormy => {
+                faults::begin(world, &self.scenario);
+                world.inspect();
+                let pause = world.dice.millis(self.scenario.faults.pause_ms);
+                world.wake(pause, Wake::Nemesis);
+            }
+            Outside::Wake(Wake::Act(act)) if self.is_stormy => world.act(act),
+            Outside::Wake(Wake::Nemesis | Wake::Act(_)) => {}
+        }
+    }
+}
+
+/// Longest time for the clients' work. Then the history ends.
+const WORK_MAX: Duration = Duration::from_secs(60);

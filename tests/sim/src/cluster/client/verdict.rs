@@ -1,0 +1,127 @@
+//! The end of a client's operations: records the answer in the history, and tells the session the verdict on bound
+//! operations.
+
+use shoal_client::nested::observes;
+use shoal_client::retry::GiveUp;
+use shoal_client::session::{Observed, Verdict};
+use shoal_protocol::client::{ClientResponse, Operate};
+use shoal_protocol::error::RequestError;
+
+use super::{BoundWrite, CLIENTS, Client, Intent, Memory, Task, place_text};
+use crate::cluster::history::{BegunRead, Fate, History, SentWrite, Write};
+use crate::cluster::world::World;
+
+impl Client {
+    pub(super) fn complete(&mut self, world: &mut World, history: &mut History, task: Task, response: ClientResponse) {
+        match (task, response) {
+            (Task::Read { key, get, floor, then }, ClientResponse::Got(got)) => {
+                let object = history.got(world, BegunRead { key, floor: &floor }, &get, &got);
+                let view = object.view(history.space_of(key).spec.conflict, self.clock(world).wall);
+                let memory = Memory { object, context: got.context, view };
+                if let Some((operation, w)) = then {
+                    let observed = Observed { object: memory.object.clone(), contexts: vec![memory.context.clone()] };
+                    self.bind(world, history, Intent { key, operation, observed, w });
+                }
+                self.memory.insert(key, memory);
+            }
+            (Task::Write(write), ClientResponse::Written(written)) => {
+                if let Some(session) = self.sessions.get_mut(&write.bound.grant.actor) {
+                    session.verdict(write.bound.dot, Verdict::Applied);
+                }
+                history.written(world, SentWrite { key: write.key, write: write.write, w: write.bound.w }, &written);
+            }
+            (Task::Operate { key, write, operate }, ClientResponse::Written(written)) => {
+                history.written(world, SentWrite { key, write, w: operate.w }, &written);
+            }
+            (Task::Scan { scan, floors }, ClientResponse::Page(page)) => {
+                floors.check(world, history, &scan, &page);
+            }
+            (Task::Batch(tasks), ClientResponse::Batch(results)) if tasks.len() == results.len() => {
+                for (task, result) in tasks.into_iter().zip(results) {
+                    match result {
+                        Ok(response) => self.complete(world, history, task, response),
+                        Err(error) => {
+                            judge(world, &error);
+                            let may_have_happened = error.may_have_happened();
+                            let why = GiveUp { may_have_happened, answer: Some(error), sent: true };
+                            self.fail(world, history, task, &why);
+                        }
+                    }
+                }
+            }
+            (task, response) => world.find("honest answers", format!("{response:?} to {task:?}")),
+        }
+    }
+
+    pub(super) fn fail(&mut self, world: &mut World, history: &mut History, task: Task, why: &GiveUp) {
+        let fate = if why.may_have_happened { Fate::Unknown } else { Fate::Refused };
+        match task {
+            Task::Read { .. } | Task::Scan { .. } => world.count("reads failed"),
+            Task::Write(write) => {
+                let verdict = if why.may_have_happened { Verdict::Unknown } else { Verdict::Refused };
+                let session = self.sessions.get_mut(&write.bound.grant.actor);
+                let verdict = session.map_or(verdict, |session| session.verdict(write.bound.dot, verdict));
+                let fate = if verdict == Verdict::Refused { Fate::Refused } else { Fate::Unknown };
+                world.count(if fate == Fate::Refused { "writes refused" } else { "writes unknown" });
+                history.keys[write.key].writes[write.write].fate = fate;
+                let text = || format!("{} of {:?}: {fate:?}, {why:?}", write.write, place_text(&write.bound));
+                world.trace_event(CLIENTS + self.index, "gives up", &[], text);
+                let hopeless = why.answer.as_ref().is_some_and(|answer| !answer.is_retryable());
+                if why.is_crowded() {
+                    self.fall_back(world, history, &write);
+                } else if fate == Fate::Unknown && !hopeless {
+                    self.unknown.push(*write);
+                }
+            }
+            Task::Operate { key, write, .. } => history.keys[key].writes[write].fate = fate,
+            Task::Batch(tasks) => {
+                for task in tasks {
+                    self.fail(world, history, task, why);
+                }
+            }
+        }
+    }
+
+    /// Sends an operation that a crowded key has refused again, without the session. The history has it as a second
+    /// write. So the oracle lets it count twice only if the outcome of the first one is unknown.
+    fn fall_back(&mut self, world: &mut World, history: &mut History, refused: &BoundWrite) {
+        let BoundWrite { key, bound, can_fall_back, .. } = refused;
+        if !can_fall_back {
+            world.find("honest answers", "a client that cannot fall back was told that its key is crowded");
+        }
+        let Write { operation, observed, fate, .. } = &history.keys[*key].writes[refused.write];
+        world.count(if *fate == Fate::Refused { "fallen back" } else { "fallen back after an unknown outcome" });
+
+        let context = bound.contexts.first().filter(|_| observes(operation)).cloned();
+        let place = bound.place.clone();
+        let operate = Box::new(Operate { place, operation: operation.clone(), context, w: bound.w, quorum: None });
+        let second = Write { operation: operation.clone(), observed: observed.clone(), bound: None, fate: Fate::Open };
+        let task = Task::Operate { key: *key, write: history.begin_write(*key, second), operate };
+        let (op, running) = self.prepare(world, task, bound.grant.actor);
+        self.running.insert(op, running);
+        self.drive(world, history, op);
+    }
+}
+
+/// Reports errors that a correct client must never get in a cluster that loses nothing.
+pub(super) fn judge(world: &mut World, error: &RequestError) {
+    let wrong = matches!(
+        error,
+        RequestError::BadRequest { .. }
+            | RequestError::UnknownKeyspace { .. }
+            | RequestError::KeyspaceGone { .. }
+            | RequestError::ContextMismatch
+            | RequestError::ContextInvalid { .. }
+            | RequestError::ForgedContext
+            | RequestError::ContextLost { .. }
+            | RequestError::ClockSkew { .. }
+            | RequestError::SessionExpired
+            | RequestError::ForeignSession
+            | RequestError::TooFewNodes { .. }
+            | RequestError::Unsupported
+            | RequestError::Incompatible { .. }
+    );
+    if wrong {
+        world.find("honest answers", format!("a correct client was told: {error}"));
+    }
+}

@@ -1,0 +1,249 @@
+//! Histories of real nodes in which a day lasts seconds, so that the nodes forget while all faults happen.
+//!
+//! Shape: the users of `crate::days` work for some weeks. In addition to the faults of the scenario, nodes stay away for
+//! days. Then the faults end, some keys are deleted, and all actors end.
+//! Rules: those of the ledger. At the end the horizon moves again, the replicas are equal, and no tombstone is left.
+
+use std::time::Duration;
+
+use shoal_client::session::{BoundOperation, Observed};
+use shoal_core::gc::ForgettingConfig;
+use shoal_protocol::address::Place;
+use shoal_protocol::client::{
+    ClientCall, ClientRequest, ClientResponse, DataRequest, Get, KeyspaceLayout, Operate, SessionGrant,
+};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::Actor;
+use shoal_protocol::object::{Limits, Object, Operation};
+use shoal_protocol::peer::PeerResponse;
+use shoal_protocol::time::{Day, Now};
+
+use super::Sim;
+use super::dice::Dice;
+use super::faults::Act;
+use super::scenario::{COLLECTION, Scenario};
+use super::world::{ClientAsk, Outcome as Ending, client_clock};
+use crate::days::{Cluster, Key, Kind, Outcome, Users};
+
+impl Scenario {
+    /// Makes days short, spreads the faults of the mix over them, and lets nodes stay away.
+    pub fn shorten_days(&mut self, dice: &mut Dice) {
+        self.forgetting = ForgettingConfig { day_ms: dice.pick(&[2_000, 3_000, 5_000]), away_days: dice.pick(&[1, 2]) };
+        self.limits = Limits::default();
+        self.rots = false;
+        self.keyspaces.truncate(2);
+        self.script.iter_mut().for_each(|(at, _)| *at *= 8);
+        self.faults.pause_ms = dice.pick(&[(200, 2_000), (2_000, 10_000), (5_000, 20_000)]);
+
+        // A second process would take the place of an original that is away.
+        let day_ms = self.forgetting.day_ms as u64;
+        for _ in 0..if self.doubles.is_empty() { dice.between(1, 3) } else { 0 } {
+            let node = dice.index(self.nodes);
+            let from = dice.millis((2 * day_ms, (WORK_DAYS - 6) * day_ms));
+            let until = from + dice.millis((2 * day_ms, 14 * day_ms));
+            let others = (0..self.hosts()).filter(|other| *other != node);
+            let links: Vec<_> = others.flat_map(|other| [(node, other), (other, node)]).collect();
+            self.script.extend(if dice.percent(50) {
+                [(from, Act::Lose(node)), (until, Act::Return(node))]
+            } else {
+                [(from, Act::Stop(links.clone())), (until, Act::Free(links))]
+            });
+        }
+    }
+
+    /// Returns whether a write that fallbacks have acknowledged must survive: only one node is ever away for days, and no
+    /// node loses its disk or leaves.
+    fn keeps_hinted_writes(&self) -> bool {
+        self.faults.kinds.is_empty() && self.script.len() <= 2 && self.loser.is_none() && self.leavers.is_empty()
+    }
+}
+
+impl Sim {
+    /// Lets users work for some weeks, and checks the result.
+    pub(super) fn live_days(&mut self) {
+        let mut users = Users::new(self.draw_keys());
+        let day = Duration::from_millis(self.scenario.forgetting.day_ms as u64);
+        let until = self.world.now + day * WORK_DAYS as u32;
+        let mut leavers = self.scenario.leavers.clone();
+        while self.world.now < until {
+            users.step(self);
+            if !leavers.is_empty() && self.world.dice.percent(2) {
+                leavers.retain(|node| !self.let_any_leave(*node));
+            }
+            let pause = self.world.dice.micros((0, day.as_micros() as u64 / 8));
+            self.run_for(pause);
+            self.report(&mut users);
+        }
+        if self.sum("forgotten_rows") > 0 {
+            self.world.count("rows forgotten during faults");
+        }
+
+        self.calm();
+        if self.see_leavers_off() && self.wait_until_serving() && self.await_horizon(0) {
+            self.end_days(&mut users);
+        }
+        self.report(&mut users);
+        self.world.inspect();
+    }
+
+    /// Runs until the horizon of every member has passed the day that is `days` from today. Returns whether it has.
+    pub(super) fn await_horizon(&mut self, days: u16) -> bool {
+        let reports = |sim: &Self| {
+            let members = (0..sim.world.nodes()).filter(|node| !sim.scenario.leavers.contains(node));
+            members.filter_map(|node| sim.world.status(node)).map(|status| status.forgetting).collect::<Vec<_>>()
+        };
+        let goal = reports(self).iter().map(|report| report.today).max().unwrap_or_default().plus(days);
+        let day = Duration::from_millis(self.scenario.forgetting.day_ms as u64);
+        let doubted = if goal.is_none() { FIRST_DAY_MAX } else { Duration::ZERO };
+        let until = self.world.now + day * (u32::from(days) + 2) + ROUND_MAX + doubted;
+        while reports(self).iter().any(|report| report.horizon <= goal || report.behind_partitions > 0) {
+            if self.world.now > until {
+                self.world.find("progress", format!("the horizon does not pass {goal:?}: {:?}", reports(self)));
+                return false;
+            }
+            self.run_for(day / 4);
+        }
+        true
+    }
+
+    fn end_days(&mut self, users: &mut Users) {
+        if self.scenario.keeps_hinted_writes() {
+            users.hints_delivered();
+        }
+        for key in (0..users.keys.len()).step_by(2) {
+            (0..TRIES_MAX).any(|_| users.delete(self, key));
+        }
+        if !self.await_horizon(Actor::BIND_DAYS + Actor::REPEAT_DAYS) {
+            return;
+        }
+        for key in 0..users.keys.len() {
+            if !(0..TRIES_MAX).any(|_| users.read(self, key).is_some()) {
+                self.world.find("progress", "a key cannot be read, long after the faults stopped");
+            }
+        }
+
+        let until = self.world.now + ROUND_MAX;
+        while let Some(fault) = self.unsettled(&users.keys) {
+            if self.world.now > until {
+                return self.world.find("convergence", fault);
+            }
+        }
+    }
+
+    /// Describes a key whose replicas differ, or keep a row that shows nothing.
+    fn unsettled(&mut self, keys: &[Key]) -> Option<String> {
+        let nodes = 0..self.world.nodes();
+        let probes = |key: &Key| nodes.clone().map(|node| self.world.probe(node, &key.place)).collect::<Vec<_>>();
+        let asked: Vec<_> = keys.iter().map(probes).collect();
+        self.run_for(Duration::from_secs(1));
+        keys.iter().zip(asked).find_map(|(key, asked)| {
+            let rows = asked.into_iter().filter_map(|probe| match self.world.probed(probe)? {
+                PeerResponse::State { object, .. } => Object::decode(&object).ok(),
+                _ => None,
+            });
+            let rows: Vec<Object> = rows.collect();
+            let is_left = |row: &Object| *row != rows[0] || key.items(row) == 0 && *row != Object::default();
+            rows.iter().any(is_left).then(|| format!("the rows of {:?} are {rows:?}", key.place))
+        })
+    }
+
+    fn draw_keys(&mut self) -> Vec<Key> {
+        let count = self.world.dice.pick(&[4, 8, 24]);
+        let key = |index: usize| {
+            let space = &self.history.spaces[self.world.dice.index(self.history.spaces.len())];
+            let collection = if space.spec.layout == KeyspaceLayout::Key { &[] } else { COLLECTION };
+            let place = Place { keyspace: space.id, collection: collection.into(), key: format!("key-{index}").into() };
+            Key::new(place, space.spec, self.world.dice.pick(&Kind::ALL))
+        };
+        (0..count).map(key).collect()
+    }
+
+    fn report(&mut self, users: &mut Users) {
+        users.findings.drain(..).for_each(|fault| self.world.find("ledger", fault));
+    }
+
+    /// Sends a request of a session to a node that runs.
+    fn send_as(&mut self, grant: SessionGrant, request: DataRequest) -> Option<Result<ClientResponse, RequestError>> {
+        let node = self.running_node()?;
+        let call = ClientCall { deadline_ms: WAIT.as_millis() as u32, request: ClientRequest::Data(request) };
+        let Ending::Answer(answer) = self.attempt(node, ClientAsk::Call(grant, Box::new(call)), WAIT)? else {
+            return None;
+        };
+        if answer == Err(RequestError::SessionExpired) {
+            self.world.count("sessions expired");
+            self.admin.forget_session();
+        }
+        Some(answer)
+    }
+
+    /// Sends a request in the administrator's session.
+    fn send_any(&mut self, request: DataRequest) -> Option<Result<ClientResponse, RequestError>> {
+        let node = self.running_node()?;
+        let grant = self.grant(node, WAIT)?.ok()?;
+        self.send_as(grant, request)
+    }
+
+    fn running_node(&mut self) -> Option<usize> {
+        let running: Vec<usize> = (0..self.world.nodes()).filter(|node| self.world.is_running(*node)).collect();
+        (!running.is_empty()).then(|| self.world.dice.pick(&running))
+    }
+
+    fn outcome(&mut self, answer: Option<Result<ClientResponse, RequestError>>) -> Outcome {
+        let (name, outcome) = match answer {
+            Some(Ok(ClientResponse::Written(written))) if written.fallbacks == 0 => ("acks", Outcome::Acked),
+            Some(Ok(_)) => ("acks of fallbacks", Outcome::Hinted),
+            Some(Err(RequestError::SessionExpired)) => ("writes refused", Outcome::Expired),
+            Some(Err(error)) => (error.code(), Outcome::Unknown),
+            None => ("writes unknown", Outcome::Unknown),
+        };
+        self.world.count(name);
+        outcome
+    }
+}
+
+impl Cluster for Sim {
+    fn dice(&mut self) -> &mut Dice {
+        &mut self.world.dice
+    }
+
+    fn now(&self) -> Now {
+        client_clock(self.world.now, 0)
+    }
+
+    fn session(&mut self) -> Option<SessionGrant> {
+        self.admin.forget_session();
+        let node = self.running_node()?;
+        self.grant(node, WAIT)?.ok()
+    }
+
+    fn read(&mut self, place: &Place) -> Option<(Observed, Day)> {
+        let get = Get { place: place.clone(), r: None, min_ctx: None };
+        let Ok(ClientResponse::Got(got)) = self.send_any(DataRequest::Get(get))? else { return None };
+        let object = Object::decode(&got.object).expect("nodes send canonical objects");
+        self.world.count(if object.context().floor().is_none() { "reads" } else { "reads with a floor" });
+        Some((Observed { object, contexts: vec![got.context] }, got.horizon))
+    }
+
+    fn write_bound(&mut self, bound: &BoundOperation) -> Outcome {
+        let answer = self.send_as(bound.grant, DataRequest::Write(bound.request()));
+        self.outcome(answer)
+    }
+
+    fn operate(&mut self, place: &Place, operation: Operation, observed: Option<&Observed>) -> Outcome {
+        let context = observed.and_then(|observed| observed.contexts.first().cloned());
+        let operate = Operate { place: place.clone(), operation, context, w: None, quorum: None };
+        let answer = self.send_any(DataRequest::Operate(operate));
+        self.outcome(answer)
+    }
+}
+
+/// Days on which users work.
+const WORK_DAYS: u64 = 24;
+/// Time for which a user waits for an answer.
+const WAIT: Duration = Duration::from_millis(500);
+/// Time in which a cluster without faults ends a round, also with slow disks and links.
+const ROUND_MAX: Duration = Duration::from_secs(120);
+/// The first day needs a date, and a node whose clock has jumped ahead names none for this long.
+const FIRST_DAY_MAX: Duration = Duration::from_secs(600);
+/// Limit on the attempts of a request when the faults have ended.
+const TRIES_MAX: usize = 20;

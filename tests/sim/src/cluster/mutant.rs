@@ -1,0 +1,86 @@
+//! Mutants: systems with a built-in fault. Either the world changes a message or an effect between the real
+//! parts, or the nodes break one of their rules. The checkers must notice each mutant.
+
+use std::str::FromStr;
+
+use shoal_storage::rules::Rule;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mutant {
+    /// The disk reports writes as synced too early.
+    AckBeforeSync,
+    /// A read uses only the coordinator's own replica, and pretends that the others agreed.
+    QuorumOfOne,
+    /// A replica skips a delta if it has already seen the delta's dot.
+    SkipCovered,
+    /// A client repeats an operation under a new dot.
+    FreshDot,
+    /// Nodes acknowledge read repairs without applying them, and do not compare their replicas.
+    NoRepair,
+    /// Nodes acknowledge handed-off writes without applying them, so their hints are deleted too early.
+    HintForgotten,
+    /// A comparison of two Merkle trees skips a level.
+    SkipLevel,
+    /// A comparison treats the second half of the partitions as equal.
+    TruncatedRanges,
+    /// A replica refuses to merge an object that would exceed a limit.
+    LimitInMerge,
+    /// A coordinator counts the admission of a write as an ack.
+    AdmittedIsAck,
+    /// A node answers a request twice.
+    AnswerTwice,
+    /// A node never answers some requests.
+    NeverAnswer,
+    /// No node acknowledges a write while another node is away.
+    WaitForAll,
+    /// A replica answers reads although their sender lacks a layout that the replica knows.
+    ReadUnderAnyView,
+    /// A replica accepts writes although their sender lacks a layout that the replica knows.
+    WriteUnderAnyView,
+    /// A node keeps its links with a process after it has admitted another process of the same node.
+    LinksToBoth,
+    /// The nodes break this rule.
+    Breaks(Rule),
+}
+
+impl Mutant {
+    /// Returns the rule that the nodes break, if there is one.
+    #[must_use]
+    pub fn rule(self) -> Option<Rule> {
+        if let Self::Breaks(rule) = self { Some(rule) } else { None }
+    }
+
+    /// Returns all mutants.
+    pub fn all() -> impl Iterator<Item = Self> {
+        let rules = Rule::LAYOUTS.into_iter().chain(Rule::FORGETTING).chain(Rule::CONDITIONAL);
+        Self::OUTSIDE.into_iter().chain(rules.map(Self::Breaks))
+    }
+
+    const OUTSIDE: [Self; 16] = [
+        Self::AckBeforeSync,
+        Self::QuorumOfOne,
+        Self::SkipCovered,
+        Self::FreshDot,
+        Self::NoRepair,
+        Self::HintForgotten,
+        Self::SkipLevel,
+        Self::TruncatedRanges,
+        Self::LimitInMerge,
+        Self::AdmittedIsAck,
+        Self::AnswerTwice,
+        Self::NeverAnswer,
+        Self::WaitForAll,
+        Self::ReadUnderAnyView,
+        Self::WriteUnderAnyView,
+        Self::LinksToBoth,
+    ];
+}
+
+impl FromStr for Mutant {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let found = Self::all().find(|mutant| format!("{mutant:?}") == text);
+        found.ok_or_else(|| format!("unknown mutant `{text}`; the mutants are {:?}", Self::all().collect::<Vec<_>>()))
+    }
+}

@@ -1,0 +1,200 @@
+//! The text of a tale: how it writes objects, requests and answers.
+//!
+//! `D3 (Sy·1) [Sx,2] [Sy,1]` is the version D3, its dot, and the object's context. The Dynamo paper writes
+//! vector clocks in the same way.
+
+use std::ops::Range;
+
+use shoal_protocol::causality::Context;
+use shoal_protocol::id::Actor;
+use shoal_protocol::object::Object;
+use shoal_protocol::peer::{ApplyCause, NodeRequest, PeerRequest, PeerResponse, ReplicaRequest};
+use shoal_protocol::repair::{RepairAnswer, RepairAsk};
+
+use super::{CLASS, Tale};
+use crate::cluster::world::Question;
+
+impl Tale {
+    /// Returns the number of requests recorded so far.
+    pub(super) fn talk_len(&self) -> usize {
+        self.sim.world.overheard.as_ref().map_or(0, |talk| talk.questions.len())
+    }
+
+    /// Adds the requests since `begin` that nodes sent on behalf of a client.
+    pub(super) fn tell_requests(&mut self, begin: usize) {
+        self.tell(begin..self.talk_len(), |question| match &question.request {
+            PeerRequest::Replica(ReplicaRequest::Apply { cause, .. }) => {
+                matches!(cause, ApplyCause::Write | ApplyCause::ReadRepair)
+            }
+            request => !matches!(request, PeerRequest::Repair(_) | PeerRequest::Replica(ReplicaRequest::Scan(_))),
+        });
+    }
+
+    /// Adds the writes that nodes have handed over since `begin`.
+    pub(super) fn tell_handoff(&mut self, begin: usize) {
+        self.tell(begin..self.talk_len(), |question| match &question.request {
+            PeerRequest::Replica(ReplicaRequest::Apply { cause, .. }) => *cause == ApplyCause::Handoff,
+            _ => false,
+        });
+    }
+
+    /// Adds the first comparison since `begin` that found a difference, up to its last request about the
+    /// difference. With `by`, only a comparison that this node began counts. Later comparisons with other nodes
+    /// would show the same, or find nothing any more.
+    pub(super) fn tell_comparison(&mut self, begin: usize, by: Option<&str>) {
+        let here = self.key.partition(CLASS);
+        let differs = |question: &Question| match &question.request {
+            PeerRequest::Repair(RepairAsk::Nodes { partition, .. } | RepairAsk::Keys { partition, .. }) => {
+                *partition == here
+            }
+            PeerRequest::Replica(ReplicaRequest::Scan(scan)) => scan.partition == here,
+            PeerRequest::Replica(ReplicaRequest::Get { place, .. } | ReplicaRequest::Apply { place, .. }) => {
+                *place == self.key
+            }
+            _ => false,
+        };
+        let questions = self.sim.world.overheard.as_ref().map_or(&[][..], |talk| &talk.questions[begin..]);
+        let is_its = |question: &Question| by.is_none_or(|name| self.cast[question.pair.0] == name);
+        let is_descent =
+            |question: &&Question| is_its(question) && differs(question) && is_comparison(&question.request);
+        let Some(pair) = questions.iter().find(is_descent).map(|question| question.pair) else { return };
+        let last = questions.iter().rposition(|question| question.pair == pair && differs(question));
+        let end = begin + last.map_or(0, |last| last + 1);
+        self.tell(begin..end, |question| question.pair == pair);
+    }
+
+    fn tell(&mut self, range: Range<usize>, is_told: impl Fn(&Question) -> bool) {
+        let Some(talk) = &self.sim.world.overheard else { return };
+        let mut text = String::new();
+        for question in talk.questions[range].iter().filter(|question| is_told(question)) {
+            let Some(what) = self.question(&question.request) else { continue };
+            let (from, to) = (self.cast[question.pair.0], self.cast[question.pair.1]);
+            let answer = question.answer.as_ref().map_or_else(|| "no answer".into(), |answer| self.answer(answer));
+            text.push_str(&format!("    {:<54} {answer}\n", format!("{from} to {to}: {what}")));
+        }
+        self.text.push_str(&text);
+    }
+
+    /// Returns the text of a request; `None` if it concerns another key, or is not about data.
+    fn question(&self, request: &PeerRequest) -> Option<String> {
+        match request {
+            PeerRequest::Replica(request) => self.replica_question(request),
+            PeerRequest::Repair(request) => self.repair_question(request),
+            PeerRequest::Node(NodeRequest::Owe { target, partition, .. }) => {
+                let is_told = *partition == self.key.partition(CLASS);
+                is_told.then(|| format!("{} missed a write that you have", self.name_of(*target)))
+            }
+            PeerRequest::Node(_) => None,
+        }
+    }
+
+    fn replica_question(&self, request: &ReplicaRequest) -> Option<String> {
+        let here = self.key.partition(CLASS);
+        let text = match request {
+            ReplicaRequest::Apply { place, delta, cause, .. } if *place == self.key => match cause {
+                ApplyCause::Write => format!("store {}", self.object(delta)),
+                ApplyCause::ReadRepair => format!("you are behind, store {}", self.object(delta)),
+                ApplyCause::Handoff => format!("you missed {}", self.object(delta)),
+                ApplyCause::Unused => "what you bound is not used".into(),
+                ApplyCause::Exchange => format!("you lack {}", self.object(delta)),
+            },
+            ReplicaRequest::Get { place, have, .. } if *place == self.key => match have {
+                Some(_) => "do you have the same?".into(),
+                None => "what do you have?".into(),
+            },
+            ReplicaRequest::Mint { place, .. } if *place == self.key => "write this for a client".into(),
+            ReplicaRequest::Bind { place, .. } if *place == self.key => "bind this for a client".into(),
+            ReplicaRequest::Admit { place, delta, .. } if *place == self.key => format!("admit {}", self.object(delta)),
+            ReplicaRequest::Scan(scan) if scan.partition == here => "all rows of the partition?".into(),
+            ReplicaRequest::Hold { target, place, delta } if *place == self.key => {
+                format!("hold for {}: {}", self.name_of(*target), self.object(delta))
+            }
+            _ => return None,
+        };
+        Some(text)
+    }
+
+    fn repair_question(&self, ask: &RepairAsk) -> Option<String> {
+        let here = self.key.partition(CLASS);
+        let text = match ask {
+            RepairAsk::Roots { partitions, .. } if partitions.contains(&here) => {
+                format!("the roots of {} trees?", partitions.len())
+            }
+            RepairAsk::Nodes { partition, level, nodes, .. } if *partition == here => {
+                format!("what is below {} node of level {level}?", nodes.len())
+            }
+            RepairAsk::Keys { partition, buckets, .. } if *partition == here => {
+                format!("the keys in {} bucket?", buckets.len())
+            }
+            _ => return None,
+        };
+        Some(text)
+    }
+
+    fn answer(&self, answer: &PeerResponse) -> String {
+        match answer {
+            PeerResponse::Applied(_) => "stored".into(),
+            PeerResponse::Minted { delta, .. } => format!("stored {}", self.object(delta)),
+            PeerResponse::Bound { delta, .. } => format!("it is {}", self.object(delta)),
+            PeerResponse::Admitted => "admitted".into(),
+            PeerResponse::Same => "the same".into(),
+            PeerResponse::State { object, .. } => self.object(object),
+            PeerResponse::Rows { rows, .. } => {
+                let row = rows.iter().find(|(_, key, _)| *key == self.key.key);
+                let shown = row.map_or_else(|| "not this key".into(), |(_, _, object)| self.object(object));
+                format!("{} rows, with {shown}", rows.len())
+            }
+            PeerResponse::Refused(refusal) => refusal.to_string(),
+            PeerResponse::Repair(RepairAnswer::Roots(hashes)) => format!("{} hashes", hashes.len()),
+            PeerResponse::Repair(RepairAnswer::Nodes(hashes)) => format!("{} hashes", hashes.len()),
+            PeerResponse::Repair(RepairAnswer::Keys { keys, .. }) => format!("{} key and its digest", keys.len()),
+            PeerResponse::Owed => "noted".into(),
+            PeerResponse::TooLong { .. } => "too long".into(),
+            PeerResponse::System { .. }
+            | PeerResponse::Voted(_)
+            | PeerResponse::Current { .. }
+            | PeerResponse::Decided(_)
+            | PeerResponse::Leases { .. }
+            | PeerResponse::Members(_)
+            | PeerResponse::Watch(_)
+            | PeerResponse::Report(_)
+            | PeerResponse::Repair(RepairAnswer::Sizes(_)) => "told".into(),
+        }
+    }
+
+    /// Returns the text of an object: its versions, each with its dot, and its context.
+    pub(super) fn object(&self, bytes: &[u8]) -> String {
+        let object = Object::decode(bytes).expect("nodes send canonical objects");
+        let version = |bytes: &[u8]| String::from_utf8_lossy(bytes).replace('"', "");
+        let of = |actor, n| format!("({}·{n})", self.actor(actor));
+        let versions =
+            object.siblings().map(|(dot, value)| format!("{} {}", version(&value.bytes), of(dot.actor, dot.n)));
+        let mut versions: Vec<String> = versions.collect();
+        versions.sort();
+        let versions = if versions.is_empty() { "nothing".into() } else { versions.join(" and ") };
+        format!("{versions} {}", self.clock(object.context()))
+    }
+
+    fn clock(&self, context: &Context) -> String {
+        let entry = |(actor, lo, hi)| {
+            let first = if lo == 0 { String::new() } else { format!("{}-", lo + 1) };
+            format!("[{},{first}{hi}]", self.actor(actor))
+        };
+        let mut entries: Vec<String> = context.ranges().map(entry).collect();
+        entries.sort();
+        entries.join(" ")
+    }
+
+    fn actor(&self, actor: Actor) -> &'static str {
+        self.stores.iter().find(|(store, _)| actor.is_of(**store)).map_or("?", |(_, name)| name)
+    }
+}
+
+/// Returns whether only comparisons send such a request.
+fn is_comparison(request: &PeerRequest) -> bool {
+    matches!(
+        request,
+        PeerRequest::Replica(ReplicaRequest::Scan(_))
+            | PeerRequest::Repair(RepairAsk::Nodes { .. } | RepairAsk::Keys { .. })
+    )
+}

@@ -1,0 +1,269 @@
+//! The stage: a simulated cluster without clients and random faults, on which a test plays its own script.
+//!
+//! Units: virtual time.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use shoal_client::session::{Intent, Session};
+use shoal_core::gc::ForgettingConfig;
+use shoal_protocol::address::{KeyspaceName, Place};
+use shoal_protocol::client::{
+    ClientRequest, ClientResponse, ClusterRequest, DataRequest, Get, KeyspaceLayout, KeyspaceRequest, KeyspaceSpec,
+    Operate, QuorumMode,
+};
+use shoal_protocol::cluster::LayoutChange;
+use shoal_protocol::conditional::{self, Change, ConditionalWrite, Proposal, Stamp, Ticket};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::healing::ForgettingReport;
+use shoal_protocol::id::{Class, KeyspaceId, NodeId};
+use shoal_protocol::object::{Conflict, Object, Operation};
+use shoal_protocol::peer::{PeerRequest, PeerResponse};
+use shoal_protocol::time::Instant;
+use shoal_protocol::watch::{Changes, Watch};
+
+use super::Sim;
+use super::faults::Act;
+use super::paper::{is_at_rest, quiet_with};
+use super::sweeps::place;
+use crate::days::{Cluster, Outcome};
+
+/// A quiet cluster for scripted histories. All functions panic if the cluster does not do what they ask for.
+#[derive(Debug)]
+pub struct Stage(Sim);
+
+impl Stage {
+    /// Starts a cluster, and waits until it is at rest.
+    #[must_use]
+    pub fn new(nodes_count: usize) -> Self {
+        Self::with_days(nodes_count, ForgettingConfig::default())
+    }
+
+    /// Does the same as `new`, with these settings of forgetting.
+    #[must_use]
+    pub fn with_days(nodes_count: usize, forgetting: ForgettingConfig) -> Self {
+        let mut stage = Self(quiet_with(nodes_count, 0, forgetting));
+        stage.rest();
+        stage
+    }
+
+    /// Waits until the running nodes have forgotten the actors that end `days` from today.
+    pub fn forget(&mut self, days: u16) {
+        assert!(self.0.await_horizon(days), "{:?}", self.0.world.findings);
+        // Rows are counted a moment after they have changed.
+        self.pause(3);
+    }
+
+    /// Asks for a layout without a node, and does not wait for it.
+    pub fn begin_leave(&mut self, node: usize) {
+        assert!(self.0.let_leave(0, node));
+    }
+
+    /// Lets a node give its partitions away. It keeps running.
+    pub fn let_leave(&mut self, node: usize) {
+        self.0.scenario.leavers = vec![node];
+        assert!(self.0.see_leavers_off() && self.0.wait_until_serving(), "{:?}", self.0.world.findings);
+    }
+
+    /// Returns how far a running node has forgotten.
+    #[must_use]
+    pub fn forgetting(&self, node: usize) -> ForgettingReport {
+        self.0.world.status(node).expect("the node runs").forgetting
+    }
+
+    #[must_use]
+    pub fn id(&self, node: usize) -> NodeId {
+        self.0.world.id(node)
+    }
+
+    /// Performs an operation on a key in a new session, on the basis of a read.
+    pub fn visit(&mut self, keyspace: KeyspaceId, key: u32, operation: &Operation) {
+        let place = place(keyspace, key);
+        let sim = &mut self.0;
+        let is_done = (0..VISITS_MAX).any(|_| {
+            let Some((grant, (observed, _))) = sim.session().zip(sim.read(&place)) else { return false };
+            let intent = Intent { place: &place, spec: &USUAL, operation, observed: &observed, w: None, quorum: None };
+            let bound = Session::new(grant).bind(sim.now(), &intent).expect("the operation is valid");
+            (0..VISITS_MAX).any(|_| sim.write_bound(&bound) == Outcome::Acked) || panic!("no ack for {operation:?}")
+        });
+        assert!(is_done, "no node grants a session");
+    }
+
+    /// Creates a keyspace in which each write needs three acks, so that a fallback keeps a hint for an absent replica.
+    pub fn create(&mut self, name: &str, conflict: Conflict) -> KeyspaceId {
+        let class = Class { n: 3, r: 1, w: 3 };
+        self.create_as(name, KeyspaceSpec { class, conflict, quorum: QuorumMode::Sloppy, ..USUAL })
+    }
+
+    pub fn create_as(&mut self, name: &str, spec: KeyspaceSpec) -> KeyspaceId {
+        let name = KeyspaceName::new(name).expect("a name");
+        let answer = self.demand(&ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec }));
+        let ClientResponse::Keyspace(info) = answer else { panic!("{answer:?} to a creation") };
+        self.pause(5);
+        info.id
+    }
+
+    pub fn drop_keyspace(&mut self, name: &str) {
+        let name = KeyspaceName::new(name).expect("a name");
+        self.demand(&ClientRequest::Keyspace(KeyspaceRequest::Drop { name }));
+    }
+
+    /// Writes the keys with these numbers through node 0.
+    pub fn write(&mut self, keyspace: KeyspaceId, keys: std::ops::Range<u32>, lives: Option<Duration>) {
+        for key in keys {
+            self.demand(&self.0.write(&place(keyspace, key), lives));
+        }
+    }
+
+    /// Performs an operation on a key through a node.
+    ///
+    /// # Errors
+    /// The node's answer to the last of several attempts.
+    pub fn operate(
+        &mut self,
+        node: usize,
+        keyspace: KeyspaceId,
+        key: u32,
+        operation: Operation,
+    ) -> Result<(), RequestError> {
+        let operate = Operate { place: place(keyspace, key), operation, context: None, w: None, quorum: None };
+        self.answer(node, &ClientRequest::Data(DataRequest::Operate(operate))).map(drop)
+    }
+
+    /// Writes a key through a node.
+    ///
+    /// # Errors
+    /// The node's answer to the last of several attempts.
+    pub fn write_through(&mut self, node: usize, keyspace: KeyspaceId, key: u32) -> Result<(), RequestError> {
+        self.answer(node, &self.0.write(&place(keyspace, key), None)).map(drop)
+    }
+
+    /// Reads a key through a node.
+    ///
+    /// # Errors
+    /// The node's answer to the last of several attempts.
+    pub fn read_through(&mut self, node: usize, keyspace: KeyspaceId, key: u32) -> Result<Object, RequestError> {
+        let get = Get { place: place(keyspace, key), r: None, min_ctx: None };
+        let answer = self.answer(node, &ClientRequest::Data(DataRequest::Get(get)))?;
+        let ClientResponse::Got(got) = answer else { panic!("{answer:?} to a read") };
+        Ok(Object::decode(&got.object).expect("nodes send canonical objects"))
+    }
+
+    /// Asks node 0 for the changes of a key after `cursor`.
+    pub fn watch(&mut self, keyspace: KeyspaceId, key: u32, cursor: Option<Bytes>) -> Changes {
+        let watch = Watch { place: place(keyspace, key), cursor, partition: None };
+        let answer = self.answer(0, &ClientRequest::Data(DataRequest::Watch(watch)));
+        let Ok(ClientResponse::Changes(changes)) = answer else { panic!("{answer:?} to a watch") };
+        changes
+    }
+
+    /// Changes a key of a consistent keyspace through a node.
+    ///
+    /// # Errors
+    /// The node's answer to the last of several attempts.
+    pub fn decide(
+        &mut self,
+        node: usize,
+        keyspace: KeyspaceId,
+        key: u32,
+        change: Change,
+    ) -> Result<conditional::Outcome, RequestError> {
+        let ticket = Ticket { lane: self.0.world.dice.number(), stamp: Stamp::of(self.0.now().wall) };
+        let write = Some(Box::new(ConditionalWrite { change, fence: None, ticket }));
+        let proposal = Proposal { place: place(keyspace, key), write, is_failover: false };
+        let answer = self.answer(node, &ClientRequest::Data(DataRequest::Propose(proposal)))?;
+        let ClientResponse::Decided(outcome) = answer else { panic!("{answer:?} to a conditional write") };
+        Ok(outcome)
+    }
+
+    /// Sends a request to a node in the name of another one, and returns the answer.
+    pub fn ask_as(&mut self, from: usize, to: usize, request: PeerRequest) -> PeerResponse {
+        let probe = self.0.world.probe_as(self.id(from), to, request);
+        self.pause(1);
+        self.0.world.probed(probe).expect("the node answers")
+    }
+
+    /// Returns the place of the key with this number.
+    #[must_use]
+    pub fn place(keyspace: KeyspaceId, key: u32) -> Place {
+        place(keyspace, key)
+    }
+
+    /// Asks node 0 once to remove a node that is down.
+    ///
+    /// # Errors
+    /// The node's answer.
+    pub fn remove(&mut self, node: usize, accept_data_loss: bool) -> Result<(), RequestError> {
+        let change = LayoutChange::Remove { node: self.0.world.id(node), accept_data_loss };
+        let answer =
+            self.0.ask(0, ClientRequest::Cluster(ClusterRequest::ChangeLayout(change)), Duration::from_secs(5));
+        answer.expect("node 0 runs").map(drop)
+    }
+
+    /// Returns the warnings of a running node, as one text.
+    #[must_use]
+    pub fn warnings(&self, node: usize) -> String {
+        self.0.world.status(node).expect("the node runs").warnings.join("\n")
+    }
+
+    /// Returns the number of running replicas that have the bytes of a key's value.
+    pub fn copies_count(&mut self, keyspace: KeyspaceId, key: u32) -> usize {
+        self.0.copies_count(&place(keyspace, key))
+    }
+
+    /// Returns the sum of a figure of the status over all running nodes.
+    #[must_use]
+    pub fn sum(&self, figure: &str) -> u64 {
+        self.0.sum(figure)
+    }
+
+    #[must_use]
+    pub const fn now(&self) -> Instant {
+        self.0.world.now
+    }
+
+    pub fn act(&mut self, act: Act) {
+        self.0.world.act(act);
+    }
+
+    pub fn pause(&mut self, seconds: u64) {
+        self.0.run_for(Duration::from_secs(seconds));
+    }
+
+    /// Waits until all nodes serve, have compared all partitions, and owe each other nothing.
+    pub fn rest(&mut self) {
+        let count = self.0.world.nodes();
+        let until = self.0.world.now + Duration::from_secs(120);
+        while !(0..count).all(|node| self.0.world.status(node).is_some_and(|said| is_at_rest(&said, count))) {
+            assert!(self.0.world.now < until, "the cluster does not come to rest");
+            self.0.run_for(Duration::from_millis(100));
+        }
+        assert_eq!(self.0.world.findings, [""; 0]);
+    }
+
+    fn answer(&mut self, node: usize, request: &ClientRequest) -> Result<ClientResponse, RequestError> {
+        self.0.admin.forget_session();
+        self.0.insist(node, request).expect("the node runs")
+    }
+
+    fn demand(&mut self, request: &ClientRequest) -> ClientResponse {
+        match self.0.insist(0, request) {
+            Some(Ok(response)) => response,
+            other => panic!("{other:?} to {request:?}"),
+        }
+    }
+}
+
+/// The settings of a keyspace with three replicas and majorities.
+pub const USUAL: KeyspaceSpec = KeyspaceSpec {
+    class: Class { n: 3, r: 0, w: 0 },
+    layout: KeyspaceLayout::Key,
+    conflict: Conflict::Siblings,
+    quorum: QuorumMode::Strict,
+    ttl_s: None,
+    ttl_max_s: None,
+};
+/// The same for a consistent keyspace.
+pub const CONSISTENT: KeyspaceSpec = KeyspaceSpec { conflict: Conflict::Refuse, ..USUAL };
+/// Limit on the attempts of each step of a visit.
+const VISITS_MAX: usize = 20;

@@ -1,0 +1,504 @@
+//! The simulated world: machines, disks, network and time are simulated; nodes and storage engines are the real
+//! ones.
+//!
+//! Shape: an agenda holds the planned events. `next` performs them in order, until one concerns a client or the
+//! simulation itself, and returns that. The world checks the rules that need no history: every request gets one
+//! answer by its deadline, only one first layout is formed, and data is damaged only where a test flips bits.
+
+mod agenda;
+mod clients;
+mod compared;
+mod host;
+mod machines;
+mod mail;
+mod network;
+mod open_calls;
+mod overheard;
+mod stale;
+mod storage;
+mod wires;
+mod work;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use shoal_core::node::{Effect, Input, Parcel as GossipParcel};
+use shoal_protocol::address::Place;
+use shoal_protocol::client::{ClientCall, ClientResponse, MemberStatus, SessionGrant, Status, Welcome};
+use shoal_protocol::cluster::{LayoutNode, Layouts};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::{LayoutId, NodeId, RequestId};
+use shoal_protocol::object::Object;
+use shoal_protocol::peer::PeerResponse;
+use shoal_protocol::time::{Instant, Now};
+use shoal_storage::engine::Doubt;
+use shoal_storage::{CellId, StoreEffect};
+
+pub(crate) use self::agenda::Agenda;
+use self::compared::Compared;
+use self::host::{Host, config};
+use self::network::Network;
+use self::stale::Stale;
+use self::storage::StorageStep;
+use super::dice::Dice;
+use super::disk::SimDisk;
+use super::faults::Act;
+use super::mutant::Mutant;
+use super::scenario::Scenario;
+use super::trace::{Trace, TraceEvent};
+
+pub use self::host::client_clock;
+pub use self::network::Pair;
+pub use self::overheard::{Overheard, Question};
+pub use self::work::Work;
+
+/// All that surrounds the clients.
+#[derive(Debug)]
+pub struct World {
+    pub now: Instant,
+    /// The only source of randomness.
+    pub dice: Dice,
+    pub trace: Trace,
+    /// The broken rules.
+    pub findings: Vec<String>,
+    /// How often each kind of event happened.
+    pub figures: BTreeMap<&'static str, u64>,
+    /// The fault that is built in on purpose, to see that the checkers notice it.
+    pub mutant: Option<Mutant>,
+    /// The messages between nodes, if a test wants to see them.
+    pub overheard: Option<Overheard>,
+    profile: Scenario,
+    agenda: Agenda<Event>,
+    hosts: Vec<Host>,
+    network: Network,
+    layout: Option<LayoutId>,
+    probes: BTreeMap<RequestId, PeerResponse>,
+    probes_count: u64,
+    /// For mutants: the deltas that each node has applied since it started, merged by key.
+    shadows: BTreeMap<(usize, Place), Object>,
+    compared: Compared,
+    /// Whether clients keep their connections open.
+    pub calm: bool,
+    pub work: Work,
+    stale: Stale,
+    /// The number of events from which the history counts as an endless loop.
+    events_max: u64,
+}
+
+/// An event that the world performs.
+#[derive(Debug)]
+enum Event {
+    Tick { node: usize, boot: u32 },
+    Pulse { pair: Pair },
+    Peer(Box<Parcel>),
+    Gossip { from: usize, to: usize, parcel: GossipParcel },
+    Client(Box<Letter>),
+    Mail { node: usize, boot: u32, input: Box<Input> },
+    Gone { node: usize, boot: u32, client: usize, session: SessionGrant },
+    Storage { node: usize, boot: u32, cell: CellId, step: StorageStep },
+    Boot { node: usize },
+    Outside(Outside),
+}
+
+/// A message between nodes.
+#[derive(Clone, Debug)]
+struct Parcel {
+    from: usize,
+    to: usize,
+    /// Number of the receiving process.
+    boot: u32,
+    epoch: u64,
+    request: RequestId,
+    is_answer: bool,
+    bytes: Bytes,
+}
+
+/// A message from a client to a node.
+#[derive(Debug)]
+struct Letter {
+    client: usize,
+    node: usize,
+    attempt: u64,
+    ask: ClientAsk,
+}
+
+/// A client's message.
+#[derive(Clone, Debug)]
+pub enum ClientAsk {
+    /// Asks for a new session.
+    Hello,
+    /// Sends a request on the connection of a session.
+    Call(SessionGrant, Box<ClientCall>),
+}
+
+/// The end of a client's attempt.
+#[derive(Clone, Debug)]
+pub enum Outcome {
+    Welcome(Welcome),
+    /// The node's answer.
+    Answer(Result<ClientResponse, RequestError>),
+    /// The node could not be reached, and nothing was sent.
+    NotSent,
+    /// The connection ended before the answer.
+    Lost,
+}
+
+/// An event that `next` returns to its caller.
+#[derive(Debug)]
+pub enum Outside {
+    /// An attempt of a client has ended.
+    Answer {
+        client: usize,
+        /// The number that the client gave to the attempt.
+        attempt: u64,
+        outcome: Box<Outcome>,
+    },
+    /// The time has come for a planned action of the simulation.
+    Wake(Wake),
+}
+
+/// A planned action of the simulation.
+#[derive(Clone, Debug)]
+pub enum Wake {
+    /// A client may begin its next operation.
+    Client(usize),
+    /// A client looks at the state of one of its operations.
+    Operation(usize, u64),
+    /// A watcher looks at the state of its request.
+    Watcher(usize, u64),
+    /// The next random fault begins.
+    Nemesis,
+    /// A step of a fault.
+    Act(Act),
+}
+
+impl World {
+    /// Creates the world: machines with empty disks, of which the first nodes are about to start.
+    #[must_use]
+    pub fn new(scenario: &Scenario, dice: Dice, trace: Trace) -> Self {
+        let mut world = Self {
+            now: Instant(0),
+            dice,
+            trace,
+            findings: Vec::new(),
+            figures: BTreeMap::new(),
+            mutant: None,
+            overheard: None,
+            profile: scenario.clone(),
+            agenda: Agenda::new(),
+            hosts: Vec::new(),
+            network: Network::new(scenario.network),
+            layout: None,
+            probes: BTreeMap::new(),
+            probes_count: 0,
+            shadows: BTreeMap::new(),
+            compared: Compared::default(),
+            calm: false,
+            work: Work::default(),
+            stale: Stale::default(),
+            events_max: EVENTS_MAX,
+        };
+
+        for index in 0..scenario.hosts() {
+            let skew_ms = world.skew();
+            let is_double = index >= scenario.machines();
+            let config = config(scenario, scenario.name_of(index));
+            let disk = SimDisk::default();
+            let doubt = vec![Doubt::Nothing; usize::from(scenario.stores)];
+            world.hosts.push(Host {
+                config,
+                disk,
+                process: None,
+                boot: 0,
+                skew_ms,
+                doubt,
+                slow_disk: 1,
+                still_until: Instant(0),
+                hushed: None,
+                is_lost: is_double,
+            });
+            if index < scenario.nodes {
+                let start = world.now + world.dice.millis((0, 500));
+                world.agenda.plan(start, Event::Boot { node: index });
+            }
+        }
+
+        for from in 0..scenario.hosts() {
+            for to in 0..scenario.hosts() {
+                world.plan_pulse((from, to));
+            }
+        }
+        world
+    }
+
+    /// Lets a very long history go on: the limit on its events counts from now.
+    pub fn prolong(&mut self) {
+        self.events_max = self.trace.events() + EVENTS_MAX;
+    }
+
+    /// Performs the planned events, until one is for the caller. Returns `None` if there is none before
+    /// `until`.
+    pub fn next(&mut self, until: Instant) -> Option<Outside> {
+        while self.agenda.next_at().is_some_and(|at| at <= until) {
+            let (at, event) = self.agenda.pop()?;
+            self.now = self.now.max(at);
+            if let Event::Outside(outside) = event {
+                return Some(outside);
+            }
+            if let Some(until) = self.waits_for(&event) {
+                self.agenda.plan(until, event);
+                continue;
+            }
+            self.happen(event);
+            if self.trace.events() > self.events_max {
+                self.find("progress", "the world does not come to rest");
+                return None;
+            }
+        }
+        self.now = self.now.max(until);
+        None
+    }
+
+    /// Plans an action of the simulation.
+    pub fn wake(&mut self, after: Duration, wake: Wake) {
+        self.agenda.plan(self.now + after, Event::Outside(Outside::Wake(wake)));
+    }
+
+    /// Counts an event in `figures`.
+    pub fn count(&mut self, what: &'static str) {
+        *self.figures.entry(what).or_default() += 1;
+    }
+
+    /// Reports a broken rule.
+    pub fn find(&mut self, rule: &str, what: impl std::fmt::Display) {
+        self.findings.push(format!("[{:.6}] {rule}: {what}", self.now.0 as f64 / 1e6));
+    }
+
+    /// Returns the machine that can run a second process of `node`, if the scenario has one.
+    #[must_use]
+    pub fn double_of(&self, node: usize) -> Option<usize> {
+        self.profile.double_of(node)
+    }
+
+    /// Returns the number of nodes.
+    #[must_use]
+    pub fn nodes(&self) -> usize {
+        self.profile.machines()
+    }
+
+    /// Returns a node's id.
+    #[must_use]
+    pub fn id(&self, node: usize) -> NodeId {
+        self.hosts[node].config.node
+    }
+
+    /// Returns whether a node's process runs.
+    #[must_use]
+    pub fn is_running(&self, node: usize) -> bool {
+        self.hosts[node].process.is_some()
+    }
+
+    /// Returns a node's status; `None` if it does not run.
+    #[must_use]
+    pub fn status(&self, node: usize) -> Option<Status> {
+        self.hosts[node].process.as_ref().map(|process| process.node.status(self.now))
+    }
+
+    /// Returns whether a node loses its disk in this history. Writes that fewer than W replicas acknowledged
+    /// may be lost with the disk.
+    #[must_use]
+    pub fn is_risky(&self) -> bool {
+        self.profile.loser.is_some()
+    }
+
+    /// Describes what a node reports about itself, the members and the layouts.
+    #[must_use]
+    pub fn standing(&self, node: usize) -> String {
+        let Some(process) = &self.hosts[node].process else { return "does not run".into() };
+        let status = process.node.status(self.now);
+        let layouts = process.node.layouts_report();
+        let member = |member: &MemberStatus| {
+            let MemberStatus { endpoint, liveness, linked, in_layout, catching_up, .. } = member;
+            format!("{} {liveness:?} linked {linked}, listed {in_layout}, catching up {catching_up}; ", endpoint.name)
+        };
+        let members: String = status.members.iter().map(member).collect();
+        let Layouts { active, nodes, waits, pulls, .. } = layouts;
+        let role =
+            |node: &LayoutNode| format!("{}: {:?}", node.name, node.role.as_ref().map(|r| (r.state, r.revision)));
+        let roles: Vec<String> = nodes.iter().map(role).collect();
+        format!(
+            "serves {:?}; {members}roles {roles:?}, layouts {active:?} wait for {waits:?}, pulls {pulls:?}",
+            status.serving
+        )
+    }
+
+    /// Returns the number of siblings that nodes admit.
+    #[must_use]
+    pub fn siblings_max(&self) -> usize {
+        self.profile.limits.siblings_max
+    }
+
+    /// Adds an event of a node or client to the trace, at the present time.
+    pub(super) fn trace_event(&mut self, endpoint: usize, kind: &str, bytes: &[u8], text: impl FnOnce() -> String) {
+        self.trace.note(TraceEvent { at: self.now, endpoint, kind, bytes }, text);
+    }
+
+    /// Checks all nodes: none may owe an overdue answer, and all originals must name the same first layout.
+    pub fn inspect(&mut self) {
+        for node in 0..self.hosts.len() {
+            let Some(process) = &self.hosts[node].process else { continue };
+            let is_still = self.hosts[node].still_until >= self.now;
+            let overdue = if is_still { 0 } else { process.clients.overdue(self.now) };
+            // Second processes with empty disks that meet each other before any original form a cluster of their own.
+            // No original may ever belong to it (decision 40).
+            let formed = process.node.founding().filter(|_| node < self.profile.machines());
+            if overdue > 0 {
+                self.find("one answer by the deadline", format!("node {node} owes {overdue} answers"));
+            }
+            if let Some(formed) = formed {
+                let first = *self.layout.get_or_insert(formed);
+                if first != formed {
+                    self.find(
+                        "one formed layout",
+                        format!("node {node} says {formed} founded the cluster, others {first}"),
+                    );
+                }
+            }
+        }
+    }
+
+    /// Returns until when an event has to wait, if its process is suspended.
+    fn waits_for(&self, event: &Event) -> Option<Instant> {
+        let node = match event {
+            Event::Tick { node, .. } | Event::Gone { node, .. } | Event::Storage { node, .. } => *node,
+            Event::Mail { node, .. } => *node,
+            Event::Pulse { pair: (node, _) } | Event::Gossip { to: node, .. } => *node,
+            Event::Peer(parcel) => parcel.to,
+            Event::Client(letter) => letter.node,
+            Event::Boot { .. } | Event::Outside(_) => return None,
+        };
+        Some(self.hosts[node].still_until).filter(|until| *until > self.now)
+    }
+
+    fn happen(&mut self, event: Event) {
+        match event {
+            Event::Tick { node, boot } => {
+                let now = self.now;
+                let Some(process) = self.process(node, boot) else { return };
+                if process.tick_at.take_if(|at| *at <= now).is_some() {
+                    self.trace_event(node, "tick", &[], String::new);
+                    self.feed(node, Input::Tick);
+                    self.watch_ticks(node);
+                }
+            }
+            Event::Pulse { pair } => self.pulse(pair),
+            Event::Peer(parcel) => self.deliver(*parcel),
+            Event::Gossip { from, to, parcel } => {
+                self.feed(to, Input::Gossip { from: self.hosts[from].config.node, parcel });
+            }
+            Event::Client(letter) => self.deliver_letter(*letter),
+            Event::Mail { node, boot, input } => {
+                if self.hosts[node].running() == Some(boot) {
+                    self.feed(node, *input);
+                }
+            }
+            Event::Gone { node, boot, client, session } => self.hang_up(node, boot, client, session),
+            Event::Storage { node, boot, cell, step } => {
+                if self.hosts[node].running() == Some(boot) {
+                    self.storage_step(node, cell, step);
+                }
+            }
+            Event::Boot { node } => self.boot(node),
+            Event::Outside(_) => {}
+        }
+    }
+
+    /// Gives an input to a running node, and performs the effects.
+    fn feed(&mut self, node: usize, input: Input) {
+        let now = self.clock(node);
+        let Some(process) = &mut self.hosts[node].process else { return };
+        let now = process.node.on_time(now);
+        let mut effects = Vec::new();
+        process.open_calls.note_input(self.now, &input);
+        self.work.handled(|| process.node.handle(now, input, &mut effects));
+        process.open_calls.note_effects(&effects);
+        self.perform(node, effects);
+        self.plan_tick(node);
+        self.end_unrecognized(node);
+    }
+
+    fn perform(&mut self, node: usize, effects: Vec<Effect>) {
+        for effect in effects {
+            let Some(effect) = self.mail_if_own(node, effect) else { continue };
+            match effect {
+                Effect::AnswerClient { connection, request, result, held: _ } => {
+                    self.answer_client(node, connection, request, result);
+                }
+                Effect::Call { to, request, call } => self.send_call(node, to, request, call),
+                Effect::AnswerPeer { link, request, response } => self.send_answer(node, link, request, response),
+                Effect::Gossip { to, parcel } => self.send_gossip(node, to, parcel),
+                // Here every machine dials every other one, and requests are not traced.
+                Effect::Learn { .. } | Effect::Traced(_) | Effect::DropPeerCall { .. } => {}
+                // Simulated clients keep their own clocks.
+                Effect::TimeJumped => {}
+                Effect::Store { cell, effect } => self.store(node, cell, effect),
+            }
+        }
+    }
+
+    fn store(&mut self, node: usize, cell: CellId, effect: StoreEffect) {
+        let text = format!("{} {}", cell.0, storage::describe_effect(&effect));
+        self.trace_event(node, "store", text.as_bytes(), || text.clone());
+        self.push_storage(node, cell, effect);
+    }
+
+    fn plan_tick(&mut self, node: usize) {
+        let boot = self.hosts[node].boot;
+        let now = self.now;
+        let Some(process) = &mut self.hosts[node].process else { return };
+        let Some(deadline) = process.node.next_deadline() else { return };
+        let at = Instant(deadline.0.saturating_sub(process.zero)).max(now);
+        if process.tick_at.is_none_or(|planned| at < planned) {
+            process.tick_at = Some(at);
+            self.agenda.plan(at, Event::Tick { node, boot });
+        }
+    }
+
+    /// Ends a node that asks for its next tick at once, again and again. A real host would use all of a
+    /// processor for it.
+    fn watch_ticks(&mut self, node: usize) {
+        let now = self.now;
+        let Some(process) = &mut self.hosts[node].process else { return };
+        let is_vain = process.tick_at == Some(now);
+        process.vain_ticks_count = if is_vain { process.vain_ticks_count + 1 } else { 0 };
+        if process.vain_ticks_count > VAIN_TICKS_MAX {
+            self.find("progress", format!("node {node} asks for ticks without end"));
+            self.hosts[node].process = None;
+        }
+    }
+
+    fn process(&mut self, node: usize, boot: u32) -> Option<&mut host::Process> {
+        let host = &mut self.hosts[node];
+        if host.boot == boot { host.process.as_mut() } else { None }
+    }
+
+    fn clock(&self, node: usize) -> Now {
+        self.hosts[node].clock(self.now)
+    }
+
+    /// Returns the machine that `from` means by a node's id. If two processes have this id, it is the one to
+    /// which `from` is connected.
+    fn machine_of(&self, from: usize, id: NodeId) -> Option<usize> {
+        let all = || (0..self.hosts.len()).filter(|node| self.hosts[*node].config.node == id);
+        all().find(|to| self.network.connections.contains_key(&(from, *to))).or_else(|| all().next())
+    }
+}
+
+/// Time between two comparisons of the same replicas. After the faults end, replicas get twice this time to
+/// become equal without reads.
+pub const EXCHANGE_PERIOD: Duration = Duration::from_secs(20);
+/// Limit on the events of a history. All histories need fewer, unless there is an endless loop.
+const EVENTS_MAX: u64 = 3_000_000;
+/// Limit on ticks in a row that ask for another one at once. A few are normal, more are an endless loop.
+const VAIN_TICKS_MAX: u32 = 1_000;

@@ -1,0 +1,154 @@
+//! The messages between clients and nodes. They travel as the bytes of the real codec.
+
+use std::time::Duration;
+
+use shoal_core::node::{Caller, ConnectionId, Input, Principal};
+use shoal_protocol::client::{ClientCall, ClientHello, ClientResponse, PROTOCOL_VERSIONS, SessionGrant};
+use shoal_protocol::codec;
+use shoal_protocol::error::RequestError;
+use shoal_protocol::feature::Features;
+use shoal_protocol::id::RequestId;
+
+use super::{ClientAsk, Event, Letter, Outcome, Outside, World};
+use crate::cluster::mutant::Mutant;
+
+/// An open connection of a client to a node.
+#[derive(Clone, Copy, Debug)]
+struct ClientLink {
+    client: usize,
+    node: usize,
+    connection: ConnectionId,
+    session: SessionGrant,
+}
+
+impl World {
+    /// Sends a client's message to a node. `next` returns the answer, if one arrives. Returns whether the message
+    /// was sent.
+    pub fn ask(&mut self, client: usize, node: usize, attempt: u64, ask: ClientAsk) -> bool {
+        let pair = (self.hosts.len() + client, node);
+        if !self.is_running(node) || !self.network.passes(pair) && self.dice.percent(50) {
+            let after = self.dice.millis((0, 20));
+            self.tell(after, client, attempt, Outcome::NotSent);
+            return false;
+        }
+        if let Some(after) = self.network.delay(&mut self.dice, pair) {
+            self.agenda.plan(self.now + after, Event::Client(Box::new(Letter { client, node, attempt, ask })));
+        }
+        true
+    }
+
+    /// Plans the end of an attempt.
+    fn tell(&mut self, after: Duration, client: usize, attempt: u64, outcome: Outcome) {
+        let outcome = Box::new(outcome);
+        self.agenda.plan(self.now + after, Event::Outside(Outside::Answer { client, attempt, outcome }));
+    }
+
+    /// Tells a client that its connection has ended, after a random time.
+    pub(super) fn lose(&mut self, client: usize, attempt: u64) {
+        let after = self.dice.millis((1, 300));
+        self.tell(after, client, attempt, Outcome::Lost);
+    }
+
+    pub(super) fn deliver_letter(&mut self, letter: Letter) {
+        let Letter { client, node, attempt, ask } = letter;
+        let now = self.clock(node);
+        let Some(process) = &mut self.hosts[node].process else {
+            self.lose(client, attempt);
+            return;
+        };
+        let now = process.node.on_time(now);
+
+        let grant = match &ask {
+            ClientAsk::Hello => None,
+            ClientAsk::Call(grant, _) => Some(*grant),
+        };
+        let open = grant.and_then(|grant| process.clients.connection(client, grant.actor));
+        let connection = if let Some(open) = open {
+            open
+        } else {
+            let hello = ClientHello {
+                versions: PROTOCOL_VERSIONS,
+                session: grant,
+                access_token: None,
+                software: "sim".into(),
+                features: Features::OWN,
+            };
+            match process.node.welcome(now, &hello, &Principal::operator()) {
+                Ok(welcome) if grant.is_none() => {
+                    return self.post(node, client, attempt, Outcome::Welcome(welcome));
+                }
+                Ok(welcome) => process.clients.open(client, welcome.session.actor),
+                Err(error) => return self.post(node, client, attempt, Outcome::Answer(Err(error))),
+            }
+        };
+
+        if let ClientAsk::Call(grant, call) = ask {
+            self.deliver_call(ClientLink { client, node, connection, session: grant }, attempt, &call);
+        }
+    }
+
+    fn deliver_call(&mut self, link: ClientLink, attempt: u64, call: &ClientCall) {
+        let ClientLink { client, node, connection, session } = link;
+        let bytes = codec::encode(call);
+        self.trace_event(node, "asked", &bytes, || format!("by client {client} as {attempt}: {call:?}"));
+        let call: ClientCall = codec::decode(&bytes).expect("a call survives the codec");
+        let request = RequestId(attempt);
+        let due = self.now + Duration::from_millis(u64::from(call.deadline_ms)) + ANSWER_SLACK;
+        let boot = self.hosts[node].boot;
+        if let Some(process) = &mut self.hosts[node].process {
+            process.clients.ask(connection, request, due);
+        }
+        if !self.calm && self.dice.permille(5) {
+            let at = self.now + self.dice.millis((0, 100));
+            self.agenda.plan(at, Event::Gone { node, boot, client, session });
+        }
+        if self.mutant == Some(Mutant::NeverAnswer) && self.dice.permille(20) {
+            return;
+        }
+        self.feed(node, Input::ClientCall { connection, request, caller: Caller::operator(session.actor), call });
+    }
+
+    /// Ends a client's connection. The client learns of it later.
+    pub(super) fn hang_up(&mut self, node: usize, boot: u32, client: usize, session: SessionGrant) {
+        let Some(process) = self.process(node, boot) else { return };
+        let Some(connection) = process.clients.connection(client, session.actor) else { return };
+        for request in process.clients.close(connection) {
+            self.lose(client, request.0);
+        }
+        self.feed(node, Input::ClientsGone { connections: [connection].into() });
+    }
+
+    pub(super) fn answer_client(
+        &mut self,
+        node: usize,
+        connection: ConnectionId,
+        request: RequestId,
+        result: Result<ClientResponse, RequestError>,
+    ) {
+        let bytes = codec::encode(&result);
+        self.trace_event(node, "answers", &bytes, || format!("{}: {result:?}", request.0));
+        let result = codec::decode(&bytes).expect("an answer survives the codec");
+        let Some(process) = &mut self.hosts[node].process else { return };
+        let mut answered = process.clients.answer(connection, request);
+        if self.mutant == Some(Mutant::AnswerTwice) && request.0.is_multiple_of(50) {
+            answered = process.clients.answer(connection, request);
+        }
+        match answered {
+            Ok(Some(client)) => self.post(node, client, request.0, Outcome::Answer(result)),
+            Ok(None) => {}
+            Err(()) => {
+                self.find("one answer by the deadline", format!("node {node} answers {} again", request.0));
+            }
+        }
+    }
+
+    /// Sends an outcome to a client.
+    fn post(&mut self, node: usize, client: usize, attempt: u64, outcome: Outcome) {
+        if let Some(after) = self.network.delay(&mut self.dice, (node, self.hosts.len() + client)) {
+            self.tell(after, client, attempt, outcome);
+        }
+    }
+}
+
+/// Longest delay of an answer after its deadline, because ticks can be late.
+const ANSWER_SLACK: Duration = Duration::from_millis(5);

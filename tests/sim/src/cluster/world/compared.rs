@@ -1,0 +1,65 @@
+//! The messages of nodes that compare their replicas. For some mutants they are changed on the way.
+
+use std::collections::BTreeMap;
+
+use shoal_protocol::id::{PARTITIONS_COUNT, Partition, RequestId};
+use shoal_protocol::peer::{PeerRequest, PeerResponse};
+use shoal_protocol::repair::{RepairAnswer, RepairAsk, Root};
+
+use crate::cluster::mutant::Mutant;
+
+/// The requests and roots that mutants need for wrong answers.
+#[derive(Debug, Default)]
+pub(super) struct Compared {
+    /// The partitions of each open request.
+    asked: BTreeMap<ReceivedRequest, Vec<Partition>>,
+    /// The last root that each node has sent, by partition.
+    told: BTreeMap<(usize, Partition), Root>,
+}
+
+/// Identifies a request at the node that was asked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ReceivedRequest {
+    pub(super) node: usize,
+    pub(super) link: u64,
+    pub(super) request: RequestId,
+}
+
+impl Compared {
+    /// Handles a request on its arrival. For a mutant it is changed.
+    pub(super) fn asked(&mut self, id: ReceivedRequest, mutant: Option<Mutant>, request: &mut PeerRequest) {
+        match (mutant, request) {
+            (Some(Mutant::SkipLevel), PeerRequest::Repair(RepairAsk::Nodes { level, .. })) => *level += 1,
+            (Some(Mutant::TruncatedRanges), PeerRequest::Repair(RepairAsk::Roots { partitions, .. })) => {
+                self.asked.insert(id, partitions.clone());
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the answer that the caller gets. With `TruncatedRanges`, the second half of the partitions has the
+    /// caller's own roots, so that no difference is found there.
+    pub(super) fn answered(
+        &mut self,
+        id: ReceivedRequest,
+        caller: usize,
+        mutant: Option<Mutant>,
+        response: PeerResponse,
+    ) -> PeerResponse {
+        let (Some(Mutant::TruncatedRanges), PeerResponse::Repair(RepairAnswer::Roots(roots))) = (mutant, &response)
+        else {
+            return response;
+        };
+        let Some(partitions) = self.asked.remove(&id) else { return response };
+        let mut answer = Vec::new();
+        for (partition, root) in partitions.into_iter().zip(roots) {
+            if let Some(root) = root {
+                self.told.insert((id.node, partition), *root);
+            }
+            let is_left_out = partition.index >= PARTITIONS_COUNT / 2;
+            let own = self.told.get(&(caller, partition)).copied().filter(|_| is_left_out);
+            answer.push(own.or(*root));
+        }
+        PeerResponse::Repair(RepairAnswer::Roots(answer))
+    }
+}

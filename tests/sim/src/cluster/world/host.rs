@@ -1,0 +1,191 @@
+//! A simulated machine: a disk, and a process that runs the real node and the real storage engine.
+//!
+//! Units: the monotonic clock of each process starts at a number of its own. The machine's wall clock is wrong
+//! by `skew_ms`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_core::cluster::metadata::JoinMode;
+use shoal_core::node::{ConnectionId, Node, NodeConfig, NodeLimits};
+use shoal_core::repair::RepairConfig;
+use shoal_protocol::id::{Actor, ClusterId, NodeId, RequestId};
+use shoal_protocol::time::{Instant, Now, WallTime};
+use shoal_storage::StoreBudget;
+use shoal_storage::engine::Doubt;
+
+use super::EXCHANGE_PERIOD;
+use super::open_calls::OpenCalls;
+use super::storage::Storage;
+use crate::cluster::disk::SimDisk;
+use crate::cluster::faults::Talk;
+use crate::cluster::scenario::Scenario;
+
+#[derive(Debug)]
+pub(super) struct Host {
+    pub(super) config: NodeConfig,
+    pub(super) disk: SimDisk,
+    pub(super) process: Option<Process>,
+    /// Number of the current process, counted from 1.
+    pub(super) boot: u32,
+    pub(super) skew_ms: i64,
+    /// How far the files of each cell can be trusted after a disk failure. Here the machine remembers this
+    /// until it loses power. A real process that is killed before it reopened its store would not know it;
+    /// docs/decisions/0009 describes this gap.
+    pub(super) doubt: Vec<Doubt>,
+    /// Factor by which the disk is slower than usual.
+    pub(super) slow_disk: u32,
+    /// The process is suspended until then.
+    pub(super) still_until: Instant,
+    /// Topic of requests that are lost on their way to and from this machine.
+    pub(super) hushed: Option<Talk>,
+    /// Whether the machine stays off, even if a fault or the end of the history wants to start it.
+    pub(super) is_lost: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Process {
+    pub(super) node: Node,
+    /// The storage threads of each cell, by the cell's number.
+    pub(super) storage: Vec<Storage>,
+    /// The process's monotonic clock at the beginning of the history.
+    pub(super) zero: u64,
+    pub(super) tick_at: Option<Instant>,
+    /// When the last message between its workers arrives.
+    pub(super) mail_at: Instant,
+    /// Ticks in a row after which another one was due at once. A real host would loop.
+    pub(super) vain_ticks_count: u32,
+    pub(super) clients: ClientConnections,
+    pub(super) open_calls: OpenCalls,
+}
+
+/// The client connections of one process.
+#[derive(Debug, Default)]
+pub(super) struct ClientConnections {
+    connections: BTreeMap<(usize, Actor), ConnectionId>,
+    clients: BTreeMap<ConnectionId, usize>,
+    gone: BTreeSet<ConnectionId>,
+    /// Open requests, each with the time by which the answer is due.
+    asked: BTreeMap<(ConnectionId, RequestId), Instant>,
+    next: u64,
+}
+
+impl Host {
+    /// Returns the readings of the machine's clocks.
+    pub(super) fn clock(&self, now: Instant) -> Now {
+        let zero = self.process.as_ref().map_or(0, |process| process.zero);
+        Now { instant: Instant(now.0 + zero), wall: wall(now, self.skew_ms) }
+    }
+
+    /// Trusts all files again. After a loss of power, reads show what is really on the disk.
+    pub(super) fn trust(&mut self) {
+        self.doubt.fill(Doubt::Nothing);
+    }
+
+    /// Returns the number of the running process; `None` if there is none.
+    pub(super) fn running(&self) -> Option<u32> {
+        self.process.as_ref().map(|_| self.boot)
+    }
+}
+
+impl ClientConnections {
+    /// Returns the open connection of a client's session.
+    pub(super) fn connection(&self, client: usize, session: Actor) -> Option<ConnectionId> {
+        self.connections.get(&(client, session)).copied()
+    }
+
+    pub(super) fn open(&mut self, client: usize, session: Actor) -> ConnectionId {
+        self.next += 1;
+        let connection = ConnectionId(self.next);
+        self.connections.insert((client, session), connection);
+        self.clients.insert(connection, client);
+        connection
+    }
+
+    pub(super) fn ask(&mut self, connection: ConnectionId, request: RequestId, due: Instant) {
+        self.asked.insert((connection, request), due);
+    }
+
+    /// Closes a connection. Returns its open requests, which get no answer any more.
+    pub(super) fn close(&mut self, connection: ConnectionId) -> Vec<RequestId> {
+        self.connections.retain(|_, open| *open != connection);
+        self.gone.insert(connection);
+        let asked: Vec<RequestId> =
+            self.asked.keys().filter(|(open, _)| *open == connection).map(|(_, request)| *request).collect();
+        self.asked.retain(|(open, _), _| *open != connection);
+        asked
+    }
+
+    /// Takes an answer from the node. Returns the client that gets it; `Ok(None)` if the client's connection
+    /// has ended.
+    ///
+    /// The request does not exist, or was already answered.
+    pub(super) fn answer(&mut self, connection: ConnectionId, request: RequestId) -> Result<Option<usize>, ()> {
+        if self.gone.contains(&connection) {
+            return Ok(None);
+        }
+        self.asked.remove(&(connection, request)).ok_or(())?;
+        Ok(self.clients.get(&connection).copied())
+    }
+
+    /// Returns the number of overdue answers.
+    pub(super) fn overdue(&self, now: Instant) -> usize {
+        self.asked.values().filter(|due| **due < now).count()
+    }
+
+    /// Returns every client that waits for an answer, with its request.
+    pub(super) fn waiting(&self) -> Vec<(usize, RequestId)> {
+        self.asked.keys().filter_map(|(open, request)| Some((*self.clients.get(open)?, *request))).collect()
+    }
+}
+
+/// Returns the configuration of the node with this index.
+pub(super) fn config(scenario: &Scenario, index: usize) -> NodeConfig {
+    NodeConfig {
+        cluster: ClusterId(7),
+        node: NodeId(100 + index as u64),
+        name: format!("node-{index}"),
+        zone: String::new(),
+        weight: 100,
+        advertise_peer: vec![format!("node-{index}:7400")],
+        advertise_client: vec![format!("node-{index}:7400")],
+        version: "sim".into(),
+        expect: scenario.nodes,
+        join: JoinMode::Auto,
+        seeds: (0..scenario.seeds()).filter(|_| scenario.nodes > 1 || index > 0).map(seed_address).collect(),
+        found_alone: scenario.nodes == 1 && index == 0,
+        boot_nonce: 0,
+        workers_count: scenario.workers,
+        allocations: None,
+        limits: NodeLimits {
+            objects: scenario.limits,
+            handoff: scenario.handoff,
+            forgetting: scenario.forgetting,
+            storage: StoreBudget { bytes: scenario.storage.budget_bytes, log_bytes: 8 << 20 },
+            repair: RepairConfig {
+                exchange_period_ms: EXCHANGE_PERIOD.as_millis() as usize,
+                scrub_period_s: scenario.scrub_period_s,
+                ..RepairConfig::default()
+            },
+            ..NodeLimits::default()
+        },
+    }
+}
+
+/// Returns the address of a node. Other nodes get those of the first nodes as seeds.
+pub(super) fn seed_address(node: usize) -> String {
+    format!("node-{node}:7400")
+}
+
+/// Returns the readings of a client's clocks.
+#[must_use]
+pub fn client_clock(now: Instant, skew_ms: i64) -> Now {
+    Now { instant: now, wall: wall(now, skew_ms) }
+}
+
+/// Returns the reading of a wall clock that is wrong by `skew_ms`.
+pub(in crate::cluster) fn wall(now: Instant, skew_ms: i64) -> WallTime {
+    WallTime((BEGINNING_MS + now.0 / 1000).saturating_add_signed(skew_ms))
+}
+
+/// Wall time at the beginning of every history, in milliseconds since 1970: 2027-01-15.
+const BEGINNING_MS: u64 = 1_800_000_000_000;

@@ -1,0 +1,427 @@
+//! Machines: start, stop, loss of power, and the work of their storage threads.
+
+use std::time::Duration;
+
+use shoal_core::node::{Input, Node};
+use shoal_protocol::id::Actor;
+use shoal_protocol::object::Object;
+use shoal_protocol::time::Instant;
+use shoal_storage::engine::wal::LogOptions;
+use shoal_storage::engine::{Doubt, Engine, OpenError, OpenOptions, cells};
+use shoal_storage::{CellId, CellPlace, LogEffect, Recovered, StoreDone, StoreEffect, StoreFailure};
+
+use super::host::{ClientConnections, Process};
+use super::storage::{Lane, Storage, StorageStep, describe};
+use super::{Event, World};
+use crate::cluster::disk::{SimDisk, Survival};
+use crate::cluster::faults::{Act, DiskAct};
+use crate::cluster::mutant::Mutant;
+
+impl World {
+    /// Performs one step of a fault.
+    pub fn act(&mut self, act: Act) {
+        self.trace_event(usize::MAX, "act", format!("{act:?}").as_bytes(), || format!("{act:?}"));
+        match act {
+            Act::Stop(pairs) => self.network.stop(&pairs),
+            Act::Free(pairs) => self.network.free(&pairs),
+            Act::SlowNode(node, factor) => self.network.slow_down(node, factor),
+            Act::Crash(node) => self.crash(node),
+            Act::Wipe(node) => self.wipe(node),
+            Act::Restore(node) => self.restore(node),
+            Act::Hush(node, talk) => self.hosts[node].hushed = Some(talk),
+            Act::Hear(node) => self.hosts[node].hushed = None,
+            Act::Copy(node) => self.double(node, self.hosts[node].disk.copy()),
+            Act::Double(node) => self.double(node, SimDisk::default()),
+            Act::Lose(node) => {
+                self.crash(node);
+                self.hosts[node].is_lost = true;
+            }
+            Act::Return(node) => {
+                self.hosts[node].is_lost = false;
+                self.boot(node);
+            }
+            Act::Drain(node) => self.feed(node, Input::Drain),
+            Act::Halt(node) => self.halt(node),
+            Act::Boot(node) => self.boot(node),
+            Act::Freeze(node, time) => {
+                let until = &mut self.hosts[node].still_until;
+                *until = (*until).max(self.now + time);
+            }
+            Act::Skew(node) => self.hosts[node].skew_ms = self.skew(),
+            Act::SetClock(node, ahead) => self.hosts[node].skew_ms = ahead.as_millis().try_into().unwrap_or(i64::MAX),
+            Act::Disk(node, disk) => self.act_on_disk(node, disk),
+        }
+    }
+
+    /// Ends all faults for good, and starts all nodes that do not run.
+    pub fn heal(&mut self) {
+        self.calm = true;
+        self.network.calm();
+        self.check_originals();
+        for double in self.nodes()..self.hosts.len() {
+            self.crash(double);
+            self.hosts[double].is_lost = true;
+            // The original process may have given way to the other one. Then an operator has to start it again,
+            // which happens here.
+            self.profile.loser.into_iter().for_each(|original| self.halt(original));
+        }
+        for node in 0..self.nodes() {
+            self.hosts[node].slow_disk = 1;
+            self.hosts[node].hushed = None;
+            self.hosts[node].is_lost = false;
+            self.hosts[node].disk.set_space(crate::cluster::disk::Space::Enough);
+            self.hosts[node].disk.calm();
+            self.boot(node);
+        }
+    }
+
+    fn act_on_disk(&mut self, node: usize, act: DiskAct) {
+        let host = &mut self.hosts[node];
+        let disk = &host.disk;
+        match act {
+            DiskAct::ErrorIn(operations) => disk.error_at(disk.operations() + operations),
+            DiskAct::ReadErrorIn(reads) => disk.read_error_at(reads),
+            DiskAct::CrashIn(operations) => disk.crash_at(disk.operations() + operations),
+            DiskAct::Full => {
+                let bytes: usize = disk.files().iter().map(|(_, bytes)| bytes).sum();
+                disk.set_space(crate::cluster::disk::Space::Reserve(bytes as u64));
+            }
+            DiskAct::Free => disk.set_space(crate::cluster::disk::Space::Enough),
+            DiskAct::Slow(factor) => host.slow_disk = factor,
+        }
+    }
+
+    /// Starts a node, unless it runs. If its disk fails, the node is started again later.
+    pub(super) fn boot(&mut self, node: usize) {
+        if self.is_running(node) || self.hosts[node].is_lost {
+            return;
+        }
+        let older = self.keep_disk(node);
+        match self.open_all(node) {
+            Ok((engines, recovered)) => {
+                self.start(node, engines, recovered);
+                self.has_started(node, older);
+            }
+            Err(error) => {
+                self.cannot_open(node, None, &error);
+                let later = self.now + self.dice.millis((50, 500));
+                self.agenda.plan(later, Event::Boot { node });
+            }
+        }
+    }
+
+    fn start(&mut self, node: usize, engines: Vec<Engine<SimDisk>>, recovered: Vec<Recovered>) {
+        self.count("boots");
+        let seed = self.dice.seed();
+        let zero = self.dice.below(1 << 40);
+        let nonce = self.dice.number();
+
+        let host = &mut self.hosts[node];
+        host.boot += 1;
+        host.config.boot_nonce = nonce;
+        let mut now = host.clock(self.now);
+        now.instant = Instant(self.now.0 + zero);
+
+        let mut effects = Vec::new();
+        match Node::new(host.config.clone(), recovered, seed, now, &mut effects) {
+            Ok(started) => {
+                let storage = engines.into_iter().map(Storage::new).collect();
+                let clients = ClientConnections::default();
+                host.process = Some(Process {
+                    node: started,
+                    storage,
+                    zero,
+                    tick_at: None,
+                    mail_at: self.now,
+                    vain_ticks_count: 0,
+                    clients,
+                    open_calls: Default::default(),
+                });
+                let text = format!("boot {}", host.boot);
+                self.trace_event(node, "boot", text.as_bytes(), || text.clone());
+                self.perform(node, effects);
+                self.plan_tick(node);
+            }
+            Err(error) => self.find("no damage", format!("node {node} does not start: {error}")),
+        }
+    }
+
+    /// Opens all stores of a machine, the home store first.
+    fn open_all(&mut self, node: usize) -> Result<(Vec<Engine<SimDisk>>, Vec<Recovered>), OpenError> {
+        let options = self.options(node, CellPlace::ALONE);
+        let dice = &mut self.dice;
+        let incarnation = || Actor::incarnation(dice.number());
+        let stores = cells::prepare(&self.hosts[node].disk, &options, Some(self.profile.stores), incarnation)?;
+        stores.into_iter().map(|(disk, options)| self.open(node, &disk, options)).collect()
+    }
+
+    /// Reopens the failed store of a running machine.
+    fn open_again(&mut self, node: usize, cell: CellId) -> Result<(Engine<SimDisk>, Recovered), OpenError> {
+        let home = self.hosts[node].disk.clone();
+        let disk = if cell.is_home() { home } else { cells::directory(&home, cell)? };
+        let options = self.options(node, CellPlace { cell, count: self.profile.stores });
+        self.open(node, &disk, options)
+    }
+
+    fn open(
+        &mut self,
+        node: usize,
+        disk: &SimDisk,
+        options: OpenOptions,
+    ) -> Result<(Engine<SimDisk>, Recovered), OpenError> {
+        let cell = usize::from(options.place.cell.0);
+        let doubt = self.hosts[node].doubt[cell];
+        let (engine, recovered) = Engine::open(disk, &OpenOptions { doubt, ..options })?;
+        self.hosts[node].doubt[cell] = Doubt::Nothing;
+        if recovered.damaged_records > 0 {
+            self.find("no damage", format!("node {node} finds {} damaged records", recovered.damaged_records));
+        }
+        Ok((engine, recovered))
+    }
+
+    fn options(&mut self, node: usize, place: CellPlace) -> OpenOptions {
+        let host = &self.hosts[node];
+        OpenOptions {
+            node: host.config.node,
+            cluster: Some(host.config.cluster),
+            place,
+            incarnation: Actor::incarnation(self.dice.number()),
+            cache_bytes: CACHE_BYTES,
+            log: LogOptions { segment_bytes: SEGMENT_BYTES, secret: 0 },
+            reserve_bytes: 0,
+            compaction_bytes_min: COMPACTION_BYTES_MIN,
+            doubt: host.doubt[usize::from(place.cell.0)],
+        }
+    }
+
+    fn cannot_open(&mut self, node: usize, cell: Option<CellId>, error: &OpenError) {
+        let text = error.to_string();
+        self.trace_event(node, "cannot open", text.as_bytes(), || text.clone());
+        self.count("opens failed");
+        if self.hosts[node].disk.is_dead() {
+            let survival = self.survival();
+            let seed = self.dice.number();
+            self.hosts[node].disk = self.hosts[node].disk.crash(survival, seed);
+            self.hosts[node].trust();
+        } else if let OpenError::Disk(failure) = error {
+            // At a start the error does not name the store, so all stores are in doubt.
+            let all = CellPlace::all(self.profile.stores).map(|place| place.cell);
+            all.filter(|one| cell.is_none_or(|cell| cell == *one)).for_each(|cell| self.doubt(node, cell, failure));
+        } else {
+            self.find("no damage", format!("node {node} cannot open its store: {error}"));
+        }
+    }
+
+    /// Cuts a machine's power.
+    pub(super) fn crash(&mut self, node: usize) {
+        self.count("crashes");
+        let survival = self.survival();
+        let seed = self.dice.number();
+        let disk = self.hosts[node].disk.crash(survival, seed);
+        self.end(node);
+        self.hosts[node].disk = disk;
+        self.hosts[node].trust();
+        self.shadows.retain(|(of, _), _| *of != node);
+    }
+
+    /// Draws an error for a wall clock, within the limits of the scenario.
+    pub fn skew(&mut self) -> i64 {
+        let bound = self.profile.skew_ms;
+        let skew = i64::try_from(self.dice.between(0, 2 * bound)).unwrap_or_default();
+        skew - i64::try_from(bound).unwrap_or_default()
+    }
+
+    /// Flips a bit in each stored copy of an object, on a machine that is off. Returns whether there was a
+    /// copy.
+    pub fn rot(&mut self, node: usize, object: &Object) -> bool {
+        let bytes = object.encode();
+        let disk = self.hosts[node].disk.clone();
+        let mut found = false;
+        for (name, _) in disk.files().into_iter().filter(|(name, _)| name.ends_with("rows.redb")) {
+            let file = disk.bytes(&name);
+            let places = file
+                .windows(bytes.len())
+                .enumerate()
+                .filter(|(_, window)| window[0] == bytes[0] && *window == &bytes[..]);
+            for (at, _) in places.filter(|_| bytes.len() >= ROT_BYTES_MIN) {
+                disk.flip(&name, at + self.dice.index(bytes.len()), 3);
+                found = true;
+            }
+        }
+        found
+    }
+
+    fn doubt(&mut self, node: usize, cell: CellId, failure: &StoreFailure) {
+        let doubt = &mut self.hosts[node].doubt[usize::from(cell.0)];
+        *doubt = failure.doubt().max(*doubt);
+    }
+
+    /// Stops a process in good order: it closes its files. Open requests get no answer.
+    fn halt(&mut self, node: usize) {
+        self.count("halts");
+        // An error while the last process closes its files would stay unnoticed; docs/decisions/0009 describes
+        // this gap.
+        self.hosts[node].disk.calm();
+        self.end(node);
+    }
+
+    fn end(&mut self, node: usize) {
+        self.hosts[node].still_until = self.now;
+        let Some(process) = self.hosts[node].process.take() else { return };
+        for (client, attempt) in process.clients.waiting() {
+            self.lose(client, attempt.0);
+        }
+        self.network.forget_caller(node);
+        self.trace_event(node, "end", &[], String::new);
+    }
+
+    fn survival(&mut self) -> Survival {
+        self.dice.pick(&Survival::ALL)
+    }
+
+    /// Gives an effect to the storage threads.
+    pub(super) fn push_storage(&mut self, node: usize, cell: CellId, effect: StoreEffect) {
+        let boot = self.hosts[node].boot;
+        if self.mutant == Some(Mutant::AckBeforeSync)
+            && let StoreEffect::Log(LogEffect::Append(record)) = &effect
+        {
+            let done = StoreDone::Synced { through: record.lsn, log_end: 0 };
+            self.agenda.plan(self.now, Event::Storage { node, boot, cell, step: StorageStep::Done(Box::new(done)) });
+        }
+        if matches!(self.mutant, Some(Mutant::SkipCovered | Mutant::LimitInMerge))
+            && let StoreEffect::Log(LogEffect::Append(record)) = &effect
+        {
+            let applied = Object::decode(&record.delta).expect("nodes log canonical deltas");
+            self.shadows.entry((node, record.key.place())).or_default().merge_into(&applied);
+        }
+
+        let Some(lane) = Lane::of(&effect) else {
+            self.plan_storage(node, cell, REOPEN_US, StorageStep::Reopen);
+            return;
+        };
+        let Some(process) = &mut self.hosts[node].process else { return };
+        let storage = &mut process.storage[usize::from(cell.0)];
+        if storage.engine.is_none() {
+            return;
+        }
+
+        // If reads have no thread of their own, the log's thread does them.
+        let lane = if lane == Lane::Reads && !self.profile.storage.has_reader { Lane::Log } else { lane };
+        let queue = storage.lane(lane);
+        queue.effects.push(effect);
+        if !std::mem::replace(&mut queue.is_working, true) {
+            self.plan_storage(node, cell, self.lane_us(lane), StorageStep::Work(lane));
+        }
+    }
+
+    fn lane_us(&self, lane: Lane) -> (u64, u64) {
+        match lane {
+            Lane::Log | Lane::Rows => self.profile.storage.write_us,
+            Lane::Reads => self.profile.storage.read_us,
+        }
+    }
+
+    fn plan_storage(&mut self, node: usize, cell: CellId, after_us: (u64, u64), step: StorageStep) {
+        let time = self.dice.micros(after_us).saturating_mul(self.hosts[node].slow_disk);
+        let at = self.now + time.min(STORAGE_MAX);
+        let boot = self.hosts[node].boot;
+        self.agenda.plan(at, Event::Storage { node, boot, cell, step });
+    }
+
+    /// Performs the next step of a running node's storage threads.
+    pub(super) fn storage_step(&mut self, node: usize, cell: CellId, step: StorageStep) {
+        match step {
+            StorageStep::Work(lane) => self.work(node, cell, lane),
+            StorageStep::Reopen => self.reopen(node, cell),
+            StorageStep::Done(done) => {
+                let text = format!("{} {}", cell.0, describe(&done));
+                self.trace_event(node, "stored", text.as_bytes(), || text.clone());
+                if matches!(*done, StoreDone::Failed(_)) {
+                    self.count("storage failures");
+                    if self.profile.stores > 1 {
+                        self.count("failures of one store of several");
+                    }
+                }
+                if matches!(*done, StoreDone::Flushed { .. }) {
+                    self.count("flushes");
+                }
+                self.feed(node, Input::Stored { cell, done: *done });
+            }
+        }
+    }
+
+    fn work(&mut self, node: usize, cell: CellId, lane: Lane) {
+        let all = self.dice.percent(80);
+        let Some(process) = &mut self.hosts[node].process else { return };
+        let storage = &mut process.storage[usize::from(cell.0)];
+        let queue = storage.lane(lane);
+        let count = if all { queue.effects.len() } else { self.dice.index(queue.effects.len()) + 1 };
+        let batch: Vec<StoreEffect> = queue.effects.drain(..count.min(queue.effects.len())).collect();
+        let again = !queue.effects.is_empty();
+        queue.is_working = again;
+        let done = storage.engine.as_mut().map(|engine| engine.perform(batch)).unwrap_or_default();
+        if again {
+            self.plan_storage(node, cell, self.lane_us(lane), StorageStep::Work(lane));
+        }
+        self.done(node, cell, done);
+    }
+
+    /// Plans when the node hears of finished work. If the disk lost power meanwhile, the machine ends.
+    fn done(&mut self, node: usize, cell: CellId, done: Vec<StoreDone>) {
+        if self.hosts[node].disk.is_dead() {
+            return self.lose_power(node);
+        }
+        for done in done {
+            if let StoreDone::Failed(failure) = &done {
+                self.doubt(node, cell, failure);
+            }
+            let earliest = self.now + self.dice.micros(self.profile.storage.done_us);
+            let boot = self.hosts[node].boot;
+            let Some(process) = &mut self.hosts[node].process else { return };
+            let storage = &mut process.storage[usize::from(cell.0)];
+            let at = storage.done_at(&done, earliest);
+            if matches!(done, StoreDone::Failed(_)) {
+                storage.bury();
+            }
+            self.agenda.plan(at, Event::Storage { node, boot, cell, step: StorageStep::Done(Box::new(done)) });
+        }
+    }
+
+    /// Cuts a machine's power in the middle of a write, and starts it again later.
+    fn lose_power(&mut self, node: usize) {
+        self.count("torn writes");
+        self.crash(node);
+        let later = self.now + self.dice.millis((50, 2_000));
+        self.agenda.plan(later, Event::Boot { node });
+    }
+
+    fn reopen(&mut self, node: usize, cell: CellId) {
+        match self.open_again(node, cell) {
+            Ok((engine, recovered)) => {
+                if let Some(process) = &mut self.hosts[node].process {
+                    process.storage[usize::from(cell.0)] = Storage::new(engine);
+                }
+                let done = StoreDone::Reopened(Box::new(recovered));
+                self.storage_step(node, cell, StorageStep::Done(Box::new(done)));
+            }
+            Err(_) if self.hosts[node].disk.is_dead() => self.lose_power(node),
+            Err(error) => {
+                self.cannot_open(node, Some(cell), &error);
+                self.plan_storage(node, cell, REOPEN_US, StorageStep::Reopen);
+            }
+        }
+    }
+}
+
+/// Size of the log's segments, in bytes. Small enough for every history to recycle some.
+const SEGMENT_BYTES: u64 = 64 << 10;
+/// Size of redb's page cache, in bytes. Small databases fit into it.
+const CACHE_BYTES: usize = 256 << 10;
+/// How long a host waits before it reopens a failed store, in µs.
+const REOPEN_US: (u64, u64) = (20_000, 300_000);
+/// Longest time for one step of a disk. Work that began during a fault must not last long after it.
+const STORAGE_MAX: Duration = Duration::from_secs(3);
+/// Length below which an object's bytes could also occur elsewhere in a file.
+const ROT_BYTES_MIN: usize = 24;
+/// So little that histories compact their files.
+const COMPACTION_BYTES_MIN: u64 = 256;

@@ -1,0 +1,155 @@
+//! Disks that are wiped, restored to an older state, or copied for a second process of the same node.
+//!
+//! docs/decisions/0016 lists the cases that nodes cannot detect: a copy, while no node can ask the original
+//! process; and an older disk, while all nodes that know its later state are away. When a history reaches such
+//! a case, the world ends the stale process and counts the case. Otherwise such histories would only show known
+//! losses. If a node could have detected the stale disk and did not, the history continues, and the checkers
+//! find what clients miss.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use shoal_protocol::id::Actor;
+
+use super::{Event, World};
+use crate::cluster::disk::SimDisk;
+
+/// What the world knows about the machine that loses its disk, and about the process that runs on a copy of it.
+#[derive(Debug, Default)]
+pub(super) struct Stale {
+    /// The machine's disk as it was before its last start.
+    older: Option<SimDisk>,
+    /// The nodes that confirmed leases of its process.
+    witnesses: BTreeSet<usize>,
+    /// Set from the moment when an older disk was restored, until the machine continues as a new incarnation.
+    restored: Option<Restored>,
+    /// The incarnation under which the process on the copied disk started.
+    copied: Option<Actor>,
+    /// Nodes with a second process, and their incarnations when that process started.
+    originals: BTreeMap<usize, Actor>,
+}
+
+#[derive(Debug, Default)]
+struct Restored {
+    /// The incarnation under which the first process on the older disk started.
+    began: Option<Actor>,
+    /// The nodes that know the disk's later state.
+    witnesses: BTreeSet<usize>,
+}
+
+impl World {
+    /// Returns a copy of the machine's disk before a start, if this machine is going to lose its disk.
+    pub(super) fn keep_disk(&self, node: usize) -> Option<SimDisk> {
+        (self.profile.loser == Some(node)).then(|| self.hosts[node].disk.copy())
+    }
+
+    /// Records that a process has started. `older` is the result of `keep_disk`.
+    pub(super) fn has_started(&mut self, node: usize, older: Option<SimDisk>) {
+        let Some(process) = &self.hosts[node].process else { return };
+        let incarnation = process.node.incarnation();
+        if self.is_copy(node) {
+            self.stale.copied.get_or_insert(incarnation);
+        }
+        if older.is_some() {
+            self.stale.older = older;
+            self.stale.witnesses.clear();
+            if let Some(restored) = &mut self.stale.restored {
+                restored.began.get_or_insert(incarnation);
+            }
+        }
+    }
+
+    /// Records that a member has confirmed a process's leases. The member remembers them durably.
+    pub(super) fn has_seen(&mut self, witness: usize, node: usize) {
+        if self.profile.loser == Some(node) {
+            self.stale.witnesses.insert(witness);
+        }
+    }
+
+    /// Cuts the machine's power and replaces its disk by an empty one.
+    pub(super) fn wipe(&mut self, node: usize) {
+        self.count("wipes");
+        self.crash(node);
+        self.hosts[node].disk = SimDisk::default();
+        self.stale.restored = None;
+    }
+
+    /// Cuts the machine's power and restores the disk as it was before the last start.
+    pub(super) fn restore(&mut self, node: usize) {
+        let Some(disk) = self.stale.older.take() else { return self.wipe(node) };
+        self.count("restores");
+        self.crash(node);
+        self.hosts[node].disk = disk;
+        let witnesses = std::mem::take(&mut self.stale.witnesses);
+        let restored = self.stale.restored.get_or_insert_default();
+        restored.began = None;
+        restored.witnesses.extend(witnesses);
+    }
+
+    /// Starts a second process under the machine's name, on this disk.
+    pub(super) fn double(&mut self, node: usize, disk: SimDisk) {
+        let Some(double) = self.profile.double_of(node) else { return };
+        self.count(if disk.files().is_empty() { "empty doubles" } else { "copies" });
+        if let Some(original) = &self.hosts[node].process {
+            self.stale.originals.entry(node).or_insert(original.node.incarnation());
+        }
+        self.crash(double);
+        self.hosts[double].disk = disk;
+        self.hosts[double].is_lost = false;
+        self.stale.copied = None;
+        self.boot(double);
+    }
+
+    /// Checks the nodes with a second process: the first process must still serve, as the same incarnation.
+    pub(super) fn check_originals(&mut self) {
+        for (node, incarnation) in std::mem::take(&mut self.stale.originals) {
+            let Some(process) = &self.hosts[node].process else { continue };
+            let is_same = process.node.incarnation() == incarnation;
+            let serving = process.node.status(self.now).serving;
+            if self.profile.loser.is_none() && !(is_same && serving.is_ok()) {
+                self.find("doubles", format!("node {node} has yielded: the same store {is_same}, serves {serving:?}"));
+            }
+        }
+    }
+
+    /// Ends a process that serves from a stale disk if no reachable node could have told it so. Without random
+    /// faults this cannot happen.
+    pub(super) fn end_unrecognized(&mut self, node: usize) {
+        let is_copy = self.is_copy(node);
+        let is_restored = self.profile.loser == Some(node) && self.stale.restored.is_some();
+        if self.profile.faults.kinds.is_empty() || !(is_copy || is_restored) {
+            return;
+        }
+        let Some(process) = &self.hosts[node].process else { return };
+        if process.node.status(self.now).serving.is_err() {
+            return;
+        }
+
+        let incarnation = process.node.incarnation();
+        if is_copy {
+            if self.stale.copied == Some(incarnation) {
+                self.count("copies taken for their original");
+                self.crash(node);
+                self.hosts[node].is_lost = true;
+            }
+        } else if let Some(Restored { began, witnesses }) = self.stale.restored.take()
+            && began == Some(incarnation)
+            && !witnesses.is_empty()
+            && !witnesses.iter().any(|witness| self.can_ask(node, *witness))
+        {
+            self.count("older disks that no reachable node could detect");
+            self.wipe(node);
+            self.agenda.plan(self.now, Event::Boot { node });
+        }
+    }
+
+    /// Returns whether this machine runs the second process of the node that loses its disk.
+    fn is_copy(&self, node: usize) -> bool {
+        self.profile.loser.is_some_and(|loser| self.profile.double_of(loser) == Some(node))
+    }
+
+    fn can_ask(&self, from: usize, to: usize) -> bool {
+        let host = &self.hosts[to];
+        let passes = self.network.passes((from, to)) && self.network.passes((to, from));
+        host.process.is_some() && host.still_until <= self.now && passes
+    }
+}

@@ -1,0 +1,240 @@
+//! Decides whether the calls of one key are linearizable: whether some order of them explains all answers, and keeps a call that
+//! has ended before every call that began later.
+//!
+//! Shape: a search through all orders, which visits each pair of linearized calls and state once. `State::after` is the
+//! specification. It shares no code with the nodes.
+//! Source: Wing and Gong (1993), "Testing and verifying concurrent objects"; Lowe (2017), "Testing for linearizability".
+//! Units: µs of one clock.
+
+use std::collections::BTreeSet;
+
+use shoal_protocol::conditional::{Change, Condition, Outcome, Unmet, Version};
+use shoal_protocol::object::{Value, Versioned};
+
+/// A read or a write of one key.
+#[derive(Clone, Debug)]
+pub struct Call {
+    pub began: u64,
+    /// `None` for a read.
+    pub change: Option<Change>,
+    pub fence: Option<Version>,
+    /// The time and the content of the answer. A write without one may happen at any time, or never.
+    pub answer: Option<(u64, Answer)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// The number in the key with its version, and the fencing token of its lease.
+    Shown(Option<(i64, Version)>, Option<Version>),
+    Decided(Outcome),
+    /// An error that says that nothing has happened.
+    Refused,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct State {
+    number: Option<i64>,
+    version: Inferred,
+    /// The fencing token of the lease, and the time before which it must not end.
+    lease: Option<(Inferred, u64)>,
+    greatest_fence: Version,
+}
+
+/// A version, or only its lower bound if the write that made it got no answer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Inferred {
+    least: Version,
+    is_exact: bool,
+}
+
+/// Returns whether the calls are linearizable.
+///
+/// # Panics
+/// If there are more than `CALLS_COUNT_MAX`.
+pub(crate) fn is_linearizable(calls: &[Call]) -> bool {
+    assert!(calls.len() <= CALLS_COUNT_MAX);
+    let matters = |call: &&Call| call.answer.map_or(call.change.is_some(), |(_, answer)| answer != Answer::Refused);
+    let calls: Vec<&Call> = calls.iter().filter(matters).collect();
+
+    let (mut visited, mut open) = (BTreeSet::new(), vec![(0_u128, State::default())]);
+    while let Some((done, state)) = open.pop() {
+        let left = || calls.iter().enumerate().filter(|(at, _)| done & 1 << at == 0);
+        let Some(first_end) = left().filter_map(|(_, call)| Some(call.answer?.0)).min() else { return true };
+
+        let next_calls = left().filter(|(_, call)| call.began <= first_end);
+        let steps = next_calls.filter_map(|(at, call)| Some((done | 1 << at, state.after(call)?)));
+        let has_ended = state.lease.is_some_and(|(_, until)| until <= first_end);
+        let ended = has_ended.then_some((done, State { number: None, lease: None, ..state }));
+        open.extend(ended.into_iter().chain(steps).filter(|step| visited.insert(*step)));
+    }
+    false
+}
+
+impl Answer {
+    /// Returns the answer of a read that has found this state.
+    pub fn of(state: &Versioned) -> Self {
+        let lease = state.ledger.lease.map(|lease| lease.fence);
+        Self::Shown(state.value.as_ref().map(number_in).zip(state.version()), lease)
+    }
+}
+
+impl State {
+    /// Returns the state after a call; `None` if the call cannot happen in this state.
+    fn after(mut self, call: &Call) -> Option<Self> {
+        match (call.answer.map(|(_, answer)| answer), &call.change) {
+            (Some(Answer::Shown(value, fence)), None) => {
+                self.learn(value.map(|(_, version)| version), fence)?;
+                (self.number == value.map(|(number, _)| number) && self.lease.is_some() == fence.is_some())
+                    .then_some(self)
+            }
+            (Some(Answer::Decided(Err(unmet))), Some(change)) => {
+                let version = if let Unmet::Exists { version } | Unmet::Changed { version } = unmet {
+                    Some(version)
+                } else {
+                    None
+                };
+                self.learn(version, if let Unmet::Held { fence, .. } = unmet { Some(fence) } else { None })?;
+                (self.refusal(change, call.fence) == Some(unmet)).then_some(self)
+            }
+            (Some(Answer::Decided(Ok(done))), Some(change)) => {
+                let next = self.changed(call, change, Inferred { least: done.version, is_exact: true })?;
+                let sum = next.number.filter(|_| matches!(change, Change::Add { .. }));
+                (done.version > self.version.least && done.number == sum).then_some(next)
+            }
+            (None, Some(change)) => {
+                self.changed(call, change, Inferred { least: Version(self.version.least.0 + 1), is_exact: false })
+            }
+            _ => None,
+        }
+    }
+
+    /// Takes the version and the fencing token that an answer shows. Returns `None` if they contradict the state.
+    fn learn(&mut self, version: Option<Version>, fence: Option<Version>) -> Option<()> {
+        version.map_or(Some(()), |version| self.version.settle(version))?;
+        fence.map_or(Some(()), |fence| self.lease.as_mut()?.0.settle(fence))
+    }
+
+    fn refusal(&self, change: &Change, fence: Option<Version>) -> Option<Unmet> {
+        let (version, number) = (self.version.least, self.number.unwrap_or(0));
+        let check = |condition| match (condition, self.number) {
+            (Condition::Absent, Some(_)) => Some(Unmet::Exists { version }),
+            (Condition::Present | Condition::Version(_), None) => Some(Unmet::Absent),
+            (Condition::Version(wanted), Some(_)) if !self.version.is(wanted) => Some(Unmet::Changed { version }),
+            _ => None,
+        };
+
+        match *change {
+            Change::Refence { wrong } if wrong == self.greatest_fence => None,
+            _ if fence.is_some_and(|fence| fence < self.greatest_fence) => {
+                Some(Unmet::Fenced { fence: self.greatest_fence })
+            }
+            Change::Put { condition, .. } | Change::Delete { condition } => check(condition),
+            Change::Add { by, least: Some(least), .. } if by < 0 && number + by < least => {
+                Some(Unmet::TooLittle { number })
+            }
+            Change::Add { by, most: Some(most), .. } if by > 0 && number + by > most => Some(Unmet::TooMuch { number }),
+            Change::Add { .. } | Change::Refence { .. } => None,
+            Change::Acquire { lease_ms, .. } => {
+                self.lease.map(|(fence, _)| Unmet::Held { fence: fence.least, lease_ms }).or(check(Condition::Absent))
+            }
+            Change::Renew { fence } | Change::Release { fence } => {
+                self.lease.is_none_or(|(held, _)| !held.is(fence)).then_some(Unmet::NotHeld)
+            }
+        }
+    }
+
+    /// Returns the state after a write that is made; `None` if it must be refused.
+    fn changed(self, call: &Call, change: &Change, version: Inferred) -> Option<Self> {
+        let lease_end = call.began + u64::from(LEASE_MS) * 1_000;
+        let (number, lease) = match change {
+            Change::Put { value, .. } => (Some(number_in(value)), None),
+            Change::Delete { .. } | Change::Release { .. } => (None, None),
+            Change::Add { by, .. } => (Some(self.number.unwrap_or(0) + by), None),
+            Change::Acquire { value, .. } => (Some(number_in(value)), Some((version, lease_end))),
+            Change::Refence { .. } => (self.number, self.lease),
+            Change::Renew { .. } => (self.number, self.lease.map(|(fence, until)| (fence, until.max(lease_end)))),
+        };
+        let next = Self { number, version, lease, greatest_fence: call.fence.unwrap_or(self.greatest_fence) };
+        self.refusal(change, call.fence).is_none().then_some(next)
+    }
+}
+
+impl Inferred {
+    fn is(self, version: Version) -> bool {
+        self.is_exact && self.least == version
+    }
+
+    fn settle(&mut self, shown: Version) -> Option<()> {
+        let fits = self.least == shown || !self.is_exact && self.least < shown;
+        fits.then(|| *self = Self { least: shown, is_exact: true })
+    }
+}
+
+pub fn number_in(value: &Value) -> i64 {
+    serde_json::from_slice(&value.bytes).expect("callers write numbers")
+}
+
+/// Most calls of one key: the bits of a `u128`.
+pub(crate) const CALLS_COUNT_MAX: usize = 128;
+/// The length of every lease.
+pub(crate) const LEASE_MS: u32 = 100;
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::conditional::Done;
+
+    use super::*;
+
+    fn write(began: u64, ended: u64, change: Change, version: u64) -> Call {
+        let answer = Some((ended, Answer::Decided(Ok(Done { version: Version(version), number: None }))));
+        Call { began, change: Some(change), fence: None, answer }
+    }
+
+    fn put(number: i64, condition: Condition) -> Change {
+        Change::Put { value: Value::json(number.to_string()), condition }
+    }
+
+    fn read(began: u64, shown: Option<(i64, u64)>) -> Call {
+        let answer = Answer::Shown(shown.map(|(number, version)| (number, Version(version))), None);
+        Call { began, change: None, fence: None, answer: Some((began + 1, answer)) }
+    }
+
+    #[test]
+    fn a_read_may_miss_a_write_only_while_it_is_open_and_no_read_has_shown_it() {
+        let slow = write(0, 10, put(7, Condition::Always), 1);
+
+        assert!(is_linearizable(&[slow.clone(), read(2, None), read(4, Some((7, 1)))]));
+        assert!(!is_linearizable(&[slow.clone(), read(2, Some((7, 1))), read(4, None)]));
+        assert!(!is_linearizable(&[slow, read(11, None)]));
+    }
+
+    #[test]
+    fn two_creations_cannot_both_succeed_and_versions_must_grow() {
+        let first = write(0, 10, put(7, Condition::Absent), 5);
+
+        assert!(!is_linearizable(&[first.clone(), write(0, 10, put(8, Condition::Absent), 6)]));
+        assert!(is_linearizable(&[first.clone(), write(11, 12, put(8, Condition::Always), 6)]));
+        assert!(!is_linearizable(&[first, write(11, 12, put(8, Condition::Always), 4)]));
+    }
+
+    #[test]
+    fn a_write_without_an_answer_happens_at_most_once_and_a_refused_one_never() {
+        let add = Call { answer: None, ..write(0, 0, Change::Add { by: 1, least: None, most: None }, 0) };
+        let refused = Call { answer: Some((1, Answer::Refused)), ..add.clone() };
+
+        assert!(is_linearizable(&[add.clone(), read(2, None), read(4, Some((1, 9)))]));
+        assert!(!is_linearizable(&[add, read(4, Some((2, 9)))]));
+        assert!(!is_linearizable(&[refused, read(4, Some((1, 9)))]));
+    }
+
+    #[test]
+    fn a_lease_does_not_end_before_its_time() {
+        let acquire = |began, version| {
+            write(began, began + 1, Change::Acquire { value: Value::json("1"), lease_ms: LEASE_MS }, version)
+        };
+        let end = u64::from(LEASE_MS) * 1_000;
+
+        assert!(is_linearizable(&[acquire(0, 1), acquire(end, 2)]));
+        assert!(!is_linearizable(&[acquire(0, 1), acquire(end - 2, 2)]));
+    }
+}

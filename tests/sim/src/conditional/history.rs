@@ -1,0 +1,135 @@
+//! Draws calls for a few contended keys, and records their answers.
+//!
+//! Shape: a register, a stock and a lock are in use at a time. Each is replaced by a new key before its calls become too many for
+//! the checker. Old keys are still read.
+//! Units: µs of one clock.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+
+use shoal_protocol::conditional::{Change, Condition, Unmet, Version};
+use shoal_protocol::object::Value;
+
+pub use super::checker::{Answer, Call, number_in};
+use super::checker::{CALLS_COUNT_MAX, LEASE_MS, is_linearizable};
+use crate::cluster::dice::Dice;
+
+/// The calls of all keys.
+#[derive(Debug, Default)]
+pub struct Calls {
+    keys: Vec<Vec<Call>>,
+    /// The key that is in use for each purpose, and the latest version or fencing token that an answer has shown.
+    in_use: BTreeMap<Purpose, (usize, Version)>,
+}
+
+/// The number of a key, and that of a call among its calls.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CallNumber {
+    pub key: usize,
+    index: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Purpose {
+    Register,
+    Stock,
+    Lock,
+}
+
+impl Calls {
+    /// Begins a random call.
+    pub fn begin(&mut self, dice: &mut Dice, now: u64) -> (CallNumber, Call) {
+        let purpose = dice.pick(&[Purpose::Register, Purpose::Stock, Purpose::Lock]);
+        let (key, seen) = self.key_for(purpose);
+        let old = dice.index(self.keys.len());
+        if dice.percent(5) && self.keys[old].len() < CALLS_COUNT_MAX * 3 / 4 {
+            return self.begin_read(old, now);
+        } else if dice.percent(35) {
+            return self.begin_read(key, now);
+        }
+
+        let value = Value::json(self.keys[key].len().to_string());
+        let conditions = [Condition::Always, Condition::Absent, Condition::Present, Condition::Version(seen)];
+        let condition = if dice.percent(40) { Condition::Version(seen) } else { dice.pick(&conditions) };
+        let change = match (purpose, dice.index(10)) {
+            (Purpose::Register, 0..=7) => Change::Put { value, condition },
+            (Purpose::Register, _) => Change::Delete { condition },
+            (Purpose::Stock, _) => Change::Add { by: dice.pick(&[-3, -1, 2, 4]), least: Some(0), most: Some(9) },
+            (Purpose::Lock, 0..=3) => Change::Acquire { value, lease_ms: LEASE_MS },
+            (Purpose::Lock, 4..=8) => Change::Renew { fence: seen },
+            (Purpose::Lock, _) => Change::Release { fence: seen },
+        };
+        let is_fenced = purpose == Purpose::Register && dice.percent(20);
+        let fence = is_fenced.then(|| Version(self.keys[key].len() as u64 + dice.below(20)));
+        let wrong = self.keys[key].iter().rev().find_map(|call| call.fence).filter(|_| is_fenced && dice.percent(20));
+        let change = wrong.map_or(change, |wrong| Change::Refence { wrong });
+        self.push(key, Call { began: now, change: Some(change), fence, answer: None })
+    }
+
+    pub fn begin_read(&mut self, key: usize, now: u64) -> (CallNumber, Call) {
+        self.push(key, Call { began: now, change: None, fence: None, answer: None })
+    }
+
+    /// Records an answer. A write whose outcome is unknown gets none.
+    pub fn end(&mut self, number: CallNumber, now: u64, answer: Answer) {
+        let call = &mut self.keys[number.key][number.index];
+        call.answer = Some((now, answer));
+
+        let shown = match (answer, &call.change) {
+            (Answer::Shown(value, fence), _) => fence.or(value.map(|(_, version)| version)),
+            (Answer::Decided(Ok(done)), Some(Change::Put { .. } | Change::Acquire { .. })) => Some(done.version),
+            (Answer::Decided(Err(Unmet::Held { fence, .. })), _) => Some(fence),
+            _ => None,
+        };
+        if let Some((_, seen)) = self.in_use.values_mut().find(|(key, _)| *key == number.key) {
+            *seen = shown.unwrap_or(*seen);
+        }
+    }
+
+    pub const fn keys_count(&self) -> usize {
+        self.keys.len()
+    }
+
+    /// Returns the calls of each key that is not linearizable, as a text.
+    pub fn findings(&self) -> Vec<String> {
+        let describe = |(key, calls): (usize, &Vec<Call>)| {
+            calls.iter().fold(format!("the calls of key {key} are not linearizable:"), |mut text, call| {
+                let _ = write!(text, "\n  {call:?}");
+                text
+            })
+        };
+        self.keys.iter().enumerate().filter(|(_, calls)| !is_linearizable(calls)).map(describe).collect()
+    }
+
+    /// Returns a name for the end of each call.
+    pub fn endings(&self) -> impl Iterator<Item = &'static str> {
+        self.keys.iter().flatten().map(|call| match (call.answer.map(|(_, answer)| answer), &call.change) {
+            (Some(Answer::Shown(..)), _) => "linearizable reads",
+            (Some(Answer::Decided(Ok(_))), Some(Change::Acquire { .. })) => "locks acquired",
+            (Some(Answer::Decided(Ok(_))), _) => "conditional writes made",
+            (Some(Answer::Decided(Err(unmet))), _) => unmet.code(),
+            (Some(Answer::Refused), _) => "conditional calls refused",
+            (None, _) => "conditional calls unanswered",
+        })
+    }
+
+    fn key_for(&mut self, purpose: Purpose) -> (usize, Version) {
+        let has_room = |calls: &[Call]| {
+            let open_count = calls.iter().filter(|call| call.answer.is_none() && call.change.is_some()).count();
+            calls.len() < CALLS_COUNT_MAX / 2 && open_count < OPEN_WRITES_COUNT_MAX
+        };
+        if self.in_use.get(&purpose).is_none_or(|(key, _)| !has_room(&self.keys[*key])) {
+            self.in_use.insert(purpose, (self.keys.len(), Version(0)));
+            self.keys.push(Vec::new());
+        }
+        self.in_use[&purpose]
+    }
+
+    fn push(&mut self, key: usize, call: Call) -> (CallNumber, Call) {
+        self.keys[key].push(call.clone());
+        (CallNumber { key, index: self.keys[key].len() - 1 }, call)
+    }
+}
+
+/// Most writes of one key without an answer. Each doubles the work of the checker.
+const OPEN_WRITES_COUNT_MAX: usize = 7;

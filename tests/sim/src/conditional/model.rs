@@ -1,0 +1,275 @@
+//! The model of conditional writes: the real proposers and votes of three nodes, without storage, gossip and layouts.
+//!
+//! Shape: all three nodes propose for the same keys. Messages are late, lost and repeated, rows are copied as repair does, nodes
+//! restart, and one node at a time loses its rows and pulls them from the others. Keys keep few receipts.
+//! Invariant: one seed gives one history.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use shoal_core::cluster::ring::Rings;
+use shoal_core::coordinator::ClusterView;
+use shoal_core::paxos::{ProposalRequest, Proposer, ProposerEffect, ProposerInput, ReceiptLimits, VoteQuestion};
+use shoal_core::replica::vote;
+use shoal_protocol::address::Place;
+use shoal_protocol::causality::ContextKeys;
+use shoal_protocol::conditional::{Proposal, VoteAsk, Voted};
+use shoal_protocol::error::RequestError;
+use shoal_protocol::id::{Actor, KeyspaceId, Lsn, NodeId, PrincipalId, RefillCount, RequestId, ViewId};
+use shoal_protocol::layout::{Intent, Layout, NodeRole, StoreMark};
+use shoal_protocol::object::{DigestKey, Object, Versioned};
+use shoal_protocol::peer::{Applied, PeerResponse, Refusal, ReplicaRequest, StoreGeneration};
+use shoal_protocol::time::{Calendar, Instant};
+use shoal_storage::rules::Rule;
+
+use super::callers::Callers;
+use super::history::Answer;
+use crate::cluster::dice::Dice;
+use crate::cluster::stage::USUAL;
+use crate::cluster::world::{Agenda, client_clock};
+
+struct Model {
+    dice: Dice,
+    now: Instant,
+    agenda: Agenda<Event>,
+    rings: Rings,
+    nodes: Vec<ModelNode>,
+    callers: Callers,
+    limits: ReceiptLimits,
+    /// Chances that a message is late, and that it is lost.
+    percents: (u32, u32),
+}
+
+struct ModelNode {
+    proposer: Proposer<u64>,
+    rows: BTreeMap<Place, Object>,
+    /// The number of lost disks of each node, as far as this node knows.
+    losses: [u64; NODES_COUNT],
+    /// The nodes from which this node must still pull its rows.
+    sources: BTreeSet<usize>,
+    skew_ms: i64,
+}
+
+#[derive(Clone)]
+enum Event {
+    Propose { node: usize, attempt: u64, proposal: Proposal },
+    Ask { from: usize, to: usize, ask: RequestId, place: Place, question: VoteAsk },
+    Vote { to: usize, ask: RequestId, response: PeerResponse },
+    Answer { attempt: u64, response: PeerResponse },
+    Copy { to: usize, place: Place, row: Box<Object> },
+    Pull { to: usize, from: usize },
+    Fault,
+}
+
+/// Plays the history of a seed, in which the nodes may break a rule. Returns the findings.
+#[must_use]
+pub fn run(seed: u64, broken: Option<Rule>) -> Vec<String> {
+    Rule::break_only(broken);
+    let mut model = Model::new(Dice::new(seed));
+    model.agenda.plan(model.now, Event::Fault);
+    model.run_until(Instant(0) + FAULTS_LAST);
+
+    model.percents = (0, 0);
+    model.callers.finish();
+    model.run_until(model.now + RECOVERY_MAX);
+
+    let stuck = model.callers.next_wake().map(|_| "a key cannot be read, long after the faults stopped".to_owned());
+    model.callers.calls.findings().into_iter().chain(stuck).collect()
+}
+
+impl Model {
+    fn new(mut dice: Dice) -> Self {
+        let ids = || (0..NODES_COUNT).map(id);
+        let intent = Intent { nodes: ids().map(|node| (node, NodeRole::active("z"))).collect() };
+        let stores = ids().map(|node| (node, StoreMark::first(INCARNATION))).collect();
+        let rings = Rings::new(&[Layout::new(intent, stores)], None).expect("there is one layout");
+
+        let limits = ReceiptLimits { count_min: 1, count_max: dice.pick(&[1, 2, 256]), ..ReceiptLimits::default() };
+        let node = |dice: &mut Dice| ModelNode {
+            proposer: Proposer::new(0, limits, dice.seed()),
+            rows: BTreeMap::new(),
+            losses: [0; NODES_COUNT],
+            sources: BTreeSet::new(),
+            skew_ms: dice.pick(&[0, 0, 0, 2_000, -100_000]),
+        };
+        let nodes = ids().map(|_| node(&mut dice)).collect();
+        let callers = Callers::new(&mut dice, KeyspaceId(7), (5, 100));
+        let percents = (dice.pick(&[5, 20, 40]), dice.pick(&[0, 2, 15]));
+        Self { dice, now: Instant(0), agenda: Agenda::new(), rings, nodes, callers, limits, percents }
+    }
+
+    fn run_until(&mut self, end: Instant) {
+        while let Some(wake) = self.callers.next_wake().filter(|_| self.now < end) {
+            let deadlines = self.nodes.iter().filter_map(|node| node.proposer.next_deadline());
+            self.now = self.now.max(deadlines.chain(self.agenda.next_at()).fold(wake, Instant::min));
+
+            for (attempt, proposal) in self.callers.due(&mut self.dice, client_clock(self.now, 0)) {
+                let node = self.dice.index(NODES_COUNT);
+                self.send(Event::Propose { node, attempt, proposal });
+            }
+            for node in 0..NODES_COUNT {
+                if self.nodes[node].proposer.next_deadline().is_some_and(|due| due <= self.now) {
+                    self.feed(node, ProposerInput::Tick);
+                }
+            }
+            if self.agenda.next_at().is_some_and(|at| at <= self.now) {
+                self.agenda.pop().into_iter().for_each(|(_, event)| self.happen(event));
+            }
+        }
+    }
+
+    fn send(&mut self, event: Event) {
+        let (late, lost) = self.percents;
+        let delay_us_max = if self.dice.percent(late) { self.dice.pick(&[10_000, 40_000, 300_000]) } else { 500 };
+        if !self.dice.percent(lost) {
+            self.agenda.plan(self.now + self.dice.micros((1, delay_us_max)), event);
+        }
+    }
+
+    fn happen(&mut self, event: Event) {
+        match event {
+            Event::Propose { node, attempt, proposal } => {
+                let (deadline, partition) = (self.now + DEADLINE, proposal.place.partition(USUAL.class));
+                let (principal, may_only_remove) = (PrincipalId(attempt % 3), self.dice.percent(3));
+                let request =
+                    ProposalRequest { from: attempt, deadline, partition, principal, may_only_remove, proposal };
+                self.feed(node, ProposerInput::Proposed(request));
+            }
+            Event::Ask { from, to, ask, ref place, ref question } => {
+                let response = self.vote(to, place, question);
+                self.send(Event::Vote { to: from, ask, response });
+                if self.dice.percent(self.percents.1) {
+                    self.send(event);
+                }
+            }
+            Event::Vote { to, ask, response } => self.feed(to, ProposerInput::Answered { ask, response }),
+            Event::Answer { attempt, response } => {
+                self.callers.answered(&mut self.dice, self.now, attempt, answer(response))
+            }
+            Event::Copy { to, place, row } => self.merge(to, place, &row),
+            Event::Pull { to, from } => {
+                // The source first learns that the store was replaced.
+                self.nodes[from].losses[to] = self.nodes[to].losses[to];
+                self.nodes[from].rows.clone().into_iter().for_each(|(place, row)| self.merge(to, place, &row));
+                self.nodes[to].sources.remove(&from);
+            }
+            Event::Fault if self.now < Instant(0) + FAULTS_LAST => self.fault(),
+            Event::Fault => {}
+        }
+    }
+
+    fn fault(&mut self) {
+        let node = self.dice.index(NODES_COUNT);
+        let first_id = self.now.0 << 20;
+        self.nodes[node].proposer = Proposer::new(first_id, self.limits, self.dice.seed());
+
+        if self.dice.percent(60) && self.nodes.iter().all(|node| node.sources.is_empty()) {
+            let ModelNode { rows, losses, sources, .. } = &mut self.nodes[node];
+            rows.clear();
+            losses[node] += 1;
+            *sources = (0..NODES_COUNT).filter(|from| *from != node).collect();
+            let delay_us_max = self.dice.pick(&[1_000, 50_000]);
+            for from in sources.clone() {
+                self.agenda.plan(self.now + self.dice.micros((1, delay_us_max)), Event::Pull { to: node, from });
+            }
+        }
+        let pause_ms_max = self.dice.pick(&[20, 600]);
+        self.agenda.plan(self.now + self.dice.millis((1, pause_ms_max)), Event::Fault);
+    }
+
+    fn vote(&mut self, node: usize, place: &Place, question: &VoteAsk) -> PeerResponse {
+        if !self.nodes[node].sources.is_empty() && !Rule::VotesNeedMemory.is_broken() {
+            return PeerResponse::Refused(Refusal::NotSynced);
+        }
+        let held = self.nodes[node].rows.get(place).cloned().unwrap_or_default();
+        let (vote, delta) = vote(&held.encode(), question).expect("proposers send canonical objects");
+
+        if let Some((delta, _)) = delta {
+            self.merge(node, place.clone(), &delta);
+            if self.dice.percent(30) {
+                let (to, row) = (self.dice.index(NODES_COUNT), self.nodes[node].rows[place].clone().into());
+                self.send(Event::Copy { to, place: place.clone(), row });
+            }
+            // A copy is most dangerous between a promise and the accept that follows it.
+            if matches!(question, VoteAsk::Prepare { .. }) && self.dice.percent(50) {
+                let rows = self.nodes.iter().filter_map(|other| other.rows.get(place)).cloned().collect::<Vec<_>>();
+                for row in rows {
+                    self.send(Event::Copy { to: node, place: place.clone(), row: row.into() });
+                }
+            }
+        }
+        let stores = self.nodes[node].losses.map(|generation| StoreGeneration {
+            generation,
+            incarnation: INCARNATION,
+            refill: RefillCount::default(),
+        });
+        let applied = Applied { store: stores[node], cell: 0, lsn: Lsn(0), known: (0..).map(id).zip(stores).collect() };
+        PeerResponse::Voted(Box::new(Voted { vote, applied }))
+    }
+
+    fn merge(&mut self, node: usize, place: Place, row: &Object) {
+        self.nodes[node].rows.entry(place).or_default().merge_into(row);
+    }
+
+    fn feed(&mut self, node: usize, input: ProposerInput<u64>) {
+        let around = ClusterView {
+            now: client_clock(self.now, self.nodes[node].skew_ms),
+            clocks_differ: false,
+            clock_dispute_ms: None,
+            calendar: Calendar::default(),
+            me: id(node),
+            rings: &self.rings,
+            view: ViewId(0),
+            alive: &(0..NODES_COUNT).map(id).collect(),
+            suspects: &BTreeSet::new(),
+            far: &BTreeMap::new(),
+            in_other_zones: &BTreeSet::new(),
+            replaced: &BTreeMap::new(),
+            keyspaces: &BTreeMap::new(),
+            context_keys: &ContextKeys(Vec::new()),
+            digest_key: &DigestKey([0; 32]),
+        };
+        let mut effects = Vec::new();
+        self.nodes[node].proposer.handle(around, input, &mut effects);
+
+        for effect in effects {
+            match effect {
+                ProposerEffect::Ask(VoteQuestion { to, ask, request, .. }) => {
+                    let ReplicaRequest::Vote { place, ask: question } = request else {
+                        panic!("{request:?} of a proposer")
+                    };
+                    let to = (0..NODES_COUNT).find(|node| id(*node) == to).expect("it is in the layout");
+                    self.send(Event::Ask { from: node, to, ask, place, question });
+                }
+                ProposerEffect::Answer { to, response } => self.send(Event::Answer { attempt: to, response }),
+                ProposerEffect::MissedWrite(_) | ProposerEffect::Exchange { .. } => {}
+            }
+        }
+    }
+}
+
+fn answer(response: PeerResponse) -> Result<Answer, RequestError> {
+    if let PeerResponse::Decided(outcome) = response {
+        Ok(Answer::Decided(outcome))
+    } else if let PeerResponse::Current { object } = response {
+        let state = Object::decode(&object).ok().as_ref().and_then(Versioned::of);
+        Ok(Answer::of(&state.expect("proposers send canonical objects")))
+    } else if let PeerResponse::Refused(Refusal::Request(error)) = response {
+        Err(error)
+    } else {
+        panic!("{response:?} of a proposer")
+    }
+}
+
+fn id(node: usize) -> NodeId {
+    NodeId(node as u64 + 1)
+}
+
+const NODES_COUNT: usize = 3;
+const INCARNATION: Actor = Actor::incarnation(1);
+/// How long faults happen and random calls begin.
+const FAULTS_LAST: Duration = Duration::from_secs(3);
+/// Time in which all keys must be read after the faults.
+const RECOVERY_MAX: Duration = Duration::from_secs(60);
+/// The time that a proposer gets for a request.
+const DEADLINE: Duration = Duration::from_secs(1);

@@ -1,0 +1,45 @@
+//! Histories that last for weeks, to test forgetting. A *ledger* says what each read must show.
+//!
+//! Shape: `Users` write items and remove them, also by copies that are days old. They repeat old writes, and send some
+//! only after days. They work on a `Cluster`: the `model` of three replicas, which is fast, or the real nodes of
+//! `sim::days`. The ledger knows items only, and no contexts, because replicas forget those.
+//! Source: docs/design/tombstone-gc.md#how-it-is-tested. Invariant: one seed gives one history.
+
+mod ledger;
+pub mod model;
+mod users;
+
+use shoal_client::session::{BoundOperation, Observed};
+use shoal_protocol::address::Place;
+use shoal_protocol::client::SessionGrant;
+use shoal_protocol::object::Operation;
+use shoal_protocol::time::{Day, Now};
+
+pub(crate) use self::ledger::{Key, Kind};
+pub(crate) use self::users::Users;
+use crate::cluster::dice::Dice;
+
+/// The cluster as its users see it. Each request is sent once.
+pub(crate) trait Cluster {
+    fn dice(&mut self) -> &mut Dice;
+    fn now(&self) -> Now;
+    /// Asks for a new session.
+    fn session(&mut self) -> Option<SessionGrant>;
+    /// Reads from a quorum. Returns the object, and the horizon of the answer.
+    fn read(&mut self, place: &Place) -> Option<(Observed, Day)>;
+    fn write_bound(&mut self, bound: &BoundOperation) -> Outcome;
+    /// Writes without a session.
+    fn operate(&mut self, place: &Place, operation: Operation, observed: Option<&Observed>) -> Outcome;
+}
+
+/// The answer to a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    /// Every later read must show the write.
+    Acked,
+    /// Fallbacks have stood in, so reads must show the write only at the end.
+    Hinted,
+    /// The session has ended.
+    Expired,
+    Unknown,
+}

@@ -1,0 +1,256 @@
+//! Simulated histories: new ones with a fixed range of seeds, old ones that once broke a rule, and mutants that
+//! the checkers must notice. A night is enough for 10,000 histories with all kinds of faults:
+//! `cargo run -p shoal-tests --bin sim -- 0 --count 10000 --mix`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use shoal_protocol::object::View;
+use shoal_sim::cluster::mutant::Mutant;
+use shoal_sim::cluster::silence::add_past_silent_replicas;
+use shoal_sim::cluster::{Options, Report, run};
+
+/// All kinds of faults at once: nodes join and leave, disks are lost or restored, bits flip.
+const MIX: Options = Options {
+    steps: None,
+    trace: false,
+    mutant: None,
+    mix: true,
+    days: false,
+    consistent: false,
+    watches: false,
+    workers: false,
+    story: None,
+};
+
+/// Runs the histories of these seeds, none of which may break a rule. Returns how often each event happened.
+fn play(seeds: impl IntoIterator<Item = u64>, options: Options) -> BTreeMap<&'static str, u64> {
+    let mut figures = BTreeMap::new();
+    for seed in seeds {
+        let report = run(seed, options);
+        assert!(report.findings.is_empty(), "{}{}", explain(&report), if options.mix { " --mix" } else { "" });
+        for (what, times) in report.figures {
+            *figures.entry(what).or_default() += times;
+        }
+    }
+    figures
+}
+
+fn explain(report: &Report) -> String {
+    let seed = report.scenario.seed;
+    let again = format!("cargo run -p shoal-tests --bin sim -- {seed} --trace");
+    format!("{}{}\nto see it: {again}", report.scenario, report.findings.join("\n"))
+}
+
+fn must_happen(figures: &BTreeMap<&'static str, u64>, all: &[&str]) {
+    for what in all {
+        assert!(figures.contains_key(what), "there was no `{what}`: {figures:#?}");
+    }
+}
+
+macro_rules! histories {
+    ($($name:ident: $seeds:expr;)*) => { $( #[test] fn $name() { play($seeds, MIX); } )* };
+}
+
+// There is a test for each range, so that they run in parallel.
+histories! {
+    a_changing_cluster_keeps_its_promises_in_the_second_125_histories: 125..250;
+    a_changing_cluster_keeps_its_promises_in_the_third_125_histories: 250..375;
+    a_changing_cluster_keeps_its_promises_in_the_fourth_125_histories: 375..500;
+    a_changing_cluster_keeps_its_promises_in_the_fifth_125_histories: 500..625;
+    a_changing_cluster_keeps_its_promises_in_the_sixth_125_histories: 625..750;
+    a_changing_cluster_keeps_its_promises_in_the_seventh_125_histories: 750..875;
+    a_changing_cluster_keeps_its_promises_in_the_eighth_125_histories: 875..1000;
+}
+
+/// These histories also show that the mix contains every kind of change.
+#[test]
+fn a_changing_cluster_keeps_its_promises_in_the_first_125_histories_which_see_every_change() {
+    must_happen(&play(0..125, MIX), CHANGES);
+}
+
+/// Here all nodes stay in the cluster. Some keyspaces need only one ack for a write, and some nodes stay away
+/// until the end.
+#[test]
+fn a_cluster_keeps_its_promises_in_200_histories_which_see_every_fault() {
+    must_happen(&play(0..200, Options::default()), FAULTS);
+}
+
+/// Watchers continue at other nodes with their cursors, while nodes fail, lose their disks, join and leave.
+#[test]
+fn watchers_have_seen_the_final_state_of_every_key() {
+    let (mut changes, mut restarts) = (0, 0);
+    for (options, how, seeds) in [
+        (Options { watches: true, ..Options::default() }, "--watches", (0..100).collect()),
+        // Seed 66 once failed: a hint reached a node that had given its partition away, and was dropped with
+        // the node's rows.
+        (Options { watches: true, ..MIX }, "--watches --mix", (0..50).chain([66]).collect::<Vec<u64>>()),
+    ] {
+        for seed in seeds {
+            let report = run(seed, options);
+            assert!(report.findings.is_empty(), "{} {how}", explain(&report));
+            changes += report.figures.get("changes watched").copied().unwrap_or_default();
+            restarts += report.figures.get("watches begun anew").copied().unwrap_or_default();
+        }
+    }
+    assert!(
+        changes > 10_000 && restarts > 0,
+        "the histories have too few events: {changes} changes, {restarts} restarts of watches"
+    );
+}
+
+#[test]
+fn nodes_with_several_workers_keep_their_promises() {
+    let several = Options { workers: true, ..MIX };
+    must_happen(&play(0..40, several), &["messages between workers"]);
+    play(60..75, Options { watches: true, ..several });
+    play(75..90, Options { consistent: true, ..several });
+    play(90..95, Options { days: true, ..several });
+}
+
+/// In every tenth history, one session crowds a key.
+#[test]
+fn a_write_to_a_crowded_key_counts_twice_only_after_an_unknown_outcome() {
+    let figures = play((202..1_200).step_by(10), Options::default());
+    must_happen(&figures, &["fallen back", "fallen back after an unknown outcome"]);
+}
+
+#[test]
+fn seeds_that_once_broke_a_rule_keep_all_rules() {
+    play(REGRESSIONS.iter().map(|(seed, _)| *seed), Options::default());
+}
+
+/// In these histories a strict read once missed a write that a node had acknowledged while a copy of it was
+/// running.
+#[test]
+fn reads_show_the_writes_of_a_node_with_a_running_copy() {
+    play([1_018, 1_343, 1_456, 1_644, 3_065], MIX);
+}
+
+/// In this history a client was once shown a keyspace that only one node had stored, and that was lost with
+/// this node's disk.
+#[test]
+fn a_keyspace_that_was_shown_survives_the_loss_of_its_creators_disk() {
+    play([3_849], MIX);
+}
+
+/// In this history the hints of earlier faults once left no space for those of a write that had to succeed.
+#[test]
+fn old_hints_are_handed_off_before_their_space_is_needed() {
+    play([9_225], MIX);
+}
+
+#[test]
+fn a_write_without_a_session_is_acknowledged_within_half_a_second_and_counts_once_though_a_replica_is_silent() {
+    let adds = add_past_silent_replicas();
+    assert!(adds.failures.is_empty() && adds.longest < Duration::from_millis(500), "{adds:?}");
+    assert_eq!(adds.shown, View::Counter(adds.count));
+}
+
+#[test]
+fn one_seed_gives_one_trace() {
+    for seed in 0..20 {
+        let [first, second] = [0, 1].map(|_| run(seed, Options::default()));
+        assert_eq!((first.hash, first.events), (second.hash, second.events), "seed {seed} gave two histories");
+    }
+    assert_ne!(run(0, Options::default()).hash, run(1, Options::default()).hash);
+}
+
+/// Checks that the mutant breaks a rule in at least one of `MUTANT_SEEDS` histories.
+fn is_seen(mutant: Mutant) {
+    let options = Options { mutant: Some(mutant), ..Options::default() };
+    let seen = (0..MUTANT_SEEDS).any(|seed| !run(seed, options).findings.is_empty());
+    assert!(seen, "no checker sees {mutant:?} in {MUTANT_SEEDS} histories");
+}
+
+macro_rules! mutants {
+    ($($name:ident: $mutant:ident;)*) => { $( #[test] fn $name() { is_seen(Mutant::$mutant); } )* };
+}
+
+mutants! {
+    acks_before_the_sync_are_seen: AckBeforeSync;
+    a_read_quorum_of_one_is_seen: QuorumOfOne;
+    skipping_a_delta_whose_dot_is_covered_is_seen: SkipCovered;
+    repeating_under_a_fresh_dot_is_seen: FreshDot;
+    read_repairs_thrown_away_are_seen: NoRepair;
+    a_hint_forgotten_before_its_target_synced_it_is_seen: HintForgotten;
+    a_comparison_that_skips_a_level_is_seen: SkipLevel;
+    a_comparison_of_truncated_ranges_is_seen: TruncatedRanges;
+    limits_in_merge_are_seen: LimitInMerge;
+    taking_admission_for_an_ack_is_seen: AdmittedIsAck;
+    answering_twice_is_seen: AnswerTwice;
+    never_answering_is_seen: NeverAnswer;
+    waiting_for_a_node_that_stays_away_is_seen: WaitForAll;
+}
+
+/// Seeds that once broke a rule, and the reason.
+const REGRESSIONS: &[(u64, &str)] = &[
+    (129, "one node showed a new keyspace that the two others reported as gone"),
+    (137, "the oracle expected an lww value that a write by context had replaced"),
+    (241, "a node asked for ticks without end while its store got a new incarnation"),
+    (439, "a fault of the simulation: after a loss of power one store continued on the old disk"),
+    (1_416, "a replica without the element minted its removal, which removed nothing and was acknowledged"),
+    (2_278, "a store dropped a losing lww value in memory only, and showed it again after a restart"),
+    (2_820, "a fault of the simulation: a machine that had to stay off was started"),
+    (5_799, "the same"),
+    (6_761, "the same"),
+];
+
+/// Events that must happen in the histories of the mix.
+const CHANGES: &[&str] = &[
+    "wipes",
+    "restores",
+    "copies",
+    "leaves",
+    "rows rotten",
+    "fault freeze",
+    "acks of fallbacks",
+    "hints refused",
+    "equal unasked",
+];
+/// Events that must happen in a few hundred histories. `limits_in_merge_are_seen` shows that keys also exceed
+/// limits.
+const FAULTS: &[&str] = &[
+    "acks",
+    "acks of fallbacks",
+    "stood in",
+    "reads",
+    "scans",
+    "repeats",
+    "intents",
+    "writes refused",
+    "writes unknown",
+    "limit",
+    "wrong_type",
+    "flushes",
+    "torn writes",
+    "storage failures",
+    "failures of one store of several",
+    "opens failed",
+    "rivals",
+    "drops",
+    "expiring writes",
+    "third dead",
+    "third apart",
+    "third deaf",
+    "third mute",
+    "third's disk hangs",
+    "third's disk is full",
+    "fault split",
+    "fault bridge",
+    "fault one-way",
+    "fault flap",
+    "fault isolate",
+    "fault swizzle",
+    "fault crash",
+    "fault power cut",
+    "fault torn write",
+    "fault restart",
+    "fault slow node",
+    "fault slow disk",
+    "fault disk error",
+    "fault disk full",
+    "fault clock jump",
+];
+/// Limit on the histories in which a mutant must be noticed.
+const MUTANT_SEEDS: u64 = 1_000;

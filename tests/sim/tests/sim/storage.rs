@@ -1,0 +1,17 @@
+//! Storage under faults: the real store and engine on a simulated disk with injected errors.
+//!
+//! The tests check from the outside that no synced data is lost, the rows are the join of a prefix of the
+//! applied deltas, no dot is minted twice, and damaged bytes are never returned.
+
+mod cells;
+mod compaction;
+mod crash;
+mod damage;
+mod dropping;
+mod failure;
+mod order;
+mod reading;
+mod repair;
+mod space;
+mod wal;
+mod watching;

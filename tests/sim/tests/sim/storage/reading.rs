@@ -1,0 +1,135 @@
+//! What a read of rows costs, and when it is repeated.
+
+use shoal_protocol::address::Place;
+use shoal_protocol::id::{KeyspaceId, Lsn};
+use shoal_protocol::object::{Operation, Value};
+use shoal_protocol::time::WallTime;
+use shoal_sim::cluster::disk::SimDisk;
+use shoal_sim::storage::{History, LWW, Rig, SIBLINGS, key, partition};
+use shoal_storage::{
+    DiskSpace, FeedId, FeedRequest, LwwKeyspaces, ReadEffect, RowKey, RowsEffect, StoreDone, StoreEffect, Sweep,
+    Visible, WatchRequest,
+};
+
+#[test]
+fn a_read_is_repeated_only_after_a_commit_of_its_own_key() {
+    for (committed, is_repeated) in [(key(1), false), (key(0), true)] {
+        let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
+        rig.settle();
+        assert!(matches!(rig.store.visible(&key(0), &mut rig.out), Visible::Loading));
+        let before_the_commit = rig.engine.perform(std::mem::take(&mut rig.out));
+
+        commit(&mut rig, &mut history, &committed, 20_000);
+        before_the_commit.into_iter().for_each(|done| rig.take_in(done));
+        assert_eq!(rig.out.iter().any(|effect| matches!(effect, StoreEffect::Reads(_))), is_repeated);
+        assert_eq!(rig.read(&key(0)), Some(history.objects(1).remove(&key(0)).unwrap_or_default()));
+    }
+}
+
+#[test]
+fn a_new_lww_keyspace_removes_only_its_own_objects_from_the_cache() {
+    const NEW: KeyspaceId = KeyspaceId(9);
+    let mut rig = Rig::open(&SimDisk::default()).unwrap();
+    rig.settle();
+    let place = |keyspace| Place { keyspace, collection: "".into(), key: "k".into() };
+    let keys = [SIBLINGS, LWW, NEW].map(|keyspace| RowKey::new(partition(), &place(keyspace)));
+    keys.iter().for_each(|key| assert!(rig.read(key).is_some()));
+
+    rig.store.set_lww(LwwKeyspaces([(LWW, None), (NEW, None)].into()));
+
+    assert_eq!(keys.map(|key| rig.store.cached_bytes(&key) > 0), [true, true, false]);
+}
+
+#[test]
+fn searches_for_absent_keys_next_to_long_rows_count_what_they_fetch() {
+    let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
+    (0..8).for_each(|number| commit(&mut rig, &mut history, &named(format!("{number}-long")), 1_100_000));
+
+    let keys = (0..8).map(|number| named(format!("{number}-absent"))).collect();
+    let done = rig.engine.perform(vec![StoreEffect::Reads(ReadEffect::Load { keys })]);
+    let [StoreDone::Loaded { rows, .. }] = &done[..] else { panic!("{done:?}") };
+    assert!(rows[0].row.is_some() && rows[0].wasted_bytes > 1_000_000, "{:?}", rows[0]);
+    assert!(rows[4..].iter().all(|loaded| loaded.row.is_none()), "the load ends after a few long pages");
+}
+
+#[test]
+fn a_page_of_the_feed_ends_after_few_short_rows_that_share_the_pages_of_long_ones() {
+    let mut rig = with_short_rows_beside_long_ones();
+    let request = FeedRequest { id: FeedId(0), partition: partition(), after: Lsn(0), rows_max: 8, bytes_max: 1 << 20 };
+    let done = rig.engine.perform(vec![StoreEffect::Reads(ReadEffect::Feed(request))]);
+    let [StoreDone::FeedRead { read, .. }] = &done[..] else { panic!("{done:?}") };
+    assert!((1..5).contains(&read.rows.len()) && !read.finished, "{} rows", read.rows.len());
+}
+
+#[test]
+fn a_page_of_the_feed_ends_within_a_long_run_of_outdated_entries() {
+    let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
+    for _ in 0..2 {
+        let object = history.delta(&key(0), Operation::AddSibling { value: text(1) }).encode();
+        let rows = (0..2_000).map(|number| (named(format!("{number:04}")), object.clone()));
+        rig.store.ingest(rows.collect(), &mut rig.out);
+        rig.settle();
+    }
+
+    let request = FeedRequest { id: FeedId(0), partition: partition(), after: Lsn(0), rows_max: 8, bytes_max: 1 << 20 };
+    let done = rig.engine.perform(vec![StoreEffect::Reads(ReadEffect::Feed(request))]);
+    let [StoreDone::FeedRead { read, .. }] = &done[..] else { panic!("{done:?}") };
+    assert!(read.rows.is_empty() && !read.finished && read.through > Lsn(0), "{} rows", read.rows.len());
+}
+
+#[test]
+fn a_sweep_ends_after_few_short_rows_that_share_the_pages_of_long_ones() {
+    let mut rig = with_short_rows_beside_long_ones();
+    let (dropped, lww) = Default::default();
+    let sweep =
+        Sweep { dropped, expired_by: Some(WallTime(2)), lww, may_compact: false, pass: None, room: DiskSpace::Enough };
+    let done = rig.engine.perform(vec![StoreEffect::Rows(RowsEffect::Sweep(sweep))]);
+    let [StoreDone::Swept(swept)] = &done[..] else { panic!("{done:?}") };
+    assert!((1..8).contains(&swept.expired.len()) && swept.is_unfinished, "{} rows", swept.expired.len());
+}
+
+#[test]
+fn the_page_of_a_watch_that_has_ended_is_not_read_again() {
+    let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
+    rig.settle();
+    let request = WatchRequest { partition: partition(), place: &key(0).place(), after: Lsn(0), principal: None };
+    let watch = rig.store.watch(request, &mut rig.out);
+    let before_the_commit = rig.engine.perform(std::mem::take(&mut rig.out));
+    assert!(matches!(before_the_commit[..], [StoreDone::FeedRead { .. }]));
+
+    rig.store.unwatch(watch);
+    commit(&mut rig, &mut history, &key(1), 20_000);
+    before_the_commit.into_iter().for_each(|done| rig.take_in(done));
+    assert!(!rig.out.iter().any(|effect| matches!(effect, StoreEffect::Reads(_))));
+}
+
+/// Returns a store with eight long rows, each between two short ones whose values have expired.
+fn with_short_rows_beside_long_ones() -> Rig {
+    let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
+    for (name, bytes) in [("a", 1), ("b", 1), ("c", 1), ("d", 20_000), ("b", 1_100_000)] {
+        let expires_at = ["a", "c"].contains(&name).then_some(WallTime(1));
+        for number in 0..8 {
+            put(&mut rig, &mut history, &named(format!("{number}-{name}")), Value { expires_at, ..text(bytes) });
+        }
+    }
+    rig
+}
+
+fn named(name: String) -> RowKey {
+    RowKey::new(partition(), &Place { keyspace: SIBLINGS, collection: "".into(), key: name.into() })
+}
+
+/// Writes a value. One that is longer than a memtable brings all values into the rows.
+fn commit(rig: &mut Rig, history: &mut History, key: &RowKey, bytes: usize) {
+    put(rig, history, key, text(bytes));
+}
+
+fn text(bytes: usize) -> Value {
+    Value::json(format!("\"{}\"", "x".repeat(bytes)))
+}
+
+fn put(rig: &mut Rig, history: &mut History, key: &RowKey, value: Value) {
+    let delta = history.delta(key, Operation::Put { value });
+    history.apply(rig, key.clone(), delta);
+    rig.settle();
+}

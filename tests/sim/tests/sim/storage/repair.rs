@@ -1,0 +1,368 @@
+//! The data that repair relies on: a complete change feed, digests that match the rows, and bulk loads.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use shoal_protocol::address::Place;
+use shoal_protocol::id::Lsn;
+use shoal_protocol::object::{Digest, Object, Operation, Value};
+use shoal_protocol::repair::{BUCKETS_COUNT, KeyPaging, bucket_of};
+use shoal_sim::cluster::disk::{SimDisk, Survival};
+use shoal_sim::storage::{DIGEST_KEY, History, KEYS_COUNT, LWW, Rig, below, key, partition, random, verify};
+use shoal_storage::{
+    BucketKeys, FeedId, FeedPage, FeedRequest, IngestId, KeysId, KeysRequest, RepairEvent, RowKey, StoreEvent,
+};
+
+/// Copies objects by following a change feed.
+#[derive(Default)]
+struct Follower {
+    objects: BTreeMap<RowKey, Object>,
+    after: Lsn,
+}
+
+impl Follower {
+    /// Reads one page and returns whether it was the last for now.
+    fn read(&mut self, rig: &mut Rig, rows_max: usize, bytes_max: usize) -> bool {
+        let request = FeedRequest { id: FeedId(0), partition: partition(), after: self.after, rows_max, bytes_max };
+        let wanted = rig.store.feed(request, &mut rig.out);
+        rig.settle();
+        let page = page(rig, wanted);
+        assert!(page.floor <= self.after, "the feed removed entries that were not read yet");
+        assert!(page.changes.len() <= rows_max && page.damaged.is_empty());
+        for change in page.changes {
+            assert!(change.lsn > self.after && change.lsn <= rig.store.synced(), "{:?}", change.lsn);
+            self.after = change.lsn;
+            let change_object = Object::decode(&change.object).unwrap();
+            self.objects.entry(change.key).or_default().merge_into(&change_object);
+        }
+        assert!(page.next >= self.after, "a page must not go back");
+        self.after = page.next;
+        page.finished
+    }
+}
+
+fn page(rig: &mut Rig, wanted: FeedId) -> FeedPage {
+    let at = rig
+        .events
+        .iter()
+        .position(|event| matches!(event, StoreEvent::Repair(RepairEvent::Feed { id, .. }) if *id == wanted));
+    match rig.events.swap_remove(at.expect("the store answers each feed request")) {
+        StoreEvent::Repair(RepairEvent::Feed { page, .. }) => page,
+        other => unreachable!("expected a page, found {other:?}"),
+    }
+}
+
+fn ingest(rig: &mut Rig, rows: BTreeMap<RowKey, Object>) -> IngestId {
+    let rows = rows.into_iter().map(|(key, object)| (key, object.encode())).collect();
+    let wanted = rig.store.ingest(rows, &mut rig.out).expect("the store serves");
+    rig.settle();
+    assert!(
+        rig.events
+            .iter()
+            .any(|event| matches!(event, StoreEvent::Repair(RepairEvent::Ingested { id, .. }) if *id == wanted))
+    );
+    wanted
+}
+
+#[test]
+fn a_follower_of_the_feed_has_the_current_state_of_every_object() {
+    let (mut pages, mut ingested) = (0, 0);
+    for seed in 0..40 {
+        let mut rig = Rig::open(&SimDisk::default()).unwrap();
+        let mut history = History::default();
+        let mut random = random(seed);
+        let mut follower = Follower::default();
+        for _ in 0..200 {
+            match below(&mut random, 10) {
+                0 => rig.store.flush(&mut rig.out),
+                1 => {
+                    // Rows of another replica, with writes to two keys.
+                    let mut rows = BTreeMap::new();
+                    for _ in 0..2 {
+                        let (key, delta) = history.next_delta(&mut random);
+                        history.note_applied(key.clone(), delta.clone(), Lsn(0));
+                        rows.entry(key).or_insert_with(Object::default).merge_into(&delta);
+                    }
+                    ingest(&mut rig, rows);
+                    ingested += 1;
+                }
+                2 | 3 => {
+                    let rows_max = 1 + below(&mut random, 4) as usize;
+                    let bytes_max = [1, 1 << 20][below(&mut random, 2) as usize];
+                    follower.read(&mut rig, rows_max, bytes_max);
+                    pages += 1;
+                }
+                4 => rig.turn(),
+                _ => {
+                    let (key, delta) = history.next_delta(&mut random);
+                    history.apply(&mut rig, key, delta);
+                }
+            }
+        }
+
+        rig.settle();
+        while !follower.read(&mut rig, 3, 1 << 20) {}
+        for key in (0..KEYS_COUNT).map(key) {
+            let visible = rig.read(&key).unwrap();
+            let mut followed = follower.objects.remove(&key).unwrap_or_default();
+            if key.keyspace() == LWW {
+                // A real follower would prune the values that lost when it stores them.
+                followed.prune_lww();
+            }
+            assert_eq!(followed, visible, "seed {seed}, {key:?}");
+            assert_eq!(history.objects(history.applied.len()).remove(&key).unwrap_or_default(), visible);
+        }
+    }
+
+    assert!(pages > 1_000 && ingested > 500, "{pages} pages, {ingested} loads");
+}
+
+/// Returns the rows of a partition with their digests: all, or those that the feed lists after an lsn.
+fn list(rig: &mut Rig, after: Option<Lsn>) -> BTreeMap<RowKey, Digest> {
+    let (buckets, paging) = ((0..BUCKETS_COUNT).collect(), KeyPaging::WholeBuckets);
+    let request = KeysRequest { id: KeysId(7), partition: partition(), buckets, after, paging, bytes_max: usize::MAX };
+    list_page(rig, request).keys.into_iter().collect()
+}
+
+fn list_page(rig: &mut Rig, request: KeysRequest) -> BucketKeys {
+    rig.store.list_keys(request, &mut rig.out);
+    rig.settle();
+    let at = rig.events.iter().position(|event| matches!(event, StoreEvent::Repair(RepairEvent::Keys { .. })));
+    match rig.events.swap_remove(at.expect("the store answers each list request")) {
+        StoreEvent::Repair(RepairEvent::Keys { keys, .. }) => keys,
+        other => unreachable!("expected a list, found {other:?}"),
+    }
+}
+
+#[test]
+fn a_bucket_that_does_not_fit_into_one_list_comes_in_pages() {
+    let mut rig = Rig::open(&SimDisk::default()).unwrap();
+    let (example, delta) = History::default().next_delta(&mut random(0));
+    let places = (0..).map(|number: u32| Place { key: format!("{number:09}").into(), ..example.place() });
+    let places = places.filter(|place| bucket_of(place) < 3).take(120);
+    let rows: BTreeMap<_, _> = places.map(|place| (RowKey::new(partition(), &place), delta.encode())).collect();
+    rig.store.ingest(rows.clone().into_iter().collect(), &mut rig.out).expect("the store serves");
+    rig.settle();
+
+    let bytes_max = 10 * (rows.keys().next().unwrap().as_bytes().len() + size_of::<Digest>());
+    let mut page = |buckets: Range<u16>, paging| {
+        let (id, partition, buckets) = (KeysId(7), partition(), buckets.collect());
+        list_page(&mut rig, KeysRequest { id, partition, buckets, after: None, paging, bytes_max })
+    };
+    let whole = page(0..3, KeyPaging::WholeBuckets);
+    assert!(whole.keys.len() > 10 && (whole.through, whole.cut_after) == (0, None), "an older node gets whole buckets");
+
+    let mut listed = Vec::new();
+    for bucket in 0..3 {
+        let mut next = Some(page(bucket..3, KeyPaging::FirstPage));
+        while let Some(BucketKeys { keys, through, cut_after, .. }) = next {
+            assert!(keys.len() <= 10 && through == bucket);
+            listed.extend(keys.into_iter().map(|(key, _)| key));
+            next = cut_after.map(|last| page(bucket..bucket + 1, KeyPaging::After(Box::new(last.place()))));
+        }
+    }
+    listed.sort();
+    assert_eq!(listed, rows.into_keys().collect::<Vec<_>>());
+}
+
+#[test]
+fn a_list_of_changes_contains_every_row_that_changed_since_earlier_digests() {
+    let (mut lists, mut short) = (0, 0);
+    for seed in 0..60 {
+        let mut rig = Rig::open(&SimDisk::default()).unwrap();
+        let mut history = History::default();
+        let mut random = random(seed);
+        let mut before: Option<(Lsn, BTreeMap<RowKey, Digest>)> = None;
+
+        for _ in 0..120 {
+            match below(&mut random, 12) {
+                0 | 1 => rig.store.flush(&mut rig.out),
+                2 => {
+                    let (key, delta) = history.next_delta(&mut random);
+                    let rows = vec![(key, delta.encode())];
+                    rig.store.ingest(rows, &mut rig.out).expect("the store serves");
+                }
+                3 => {
+                    rig.store.read_digests(partition(), &mut rig.out);
+                    rig.turn();
+                    let through = rig.events.iter().rev().find_map(|event| match event {
+                        StoreEvent::Repair(RepairEvent::Digests { digests, .. }) => Some(digests.through),
+                        _ => None,
+                    });
+                    rig.events.clear();
+                    let held = list(&mut rig, None);
+                    before = through.map(|through| (through, held)).or(before);
+                }
+                4 => {
+                    let Some((through, held)) = &before else { continue };
+                    // Both lists must describe the same state, so nothing may be in progress.
+                    rig.settle();
+                    let (all, changes) = (list(&mut rig, None), list(&mut rig, Some(*through)));
+                    for (key, digest) in &all {
+                        assert!(
+                            held.get(key) == Some(digest) || changes.get(key) == Some(digest),
+                            "seed {seed}: {key:?}"
+                        );
+                    }
+                    (lists, short) = (lists + 1, short + usize::from(changes.len() < all.len()));
+                }
+                5 | 6 => rig.turn(),
+                _ => {
+                    let (key, delta) = history.next_delta(&mut random);
+                    history.apply(&mut rig, key, delta);
+                }
+            }
+        }
+    }
+
+    assert!(lists > 300 && short > 50, "{lists} lists, {short} of them shorter than all rows");
+}
+
+#[test]
+fn loaded_rows_are_readable_survive_a_crash_and_are_in_digests_and_feed() {
+    let disk = SimDisk::default();
+    let mut rig = Rig::open(&disk).unwrap();
+    let mut history = History::default();
+    let mut random = random(1);
+    let (first, delta) = history.next_delta(&mut random);
+    assert_eq!(rig.read(&first).as_ref(), Some(&Object::default()), "the row is absent before the load");
+
+    ingest(&mut rig, BTreeMap::from([(first.clone(), delta.clone())]));
+    assert_eq!(rig.read(&first).as_ref(), Some(&delta), "the row is there after the load");
+
+    drop(rig);
+    let image = disk.crash(Survival::Nothing, 1);
+    verify(&image, "after a crash");
+    let mut rig = Rig::open(&image).unwrap();
+    assert_eq!(rig.read(&first).as_ref(), Some(&delta));
+
+    rig.store.read_digests(partition(), &mut rig.out);
+    rig.settle();
+    let digests = rig.events.iter().find_map(|event| match event {
+        StoreEvent::Repair(RepairEvent::Digests { digests, .. }) => Some(digests.clone()),
+        _ => None,
+    });
+    let digests = digests.expect("the store answers each digest request");
+    let sums: Vec<u128> = digests.buckets.iter().map(|(_, bucket)| bucket.sum).collect();
+    assert_eq!((digests.rows_count, sums), (1, vec![delta.digest(&DIGEST_KEY, &first.place()).0]));
+
+    let mut follower = Follower::default();
+    assert!(follower.read(&mut rig, 10, 1 << 20));
+    assert_eq!(follower.objects, BTreeMap::from([(first, delta)]));
+}
+
+#[test]
+fn repeating_an_interrupted_load_has_the_same_result() {
+    let rows = || {
+        let mut history = History::default();
+        let mut random = random(3);
+        let mut rows = BTreeMap::new();
+        for _ in 0..30 {
+            let (key, delta) = history.next_delta(&mut random);
+            history.note_applied(key.clone(), delta.clone(), Lsn(0));
+            rows.entry(key).or_insert_with(Object::default).merge_into(&delta);
+        }
+        rows
+    };
+
+    let whole = SimDisk::default();
+    let mut rig = Rig::open(&whole).unwrap();
+    rig.settle();
+    let before = whole.operations();
+    ingest(&mut rig, rows());
+    let expected: Vec<_> = rows().keys().map(|key| rig.read(key).unwrap()).collect();
+    let operations = whole.operations() - before;
+    assert!(operations > 3, "{operations} operations");
+
+    for point in 1..=operations {
+        for survival in Survival::ALL {
+            let what = format!("crash at {point} of {operations}, {survival:?}");
+            let disk = SimDisk::default();
+            let mut rig = Rig::open(&disk).unwrap();
+            rig.settle();
+            disk.crash_at(disk.operations() + point);
+            let encoded = rows().into_iter().map(|(key, object)| (key, object.encode())).collect();
+            rig.store.ingest(encoded, &mut rig.out);
+            rig.settle();
+
+            let image = disk.crash(survival, point);
+            verify(&image, &what);
+            let mut rig = Rig::open(&image).unwrap();
+            ingest(&mut rig, rows());
+            let found: Vec<_> = rows().keys().map(|key| rig.read(key).unwrap()).collect();
+            assert_eq!(found, expected, "{what}");
+            drop(rig);
+            verify(&image, &what);
+        }
+    }
+}
+
+#[test]
+fn a_verification_finds_wrong_digests_and_rebuilds_them() {
+    let disk = SimDisk::default();
+    let mut rig = Rig::open(&disk).unwrap();
+    let mut history = History::default();
+    let mut random = random(5);
+    for _ in 0..10 {
+        let (key, delta) = history.next_delta(&mut random);
+        history.apply(&mut rig, key, delta);
+    }
+    rig.settle();
+    rig.store.flush(&mut rig.out);
+    rig.settle();
+    drop(rig);
+
+    // Remove a group of digests: the file stays valid, but its digests no longer match the rows.
+    let file = redb::Database::builder();
+    let digests: redb::TableDefinition<'_, &[u8], &[u8]> = redb::TableDefinition::new("digests");
+    {
+        use redb::ReadableTable as _;
+        use shoal_storage::engine::Disk as _;
+        let database = file.create_with_backend(disk.open("rows.redb").unwrap()).unwrap();
+        let transaction = database.begin_write().unwrap();
+        {
+            let mut table = transaction.open_table(digests).unwrap();
+            let first = table.first().unwrap().map(|(key, _)| key.value().to_vec()).unwrap();
+            table.remove(first.as_slice()).unwrap();
+        }
+        transaction.commit().unwrap();
+    }
+
+    let mut rig = Rig::open(&disk).unwrap();
+    for is_wrong in [true, false] {
+        rig.events.clear();
+        rig.store.verify(partition(), &mut rig.out);
+        rig.settle();
+        let report = rig.events.iter().find_map(|event| match event {
+            StoreEvent::Repair(RepairEvent::Verified { report, .. }) => Some(report),
+            _ => None,
+        });
+        assert_eq!(!report.expect("the store answers each verification").digests_wrong.is_empty(), is_wrong);
+    }
+}
+
+#[test]
+fn flushes_go_on_while_a_large_partition_is_verified_and_count_as_no_damage() {
+    let mut rig = Rig::open(&SimDisk::default()).unwrap();
+    let mut history = History::default();
+    let value = Value::json(format!("\"{}\"", "x".repeat(200 << 10)));
+    let long = |number| (key(number), history.delta(&key(number), Operation::Put { value: value.clone() }));
+    ingest(&mut rig, (0..KEYS_COUNT).map(long).collect());
+
+    rig.events.clear();
+    rig.store.verify(partition(), &mut rig.out);
+    rig.turn();
+    // The first chunk has passed this row.
+    let delta = history.delta(&key(0), Operation::AddSibling { value });
+    history.apply(&mut rig, key(0), delta);
+    rig.store.flush(&mut rig.out);
+    rig.settle();
+
+    let flushed = |event: &&StoreEvent| matches!(event, StoreEvent::Repair(RepairEvent::Flushed));
+    let report = rig.events.iter().skip_while(|event| !flushed(event)).find_map(|event| match event {
+        StoreEvent::Repair(RepairEvent::Verified { report, .. }) => Some(report),
+        _ => None,
+    });
+    let report = report.expect("the verification ends after the flush");
+    assert_eq!((report.rows, &report.first_damage, &report.uncounted[..]), (KEYS_COUNT, &None, &[][..]));
+}

@@ -1,0 +1,50 @@
+//! The free space that an engine reports, and the memory that it needs to open.
+
+use shoal_protocol::causality::Context;
+use shoal_protocol::id::{Actor, Lsn};
+use shoal_protocol::object::Object;
+use shoal_sim::cluster::disk::{SimDisk, Space};
+use shoal_sim::storage::{Rig, key, options};
+use shoal_storage::engine::{Engine, Lane, OpenOptions};
+use shoal_storage::{DiskSpace, LogEffect, LogRecord, StoreDone, StoreEffect};
+
+#[test]
+fn space_is_scarce_before_a_flush_would_take_it() {
+    let disk = SimDisk::default();
+    let (mut engine, _) = Engine::open(&disk, &OpenOptions { reserve_bytes: 4 << 20, ..options() }).unwrap();
+    let used: usize = disk.files().iter().map(|(_, bytes)| bytes).sum();
+    disk.set_space(Space::Reserve(used as u64 + (18 << 20)));
+
+    // The log takes 5 MiB, which leaves more than twice the reserve. The rows can take 10 MiB more.
+    let record = LogRecord { lsn: Lsn(1), key: key(0), delta: vec![1; 5 << 20].into(), heals: false };
+    let done = engine.perform(vec![StoreEffect::Log(LogEffect::Append(record))]);
+    assert!(matches!(done[..], [StoreDone::Synced { .. }, StoreDone::Space(DiskSpace::Scarce), ..]), "{done:?}");
+
+    engine.perform(vec![StoreEffect::Log(LogEffect::Trim { replay_from: Lsn(1) })]);
+    assert!(matches!(engine.into_lanes().0.idle()[..], [StoreDone::Space(DiskSpace::Enough), ..]));
+}
+
+#[test]
+fn a_replay_keeps_nothing_of_deltas_that_their_row_covers() {
+    let disk = SimDisk::default();
+    let mut rig = Rig::open(&disk).unwrap();
+    let apply = |rig: &mut Rig, ranges: &mut dyn Iterator<Item = (u64, u64)>| {
+        let mut context = Context::default();
+        ranges.for_each(|(lo, hi)| context.insert_range(Actor(1), lo, hi));
+        let delta = Object::of_context(context);
+        rig.read(&key(0));
+        rig.store.apply(&key(0), &delta, delta.encode(), &mut rig.out);
+        rig.settle();
+    };
+    apply(&mut rig, &mut [(0, 1_000_000)].into_iter());
+    rig.store.flush_all(&mut rig.out);
+    rig.settle();
+    for from in (0..10).map(|number| number * 1_000) {
+        apply(&mut rig, &mut (from..from + 1_000).map(|n| (2 * n, 2 * n + 1)));
+    }
+
+    let in_memory = rig.store.memtables_bytes();
+    drop(rig);
+    let replayed = Rig::open(&disk).unwrap().store.memtables_bytes();
+    assert!(0 < in_memory && replayed < 10 * in_memory, "{in_memory} bytes became {replayed}");
+}
