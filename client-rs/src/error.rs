@@ -33,7 +33,7 @@ pub enum Error {
         reason: String,
     },
     /// No answer arrived before the deadline, and nothing was stored. Try again, or allow more time.
-    #[error("no answer before the deadline")]
+    #[error("no response before the deadline")]
     Timeout,
     /// No node could be reached, and nothing was sent. Check addresses and network, then try again.
     #[error("cannot reach any node: {reason}")]
@@ -76,7 +76,7 @@ pub enum Error {
     },
     /// A node's answer cannot be read by this client. A write may have been stored. Use the same version for
     /// client and nodes.
-    #[error("cannot read the answer of a node: {reason}")]
+    #[error("cannot read the response of a node: {reason}")]
     Protocol {
         /// Description of the problem.
         reason: String,
@@ -202,7 +202,7 @@ pub const EXIT_CODES: &[(&str, u8)] = &[
     ("incompatible", 1),
     ("doubled", 1),
     ("crowded", 1),
-    ("ticket_refused", 1),
+    ("idempotency_key_refused", 1),
     ("exists", 5),
     ("changed", 5),
     ("absent", 5),

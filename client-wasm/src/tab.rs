@@ -93,7 +93,7 @@ pub enum QuestionError {
     #[error(transparent)]
     Refused(RequestError),
     /// The node's answer does not fit the request.
-    #[error("the node's answer is invalid")]
+    #[error("the node's response is invalid")]
     Senseless,
 }
 

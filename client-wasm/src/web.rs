@@ -307,7 +307,7 @@ impl Engine {
                     Ok(Answer::Object(place, reading)) => ("", self.shown(place.keyspace, &reading).into()),
                     Err(error) => (error.code(), text(&error.to_string())),
                 };
-                array(&[text("answered"), (question as f64).into(), text(code), answer])
+                array(&[text("responded"), (question as f64).into(), text(code), answer])
             }
         })
     }

@@ -3,7 +3,7 @@ rule_files: [alerts.yml]
 evaluation_interval: 1m
 
 tests:
-  - name: a node that does not answer is reported as lost, not as a split network
+  - name: a node that does not respond is reported as lost, not as a split network
     interval: 1m
     input_series:
       - { series: 'up{job="shoal", instance="n1"}', values: "1x20" }
@@ -17,7 +17,7 @@ tests:
         eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: page, job: shoal, instance: n3 }
-            exp_annotations: { summary: "n3 does not answer", runbook: docs/runbooks/lost-node.md }
+            exp_annotations: { summary: "n3 does not respond", runbook: docs/runbooks/lost-node.md }
       - { alertname: ShoalNetworkSplit, eval_time: 15m }
 
   - name: running nodes that do not reach each other are reported as a split network
@@ -85,7 +85,7 @@ tests:
             exp_annotations:
               summary: "n1 has 2 damaged rows that were not restored yet"
               runbook: docs/runbooks/damaged-disk.md
-      - alertname: ShoalWritersSlowed
+      - alertname: ShoalWriteBackpressure
         eval_time: 16m
         exp_alerts:
           - exp_labels: { severity: ticket, instance: n1 }
@@ -100,8 +100,8 @@ tests:
             exp_annotations:
               summary: "n1 has kept writes for a lost node for 1h 1m 0s"
               runbook: docs/runbooks/lost-node.md
-      - { alertname: ShoalReplicasNotCompared, eval_time: 0m }
-      - alertname: ShoalReplicasNotCompared
+      - { alertname: ShoalAntiEntropyLate, eval_time: 0m }
+      - alertname: ShoalAntiEntropyLate
         eval_time: 1m
         exp_alerts:
           - exp_labels: { severity: ticket, instance: n1 }
@@ -130,8 +130,8 @@ tests:
     input_series:
       - { series: 'shoal_horizon_late_days{instance="n1"}', values: "4 6" }
     alert_rule_test:
-      - { alertname: ShoalNothingForgotten, eval_time: 0m }
-      - alertname: ShoalNothingForgotten
+      - { alertname: ShoalTombstoneGcStalled, eval_time: 0m }
+      - alertname: ShoalTombstoneGcStalled
         eval_time: 1m
         exp_alerts:
           - exp_labels: { severity: ticket }

@@ -8,7 +8,7 @@ groups:
         for: 5m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} does not respond"
           runbook: docs/runbooks/lost-node.md
 
       - alert: ShoalNodeNotReady
@@ -61,7 +61,7 @@ groups:
           summary: "{{ $labels.instance }} has {{ $value }} damaged rows that were not restored yet"
           runbook: docs/runbooks/damaged-disk.md
 
-      - alert: ShoalWritersSlowed
+      - alert: ShoalWriteBackpressure
         expr: shoal_storage_pressure_ratio > 0.5
         for: 15m
         labels: { severity: ticket }
@@ -76,14 +76,14 @@ groups:
           summary: "{{ $labels.instance }} has kept writes for a lost node for {{ $value | humanizeDuration }}"
           runbook: docs/runbooks/lost-node.md
 
-      - alert: ShoalReplicasNotCompared
+      - alert: ShoalAntiEntropyLate
         expr: shoal_repair_clean_age_seconds > 6 * 3600
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }} has a partition that was not equal to another replica for {{ $value | humanizeDuration }}"
           runbook: docs/metrics.md
 
-      - alert: ShoalNothingForgotten
+      - alert: ShoalTombstoneGcStalled
         expr: max(shoal_horizon_late_days) > 5
         labels: { severity: ticket }
         annotations:

@@ -128,7 +128,7 @@ impl Connect {
         let connected = match timeout(VIA_PATIENCE, &mut connecting).await {
             Ok(connected) => connected,
             Err(_) => {
-                note(format_args!("note: no node answers at {via} yet, trying for {:?}{check}", self.timeout));
+                note(format_args!("note: no node responds at {via} yet, trying for {:?}{check}", self.timeout));
                 connecting.await
             }
         };

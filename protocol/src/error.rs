@@ -137,7 +137,7 @@ pub enum RequestError {
     /// Too few replicas answered, or for a read too few with complete data. Also returned if too few nodes
     /// answered to change a layout or to prove that a keyspace does not exist. Nothing was stored. Try again
     /// later.
-    #[error("unavailable: {replied} of {needed} replicas answered")]
+    #[error("unavailable: {replied} of {needed} replicas responded")]
     Unavailable {
         /// Number of answers.
         replied: u8,
@@ -169,7 +169,7 @@ pub enum RequestError {
     DiskFull,
     /// Too few replicas answered for this sloppy write, and the nodes that could keep it for them have
     /// reached their limit of hints. Nothing changed. Try again later.
-    #[error("too few replicas can be reached, and the fallback nodes have no room for more hints")]
+    #[error("too few replicas can be reached, and the fallback nodes have no capacity for more hints")]
     HintsFull,
     /// The layout cannot be changed in this way, or not now. Nothing changed.
     #[error("the layout was not changed: {reason}")]
@@ -199,7 +199,7 @@ pub enum RequestError {
     Crowded,
     /// The key cannot tell whether the write with this ticket was made: the stamp is too old or too far ahead. This attempt
     /// changed nothing. If there was no other attempt, send the write again with the given ticket.
-    #[error("the key does not accept this ticket, because its stamp is too old or too far ahead")]
+    #[error("the idempotency key is refused, because its stamp is too old or too far ahead")]
     TicketRefused {
         /// A ticket in a new lane. In the old lane, an earlier write may have had this stamp.
         ticket: Ticket,
@@ -288,7 +288,7 @@ impl RequestError {
             Self::Incompatible { .. } => "incompatible",
             Self::Doubled { .. } => "doubled",
             Self::Crowded => "crowded",
-            Self::TicketRefused { .. } => "ticket_refused",
+            Self::TicketRefused { .. } => "idempotency_key_refused",
         }
     }
 

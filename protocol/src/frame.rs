@@ -159,7 +159,7 @@ pub fn write_frame(out: &mut BytesMut, kind: FrameKind, request: RequestId, body
     out.put_u8(kind as u8);
     out.put_u64(request.0);
     body(out);
-    let bytes = u32::try_from(out.len() - start - 4).expect("the body is shorter than 4 GiB");
+    let bytes = u32::try_from(out.len() - start - 4).expect("the body is smaller than 4 GiB");
     out[start..start + 4].copy_from_slice(&bytes.to_be_bytes());
 }
 

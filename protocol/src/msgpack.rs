@@ -382,7 +382,7 @@ fn write_length(out: &mut impl BufMut, length: usize, forms: Forms) {
         out.put_u8(forms.two);
         out.put_u16(length);
     } else {
-        let length = u32::try_from(length).expect("every part of an object is checked to be much shorter than 4 GiB");
+        let length = u32::try_from(length).expect("every part of an object is checked to be much smaller than 4 GiB");
         out.put_u8(forms.two + 1);
         out.put_u32(length);
     }

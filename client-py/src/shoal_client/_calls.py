@@ -222,13 +222,13 @@ class Cluster:
         ticket = f"{self.lane}:{self.stamp}"
         try:
             while True:
-                attempt = replace(request, headers={**request.headers, "Shoal-Ticket": ticket}, repeat="counts_once")
+                attempt = replace(request, headers={**request.headers, "Shoal-Idempotency-Key": ticket}, repeat="counts_once")
                 try:
                     return dict((yield from self.ask(attempt, deadline)).json())
                 except ShoalError as error:
-                    if error.code != "ticket_refused":
+                    if error.code != "idempotency_key_refused":
                         raise
-                    ticket = error.problem["ticket"]
+                    ticket = error.problem["idempotency_key"]
         finally:
             release()
 

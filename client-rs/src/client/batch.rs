@@ -106,7 +106,7 @@ impl Batch {
         while !left.is_empty() {
             left = self.write_some(&left, &mut verdicts).await?;
         }
-        let lost = || Err(Error::Protocol { reason: "an operation got no answer".into() });
+        let lost = || Err(Error::Protocol { reason: "an operation got no response".into() });
         Ok(verdicts.into_iter().map(|verdict| verdict.unwrap_or_else(lost)).collect())
     }
 
@@ -287,14 +287,14 @@ impl Item {
 
 /// Returns whether a read was refused only because the answer to its batch was full.
 fn is_for_another_answer(error: &Error) -> bool {
-    matches!(error, Error::Request(RequestError::Limit { limit, .. }) if limit == "batch_answer")
+    matches!(error, Error::Request(RequestError::Limit { limit, .. }) if limit == "batch_response")
 }
 
 /// Returns the answers in the response to a batch.
 fn answers(response: ClientResponse, count: usize) -> Result<Vec<Result<ClientResponse, Error>>, Error> {
     let ClientResponse::Batch(answers) = response else { return Err(not_a("batch")) };
     if answers.len() != count {
-        return Err(not_a("batch with one answer for each request"));
+        return Err(not_a("batch with one response for each request"));
     }
     Ok(answers.into_iter().map(|answer| answer.map_err(Error::Request)).collect())
 }

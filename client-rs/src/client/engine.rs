@@ -89,7 +89,7 @@ impl Failure {
     pub(super) fn into_error(self, operation: Option<&BoundOperation>) -> Error {
         let answer = self.give_up.answer;
         if self.give_up.may_have_happened {
-            let reason = answer.map_or_else(|| "no answer before the deadline".into(), |answer| answer.to_string());
+            let reason = answer.map_or_else(|| "no response before the deadline".into(), |answer| answer.to_string());
             return Error::unknown(operation, &reason);
         }
         match (answer, self.connect) {

@@ -239,7 +239,7 @@ pub(super) fn version_in(info: &KeyspaceInfo, object: &Object) -> (Option<Versio
 
 /// Creates the error for an answer of the wrong kind.
 pub(super) fn not_a(wanted: &str) -> Error {
-    Error::Protocol { reason: format!("unexpected answer: expected a {wanted}") }
+    Error::Protocol { reason: format!("unexpected response: expected a {wanted}") }
 }
 
 /// Returns the answer to a write.

@@ -131,7 +131,7 @@ async fn the_client_leaves_an_overloaded_node_at_once_and_waits_for_an_overloade
     let start = Instant::now();
     cluster.script("a", &[overloaded(900)]);
     counter.add(1).await.unwrap();
-    assert_eq!(start.elapsed(), Duration::ZERO, "another node could answer");
+    assert_eq!(start.elapsed(), Duration::ZERO, "another node could respond");
     for node in ["a", "b", "c"] {
         cluster.script(node, &[overloaded(900)]);
     }

@@ -277,7 +277,7 @@ impl Pool {
                 Ok(Err(Failed::Refused(error))) => return Err(End::Answered(error)),
                 Ok(Err(Failed::NoStream(error))) => error,
                 Err(_elapsed) => {
-                    DialError::Unreachable { address: address.clone(), reason: "no answer in time".into() }
+                    DialError::Unreachable { address: address.clone(), reason: "no response in time".into() }
                 }
             };
             tracing::debug!(%error, "connection failed");

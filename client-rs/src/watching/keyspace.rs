@@ -170,7 +170,7 @@ impl<E: 'static> KeyspaceWatching<E> {
     }
 
     fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<WatchEvent>, E>> {
-        let (index, answer) = ready!(self.open.poll_next_unpin(cx)).expect("`ask` leaves at least one request open");
+        let (index, answer) = ready!(self.open.poll_next_unpin(cx)).expect("at least one request stays in flight");
         self.preparing_count -= usize::from(!self.position.is_following(index));
         self.unasked.insert(index);
         let Some(events) = answer?.and_then(|response| self.position.answered(index, response)) else {

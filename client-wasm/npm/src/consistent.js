@@ -32,7 +32,7 @@ export class Nodes {
     const lane = this.#lanes.pop() ?? crypto.getRandomValues(new BigUint64Array(1))[0].toString(16);
     this.#stamp = Math.max(this.#stamp + 1, Date.now() * 1000);
     try {
-      return await this.ask({ ...operation, ticket: `${lane}:${this.#stamp}` });
+      return await this.ask({ ...operation, idempotency_key: `${lane}:${this.#stamp}` });
     } finally {
       this.#lanes.push(lane);
     }
@@ -50,12 +50,12 @@ export class Nodes {
       const error = Object.assign(new ShoalError(answer.code, answer.detail), { problem: answer });
       if (UNMET.includes(error.code)) throw error;
       mayBeStored ||= !operation.get && ['unknown', 'offline'].includes(error.code);
-      const isRestamped = answer.ticket && !mayBeStored;
+      const isRestamped = answer.idempotency_key && !mayBeStored;
       if (!(error.retryable || isRestamped) || performance.now() > deadline) {
         throw mayBeStored ? new ShoalError('unknown', error.message) : error;
       }
 
-      if (isRestamped) operation.ticket = answer.ticket;
+      if (isRestamped) operation.idempotency_key = answer.idempotency_key;
       this.#node++;
       if (failures >= this.#urls.length) await sleep(answer.retry_after_ms ?? PAUSE_MS);
     }

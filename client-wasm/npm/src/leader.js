@@ -83,7 +83,7 @@ export class Leader {
     try {
       this.#perform(this.#engine[what](question, about));
     } catch ([code, text]) {
-      this.answered(question, code, text);
+      this.responded(question, code, text);
     }
   }
 
@@ -226,7 +226,7 @@ export class Leader {
     this.#tell({ type: 'resolved', id, outcome, code, message });
   }
 
-  answered(question, code, text) {
+  responded(question, code, text) {
     // The tab may have asked for a keyspace, so the answer includes all keyspaces.
     const keyspaces = code ? [] : JSON.parse(this.#engine.keyspaces());
     this.#tell({ type: 'answered', question, code, text, keyspaces });

@@ -274,9 +274,9 @@ test('a cluster of 30 nodes fits the page, and one without a layout says what it
 
   const large = answering({
     status: { ...status, ...ids[0], members },
-    members: ids.map((id, at) => ({ ...id, answered: at !== 16, members })),
+    members: ids.map((id, at) => ({ ...id, responded: at !== 16, members })),
     layouts: { ...layouts, nodes: ids.map((id) => ({ ...layouts.nodes[0], ...id })) },
-    repair: ids.map((id, at) => ({ ...id, report: at === 16 ? null : { ...repair[0].report, owed: [] } })),
+    repair: ids.map((id, at) => ({ ...id, report: at === 16 ? null : { ...repair[0].report, pending_handoffs: [] } })),
     history: { now: 3.6e6, samples: Array.from({ length: 361 }, sample) },
   });
   const page = await tab(t, '', { answers: large });

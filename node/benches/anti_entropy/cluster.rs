@@ -139,7 +139,7 @@ pub(crate) async fn status(cluster: &Cluster, index: usize) -> Outcome<Status> {
 /// Returns one of the figures in a status.
 pub(crate) fn figure(status: &Status, name: &str) -> Outcome<u64> {
     let found = status.figures.iter().find(|(of, _)| of == name);
-    Ok(found.ok_or_else(|| format!("figure `{name}` not found"))?.1)
+    Ok(found.ok_or_else(|| format!("metric `{name}` not found"))?.1)
 }
 
 const KEYSPACE: KeyspaceSpec = KeyspaceSpec {

@@ -101,7 +101,7 @@ async fn measure(cluster: &mut Cluster, keys: &Keys, index: usize, options: &Opt
 async fn compared(cluster: &Cluster) -> Outcome<u64> {
     let mut sum = 0;
     for index in 0..3 {
-        sum += figure(&status(cluster, index).await?, "repair_bytes_compared")?;
+        sum += figure(&status(cluster, index).await?, "anti_entropy_bytes")?;
     }
     Ok(sum)
 }
@@ -110,7 +110,7 @@ async fn compared(cluster: &Cluster) -> Outcome<u64> {
 async fn is_healed(cluster: &Cluster) -> Outcome<bool> {
     for index in 0..3 {
         let status = status(cluster, index).await?;
-        if figure(&status, "debts")? + figure(&status, "hints_pending")? > 0 {
+        if figure(&status, "pending_handoffs")? + figure(&status, "hints_pending")? > 0 {
             return Ok(false);
         }
     }

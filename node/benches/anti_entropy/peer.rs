@@ -211,7 +211,7 @@ impl Pair {
                 side.effects.extend(side.replica.store_effects());
                 return self.todo.extend(effects.into_iter().map(|effect| (at, Todo::Replica(effect))));
             }
-            PeerRequest::Node(_) => panic!("repair does not ask {request:?}"),
+            PeerRequest::Node(_) => panic!("repair does not send {request:?}"),
         };
         let mut effects = Vec::new();
         let shown = ask.partitions().iter().copied().collect();

@@ -45,7 +45,7 @@ pub(crate) async fn run(options: &Options) -> Outcome<()> {
     println!("| | holders flushed, s | rows | MB | s | rows/s | MB/s | CPU us per row |");
     println!("|---|---:|---:|---:|---:|---:|---:|---:|");
     for (what, moved) in [
-        ("loaded in order, bypassing the log", &loaded),
+        ("loaded in order, bypassing the WAL", &loaded),
         ("moved to a fourth node, unlimited rate", &moved),
         ("moved to a fifth node, default rate", &bound),
     ] {
@@ -111,8 +111,8 @@ async fn join(cluster: &mut Cluster, limits: ServerLimits) -> Outcome<Moved> {
     let (start, cpu_before) = begun.ok_or("nothing was pulled")?;
     Ok(Moved {
         waited: start - joined,
-        rows: figure(&now, "repair_keys_transfer")? + figure(&now, "repair_keys_exchange")?,
-        bytes: figure(&now, "repair_bytes_transfer")? + figure(&now, "repair_bytes_exchange")?,
+        rows: figure(&now, "repair_keys_transfer")? + figure(&now, "repair_keys_anti_entropy")?,
+        bytes: figure(&now, "repair_bytes_transfer")? + figure(&now, "repair_bytes_anti_entropy")?,
         time: start.elapsed(),
         cpu: cpu().others - cpu_before,
     })

@@ -28,7 +28,7 @@ impl Child {
         let mut process = Command::new(std::env::current_exe()?)
             .args(["--keys".into(), options.keys.to_string()])
             .args(["--value-bytes".into(), options.value_bytes.to_string()])
-            .args(["--log-records".into(), options.log_records.to_string()])
+            .args(["--wal-records".into(), options.wal_records.to_string()])
             .args(["--generation".into(), options.generation.to_string()])
             .args(["--child", task])
             .arg(directory)
@@ -78,8 +78,8 @@ fn write(directory: &Path, options: &Options) -> Outcome<()> {
     let mut keys = Keys::new(options.keys, options.value_bytes, options.generation);
     let mut store = ShoalStore::open(&disk(directory)?, memory)?;
     let mut order = keys.shuffled().into_iter().cycle();
-    puts(&mut store, WRITERS, End::Count(options.log_records as u64), || Some(keys.put(order.next()?)))?;
-    wait(options.log_records as u64)
+    puts(&mut store, WRITERS, End::Count(options.wal_records as u64), || Some(keys.put(order.next()?)))?;
+    wait(options.wal_records as u64)
 }
 
 fn touch(directory: &Path, options: &Options) -> Outcome<u64> {

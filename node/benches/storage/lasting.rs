@@ -58,7 +58,7 @@ pub(crate) struct Overwrites {
 
 /// Opening a store after a kill.
 pub(crate) struct Restart {
-    pub(crate) log_records: usize,
+    pub(crate) wal_records: usize,
     /// With all records already in the rows.
     pub(crate) empty: Opening,
     pub(crate) full: Opening,
@@ -150,12 +150,12 @@ fn overwrite(path: &Path, keys: &mut Keys, options: &Options) -> Outcome<Overwri
 }
 
 fn restart(path: &Path, options: &Options) -> Outcome<Restart> {
-    let of = |generation, log_records| Options { generation, log_records, ..options.clone() };
+    let of = |generation, wal_records| Options { generation, wal_records, ..options.clone() };
     Child::start("write", path, &of(1, 0))?.kill()?;
     let empty = open(path, &of(2, 0))?;
-    Child::start("write", path, &of(3, options.log_records))?.kill()?;
+    Child::start("write", path, &of(3, options.wal_records))?.kill()?;
     let full = open(path, &of(4, 0))?;
-    Ok(Restart { log_records: options.log_records, empty, full })
+    Ok(Restart { wal_records: options.wal_records, empty, full })
 }
 
 /// Opens a store after a kill, puts once, and flushes the log.

@@ -68,7 +68,7 @@ struct Options {
     overwrites: usize,
     /// Records in the log when the process is killed.
     #[arg(long, default_value_t = 500_000)]
-    log_records: usize,
+    wal_records: usize,
     /// Parent of a temporary directory for all files.
     #[arg(long)]
     dir: Option<PathBuf>,
@@ -104,7 +104,7 @@ impl Options {
         if !self.quick {
             return self;
         }
-        Self { keys: 20_000, rounds: 1, seconds: 0.2, overwrites: 2, log_records: 5_000, ..self }
+        Self { keys: 20_000, rounds: 1, seconds: 0.2, overwrites: 2, wal_records: 5_000, ..self }
     }
 
     fn runs(&self, part: Part) -> bool {

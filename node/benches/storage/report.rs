@@ -18,7 +18,7 @@ pub(crate) fn print_rounds(rounds: &Rounds) {
         rounds.key_making.allocations
     );
     let head =
-        ["SYSTEM", "WRITERS", "OPS/S", "CPU us", "OF IT ROWS", "ALLOCS", "LOG B", "ROWS B", "P50 us", "P99", "LONGEST"];
+        ["SYSTEM", "WRITERS", "OPS/S", "CPU us", "OF IT ROWS", "ALLOCS", "WAL B", "ROWS B", "P50 us", "P99", "LONGEST"];
     let mut lines = vec![head.map(str::to_owned).to_vec()];
     for ((who, writers), turns) in &rounds.puts {
         let totals = rounds.totals.get(who).copied().unwrap_or_default();
@@ -27,7 +27,7 @@ pub(crate) fn print_rounds(rounds: &Rounds) {
     print_table(&lines);
 
     println!("\nbytes written per put over the whole run, and what flushes handed to redb (rows + digests + feed)");
-    let head = ["SYSTEM", "PUTS", "LOG B", "ROWS FILE B", "OF IT ROWS", "DIGESTS", "FEED", "WRITTEN / KEY+VALUE"];
+    let head = ["SYSTEM", "PUTS", "WAL B", "ROWS FILE B", "OF IT ROWS", "DIGESTS", "FEED", "WRITTEN / KEY+VALUE"];
     let mut lines = vec![head.map(str::to_owned).to_vec()];
     for (who, totals) in &rounds.totals {
         let per_put = |bytes: u64| format!("{:.0}", bytes as f64 / totals.puts.max(1) as f64);
@@ -95,7 +95,7 @@ pub(crate) fn print_lasting(lasting: &Lasting) {
     println!("\nin the long run, {keys} keys");
     let per_key = |bytes: u64| bytes as f64 / *keys as f64;
     println!(
-        "load in row order past the log: {:.0} keys/s, {:.0} B written per key, file {:.2} of live data",
+        "load in row order past the WAL: {:.0} keys/s, {:.0} B written per key, file {:.2} of live data",
         load.sorted_per_second,
         per_key(load.sorted_written.all()),
         load.sorted_file_bytes as f64 / live
@@ -110,7 +110,9 @@ pub(crate) fn print_lasting(lasting: &Lasting) {
     let puts = overwrites.measured.count;
     let per_put = |bytes: u64| bytes as f64 / puts.max(1) as f64;
     println!(
-        "{} overwrites of every key: {:.0}/s, per put {:.0} B log + {:.0} B rows file (handed to redb: rows {:.0}, digests {:.0}, feed {:.0}), file {:.2} of live data ({:.2} without holes), longest put {} us",
+        "{} overwrites of every key: {:.0}/s, per put {:.0} B WAL + {:.0} B rows file (handed to redb: \
+         rows {:.0}, digests {:.0}, feed {:.0}), file {:.2} of live data \
+         ({:.2} without holes), longest put {} us",
         overwrites.times,
         per_second(puts, overwrites.measured.time),
         per_put(overwrites.written.log),
@@ -127,8 +129,8 @@ pub(crate) fn print_lasting(lasting: &Lasting) {
         let [open, first_put, cpu] = [open, first_put, cpu].map(Duration::as_secs_f64);
         format!("open in {open:.3} s ({cpu:.3} s of CPU), first put durable at {first_put:.3} s")
     };
-    println!("after SIGKILL with an empty log: {}", opening(&restart.empty));
-    println!("after SIGKILL with {} records in the log: {}", restart.log_records, opening(&restart.full));
+    println!("after SIGKILL with an empty WAL: {}", opening(&restart.empty));
+    println!("after SIGKILL with {} records in the WAL: {}", restart.wal_records, opening(&restart.full));
     println!(
         "resident with {} MiB of budget and pages: {} MiB, with twice the keys {} MiB",
         memory.memory.bytes() >> 20,
@@ -150,7 +152,7 @@ pub(crate) fn print_goals(rounds: Option<&Rounds>, lasting: Option<&Lasting>) {
         }
         for (who, writers) in [(Who::Shoal, 64), (Who::Shoal, 256), (Who::ShoalSmall, 64), (Who::ShoalSmall, 256)] {
             if let Some(ratio) = ratio(rounds, who, Who::RawLog, writers) {
-                let what = format!("puts, {writers} writers, over the log alone: {}", who.name());
+                let what = format!("puts, {writers} writers, over the WAL alone: {}", who.name());
                 goal(&what, ">= 0.4".into(), format!("{ratio:.2}"), ratio >= 0.4);
             }
         }
@@ -161,7 +163,7 @@ pub(crate) fn print_goals(rounds: Option<&Rounds>, lasting: Option<&Lasting>) {
                 let ratio = ours as f64 / raw.max(1) as f64;
                 let measured = format!("{ratio:.1} ({} ms of {} ms)", ours / 1000, raw / 1000);
                 goal(
-                    &format!("longest put over the log's longest: {}", who.name()),
+                    &format!("longest put over the WAL's longest: {}", who.name()),
                     "<= 20".into(),
                     measured,
                     ratio <= 20.0,
@@ -176,11 +178,11 @@ pub(crate) fn print_goals(rounds: Option<&Rounds>, lasting: Option<&Lasting>) {
         goal("write amplification of overwrites", "<= 6".into(), format!("{amplification:.1}"), amplification <= 6.0);
         let file = overwrites.file_bytes as f64 / live_bytes(lasting);
         goal("rows file over keys and values after them", "<= 2".into(), format!("{file:.2}"), file <= 2.0);
-        let Restart { log_records, full, empty } = &lasting.restart;
-        let limit = 1.0 + *log_records as f64 / 300_000.0;
+        let Restart { wal_records, full, empty } = &lasting.restart;
+        let limit = 1.0 + *wal_records as f64 / 300_000.0;
         let took = full.first_put.as_secs_f64();
         let replay = full.open.saturating_sub(empty.open).as_secs_f64();
-        let measured = format!("{took:.2} s, {:.0} records/s", *log_records as f64 / replay.max(1e-6));
+        let measured = format!("{took:.2} s, {:.0} records/s", *wal_records as f64 / replay.max(1e-6));
         goal("start after SIGKILL until a put is durable", format!("<= {limit:.2} s"), measured, took <= limit);
         let ratio = lasting.load.sorted_per_second / lasting.load.random_per_second;
         goal("sorted load over random load", ">= 5".into(), format!("{ratio:.1}"), ratio >= 5.0);

@@ -112,7 +112,7 @@ pub(crate) fn run(directory: &Path, options: &Options) -> Outcome<Rounds> {
 impl Who {
     pub(crate) const fn name(self) -> &'static str {
         match self {
-            Self::RawLog => "log alone",
+            Self::RawLog => "WAL alone",
             Self::Redb => "redb alone",
             Self::Shoal => "shoal",
             Self::ShoalSmall => "shoal, data = 4 x memory",
@@ -146,7 +146,7 @@ impl Systems {
         let bytes = options.keys * usize::try_from(new_keys().pair_bytes())?;
         let node = Memory::of_a_node();
 
-        let raw_log = (raw_log(&disk(&directory.join("raw-log"))?)?, new_keys());
+        let raw_log = (raw_log(&disk(&directory.join("raw-wal"))?)?, new_keys());
         let mut keys = new_keys();
         let redb = RedbAlone::load(&disk(&directory.join("redb"))?, &mut keys, node.bytes())?;
         let shoal = |name: &str, memory: Memory| -> Outcome<_> {
@@ -179,7 +179,7 @@ impl Systems {
 
     fn reads(&mut self, who: Who, readers: usize, time: Duration) -> Outcome<Reads> {
         let (store, keys) = match who {
-            Who::RawLog => return Err("the log alone cannot be read".into()),
+            Who::RawLog => return Err("the WAL alone cannot be read".into()),
             Who::Redb => return self.redb.0.reads(&mut self.redb.1, readers, time),
             Who::Shoal => (&mut self.shoal.0, &mut self.shoal.1),
             Who::ShoalSmall => (&mut self.small.0, &mut self.small.1),

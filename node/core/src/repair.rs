@@ -89,7 +89,7 @@ impl Repair {
             me,
             held: BTreeMap::new(),
             states: PartitionStates::default(),
-            schedule: Schedule::new(Duration::from_millis(config.exchange_period_ms as u64), schedule_seed),
+            schedule: Schedule::new(Duration::from_millis(config.anti_entropy_period_ms as u64), schedule_seed),
             exchanges: BTreeMap::new(),
             exchanges_count: 0,
             equal: BTreeMap::new(),

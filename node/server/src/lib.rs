@@ -7,7 +7,7 @@
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
-    reason = "what the cores must not touch, this room is for: sockets, files, clocks, threads"
+    reason = "what the cores must not touch, this module is for: sockets, files, clocks, threads"
 )]
 
 pub mod auth;

@@ -288,7 +288,7 @@ impl Dialer {
         match timeout(DIAL_WITHIN, connecting.map_err(failed)?).await {
             Ok(Ok(connection)) => Ok(connection),
             Ok(Err(error)) => Err(refused(&error).unwrap_or_else(|| failed(error))),
-            Err(_) => Err(failed("no answer")),
+            Err(_) => Err(failed("no response")),
         }
     }
 

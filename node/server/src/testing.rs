@@ -350,5 +350,5 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 /// Returns limits with small files, which are created quickly: a test cluster holds little data.
 fn small_disk() -> DiskLimits {
-    DiskLimits { log_segment_bytes: 1 << 20, reserve_bytes: 1 << 20, ..DiskLimits::default() }
+    DiskLimits { wal_segment_bytes: 1 << 20, reserve_bytes: 1 << 20, ..DiskLimits::default() }
 }

@@ -18,7 +18,7 @@ pub(super) fn print(args: &Args, pids: &[u32], subjects: &[Workload], out: &mut 
             note(format_args!("note: {name}: {} failed; last error: {error}", plural(measured.errors, "operation")));
         }
         if let Some(rate) = args.rate.filter(|rate| reached < 0.99 * f64::from(*rate)) {
-            note(format_args!("note: {name}: {reached:.0} operations per second were answered instead of {rate}"));
+            note(format_args!("note: {name}: {reached:.0} operations per second were served instead of {rate}"));
         }
     }
 

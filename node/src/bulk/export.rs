@@ -90,14 +90,14 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     if state.complete {
         Ok(())
     } else {
-        Err(Failure::new(INCOMPLETE, "too few replicas answered, or an object is too long; records may be missing"))
+        Err(Failure::new(INCOMPLETE, "too few replicas responded, or an object is too large; records may be missing"))
     }
 }
 
 /// Names a row that is too long for a page.
 pub(crate) fn note_left_out(collection: &[u8], key: &[u8]) {
     let name = if collection.is_empty() { String::new() } else { encode_part(collection) + "/" } + &encode_part(key);
-    note(format_args!("note: {name} is too long to be read and was left out; `shoal del --blind` deletes it"));
+    note(format_args!("note: {name} is too large to be read and was left out; `shoal del --blind` deletes it"));
 }
 
 /// The destination of the lines.

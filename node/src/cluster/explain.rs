@@ -55,7 +55,7 @@ fn print(known: &ExplainedKey<'_>, address: &Address, out: &mut Output) -> Resul
     let (live, live_count) = known.first_pieces();
     if live.is_empty() {
         out.line(if known.whole.context().is_empty() {
-            "The key was never written, or it was deleted and is forgotten."
+            "The key was never written, or it was deleted and its tombstone was purged."
         } else {
             "The key is deleted or has expired. Its tombstone stays for up to ten days after its last write."
         })?;
@@ -77,14 +77,14 @@ fn print(known: &ExplainedKey<'_>, address: &Address, out: &mut Output) -> Resul
         out.line(format_args!("outdated  {}", replaced(known, old, &content, &by)))?;
     }
     if let Some(day) = date(known.whole.context().floor()) {
-        out.line(format_args!("forgotten the history of the writers that ended by {day}"))?;
+        out.line(format_args!("purged    the history of the writers that ended by {day}"))?;
     }
     for (hint, delta) in &known.hints {
         let (holder, target) = (known.name(hint.holder), known.name(hint.target));
         out.line(format_args!("hint      {holder} keeps for {target}: {}", kept(known, delta)))?;
     }
     known.owed.iter().try_for_each(|(target, by)| {
-        out.line(format_args!("owed      {target} missed writes of partition {index} and receives them from {by}"))
+        out.line(format_args!("handoff   {target} missed writes of partition {index} and receives them from {by}"))
     })
 }
 
@@ -168,7 +168,7 @@ fn writer_text(known: &ExplainedKey<'_>, actor: Actor) -> String {
     let end = &id[id.len() - WRITER_CHARS..];
     match known.stores.get(&actor) {
         Some(node) => node.clone(),
-        None if actor.summed_days().is_some() => "forgotten writers".to_owned(),
+        None if actor.summed_days().is_some() => "purged writers".to_owned(),
         None if actor.is_session() => format!("s-{end}"),
         None => format!("node-{end}"),
     }
@@ -227,7 +227,7 @@ mod tests {
         let hint = HintView { holder: NodeId(4), target: NodeId(2), delta: other.encode() };
         let explanation = Explanation {
             partition: Partition { class: Class { n: 3, r: 0, w: 0 }, index: 3 },
-            replicas: vec![replica(1, Ok(&whole)), replica(2, Ok(&behind)), replica(3, Err("no answer"))],
+            replicas: vec![replica(1, Ok(&whole)), replica(2, Ok(&behind)), replica(3, Err("no response"))],
             hints: vec![hint],
             stores: vec![(NODE, "n1".into())],
         };
@@ -237,7 +237,7 @@ mod tests {
             table[1..].iter().map(|row| row.get(at).cloned().unwrap_or_default()).collect()
         };
         let replicas = replicas_table(&known);
-        assert_eq!(column(&replicas, 2), ["complete", "behind", "no answer"]);
+        assert_eq!(column(&replicas, 2), ["complete", "behind", "no response"]);
         assert_eq!(column(&replicas, 5), ["-", "s-abcd:2", ""]);
 
         let content = content_table(&known, &known.whole.live());

@@ -70,11 +70,11 @@ fn nothing_owed(views: &[RepairView]) -> String {
     let silent: Vec<&str> = views.iter().filter(|view| view.report.is_none()).map(|view| view.name.as_str()).collect();
     let unsettled: u64 = reports(views).map(|(_, report)| report.unsettled_count).sum();
     match (unsettled, &silent[..]) {
-        (0, []) => "Nothing is owed: no hints, no missed writes.".to_owned(),
-        (0, silent) => format!("It is unknown whether writes are owed: no answer from {}.", silent.join(", ")),
+        (0, []) => "No pending handoffs.".to_owned(),
+        (0, silent) => format!("It is unknown whether handoffs are pending: no response from {}.", silent.join(", ")),
         (writes, _) => {
             let wait = plural_as(writes, "write waits", "writes wait");
-            format!("It is unknown whether writes are owed: {wait} for a replica. Try again in a few seconds.")
+            format!("It is unknown whether handoffs are pending: {wait} for a replica. Try again in a few seconds.")
         }
     }
 }
@@ -85,10 +85,10 @@ fn reports(views: &[RepairView]) -> impl Iterator<Item = (&str, &RepairReport)> 
 }
 
 fn nodes_table(views: &[RepairView]) -> Vec<Vec<String>> {
-    let head = ["NODE", "COMPARED AND EQUAL", "LONGEST AGO", "DAMAGED ROWS"];
+    let head = ["NODE", "EQUAL BY ANTI-ENTROPY", "LONGEST AGO", "DAMAGED ROWS"];
     let row = |view: &RepairView| {
         let Some(report) = &view.report else {
-            return vec![view.name.clone(), "no answer".to_owned()];
+            return vec![view.name.clone(), "no response".to_owned()];
         };
         let clean = report.compared.iter().filter_map(|compared| compared.clean_s);
         vec![
@@ -112,11 +112,11 @@ fn owed_table(views: &[RepairView], names: &Names) -> Vec<Vec<String>> {
         vec![names.name(*target), by.to_owned(), missed, counted(*hints), oldest]
     };
     let rows = reports(views).flat_map(|(by, report)| report.owed.iter().map(move |owed| row(by, owed)));
-    with_head(&["OWED TO", "BY", "MISSED WRITES", "HINTS", "OLDEST HINT"], rows)
+    with_head(&["HANDOFF TO", "BY", "PENDING", "HINTS", "OLDEST HINT"], rows)
 }
 
 fn repaired_table(views: &[RepairView]) -> Vec<Vec<String>> {
-    let head = ["REPAIRED AT", "READ REPAIR", "HANDOFF", "EXCHANGE", "TRANSFER", "HEAL"];
+    let head = ["REPAIRED AT", "READ REPAIR", "HINTED HANDOFF", "ANTI-ENTROPY", "TRANSFER", "HEAL"];
     let row = |(name, report): (&str, &RepairReport)| {
         let amount = |wanted| report.repaired.iter().find(|(cause, _)| *cause == wanted).map(|(_, amount)| *amount);
         let cells = CAUSES.map(|cause| counted(amount(cause).unwrap_or_default()));
@@ -132,7 +132,7 @@ fn partitions_table(views: &[RepairView], names: &Names) -> Vec<Vec<String>> {
         vec![name.to_owned(), names.name(*peer), partition.class.to_string(), partition.index.to_string(), clean]
     };
     let rows = reports(views).flat_map(|(name, report)| report.compared.iter().map(move |one| row(name, one)));
-    with_head(&["NODE", "WITH", "CLASS", "PARTITION", "LAST EQUAL"], rows)
+    with_head(&["NODE", "WITH", "REPLICATION CLASS", "PARTITION", "LAST EQUAL"], rows)
 }
 
 fn with_head(head: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Vec<Vec<String>> {
@@ -161,11 +161,11 @@ mod tests {
         let view = |n, name: &str, report| RepairView { node: NodeId(n), name: name.into(), report };
         let views = [view(1, "a", Some(report)), view(2, "b", None)];
         let names = Names::of(&views);
-        assert_eq!(nodes_table(&views)[1..], [vec!["a", "1 of 2", "5 s", "0"], vec!["b", "no answer"]]);
+        assert_eq!(nodes_table(&views)[1..], [vec!["a", "1 of 2", "5 s", "0"], vec!["b", "no response"]]);
         let table = partitions_table(&views, &names);
         assert_eq!(table[1], ["a", "b", "n=3 r=majority w=2", "7", "5 s ago"]);
         assert_eq!(table[2][4], "not in 40 s");
         assert_eq!(owed_table(&views, &names).len(), 1);
-        assert_eq!(reports::repair(&views)[1]["answered"], false);
+        assert_eq!(reports::repair(&views)[1]["responded"], false);
     }
 }

@@ -45,7 +45,7 @@ pub(crate) async fn status(args: StatusArgs, connect: &Connect, out: &mut Output
         Err(reason) => out.line(format_args!("serving   no: {reason}"))?,
     }
     out.line(format_args!("layout    {}", or_dash(status.layout)))?;
-    out.line(format_args!("forgotten {}", reports::forgotten(&status)))?;
+    out.line(format_args!("purged    {}", reports::forgotten(&status)))?;
 
     out.line("")?;
     out.table(&members::table(status.node, &status.members))?;

@@ -85,7 +85,7 @@ fn document(identity: &IdentityReport, inspection: &Inspection) -> Value {
     json!({
         "incarnation": identity.leases.incarnation.to_string(),
         "files": files.collect::<Vec<_>>(),
-        "log": {
+        "wal": {
             "mode": log_mode(inspection.log_mode),
             "records": inspection.log_records_count,
             "segments": inspection.segments.iter().map(|info| segment(identity, info)).collect::<Vec<_>>(),
@@ -111,7 +111,7 @@ fn print(identity: &IdentityReport, inspection: &Inspection, out: &mut Output) -
     let records = plural(inspection.log_records_count, "record");
     let after = inspection.at.replay_from.0;
     let mode = log_mode(inspection.log_mode);
-    out.line(format_args!("log          {records} after lsn {after}, written {mode}"))?;
+    out.line(format_args!("wal          {records} after lsn {after}, written {mode}"))?;
     let mut files = vec![vec!["FILE".to_owned(), "BYTES".to_owned(), "STATE".to_owned(), "LSNS".to_owned()]];
     for (name, bytes) in &inspection.files {
         let segment = inspection.segments.iter().find(|segment| segment.name == *name);
@@ -209,8 +209,8 @@ fn verdict(found: &Verification) -> Value {
         "digests_wrong": rows.digests_wrong.len() + rows.counts_wrong.len(),
         "feed_entries": rows.feed_entries,
         "feed_wrong": rows.feed_damaged + rows.feed_missing,
-        "log_records": found.log_records_count,
-        "log_damage": found.log_damage.len() as u64 + found.log_records_wrong,
+        "wal_records": found.log_records_count,
+        "wal_damage": found.log_damage.len() as u64 + found.log_records_wrong,
     })
 }
 
@@ -232,7 +232,7 @@ fn print_verdict(
     out.line(format_args!("feed     {entries}, {feed_wrong} damaged or missing"))?;
     let log_wrong = found.log_damage.len() as u64 + found.log_records_wrong;
     out.line(format_args!(
-        "log      {}, {} damaged",
+        "wal      {}, {} damaged",
         plural(found.log_records_count, "record"),
         plural(log_wrong, "place")
     ))

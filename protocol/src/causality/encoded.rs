@@ -86,7 +86,7 @@ impl EncodedContext {
     }
 
     fn seal_with(keys: &ContextKeys, place: &Place, write_context: impl FnOnce(&mut Vec<u8>)) -> Self {
-        let key = keys.0.first().expect("a node that answers clients has a context key");
+        let key = keys.0.first().expect("a node that serves clients has a context key");
         let mut out = Vec::with_capacity(BUFFER_BYTES);
         let place_hash = key.place_hash(place, &mut out);
 

@@ -28,8 +28,8 @@ async fn run() -> Outcome<()> {
         let lines = [
             (ECHO, "echo", ECHO),
             (GET, "get / echo", ECHO),
-            (SYNC, "log alone", SYNC),
-            (PUT, "put / log alone", SYNC),
+            (SYNC, "WAL alone", SYNC),
+            (PUT, "put / WAL alone", SYNC),
         ];
         for (at, name, limit) in lines {
             let of = |figure: fn(&Spent) -> f64| median(rounds.iter().map(|round| figure(&round[at])));

@@ -314,7 +314,7 @@ pub fn check(image: &SimDisk, history: &History, what: &str) {
     assert!(!rig.has_failed(), "{what}");
     drop(rig);
     let mut rig = Rig::open(image).unwrap_or_else(|error| panic!("{what}: does not open again: {error}"));
-    assert!(rig.recovered.memtable.is_empty(), "{what}: the log was not trimmed");
+    assert!(rig.recovered.memtable.is_empty(), "{what}: the WAL was not trimmed");
     check_objects(&mut rig, history, what);
     drop(rig);
     verify(image, what);

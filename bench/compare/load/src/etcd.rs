@@ -137,7 +137,7 @@ impl Member {
         };
         let answer = self.call::<TxnResponse>("Txn", &request).await?;
         if answer.succeeded {
-            return Ok((true, answer.header.ok_or("an answer without a header")?.revision));
+            return Ok((true, answer.header.ok_or("a response without a header")?.revision));
         }
         let found = answer.response.and_then(|response| response.range?.pairs.pop());
         Ok((false, found.map_or(0, |pair| pair.mod_revision)))
@@ -174,7 +174,7 @@ impl Member {
         // If a call fails at once, there are no trailers, and the status is in the headers.
         let trailers = body.trailers().await?;
         check(trailers.as_ref().unwrap_or(&head.headers))?;
-        Ok(A::decode(message.get(PREFIX_BYTES..).ok_or("an answer without a message")?)?)
+        Ok(A::decode(message.get(PREFIX_BYTES..).ok_or("a response without a message")?)?)
     }
 }
 
@@ -190,7 +190,7 @@ fn check(trailers: &HeaderMap) -> Outcome<()> {
     match trailers.get("grpc-status") {
         Some(status) if status == "0" => Ok(()),
         Some(status) => Err(format!("gRPC status {status:?}: {:?}", trailers.get("grpc-message")).into()),
-        None => Err("an answer without a gRPC status".into()),
+        None => Err("a response without a gRPC status".into()),
     }
 }
 

@@ -38,7 +38,7 @@ impl Batch {
         let is_read = bytes > 0 && !matches!(result, Ok(ClientResponse::Written(_)));
         if is_read && self.bytes > 0 && self.bytes + bytes > max {
             let (actual, max) = ((self.bytes + bytes) as u64, max as u64);
-            let error = RequestError::Limit { limit: "batch_answer".into(), actual, max };
+            let error = RequestError::Limit { limit: "batch_response".into(), actual, max };
             result = Err(self.full.get_or_insert(error).clone());
         } else {
             self.bytes += bytes;

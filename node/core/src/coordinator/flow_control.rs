@@ -395,7 +395,7 @@ mod tests {
         flow.answered(Instant(1), RequestId(2), &PeerResponse::Same, &mut out);
         assert_eq!(sent(&mut out), [3]);
         flow.answered(Instant(1), RequestId(2), &PeerResponse::Same, &mut out);
-        assert!(sent(&mut out).is_empty(), "an answer counts once");
+        assert!(sent(&mut out).is_empty(), "a response counts once");
     }
 
     #[test]
@@ -421,7 +421,7 @@ mod tests {
         flow.send(Instant(0), scan(4, NODES[0], Instant(9_000_000)), 0, &mut out);
         assert_eq!(sent(&mut out), [1, 2]);
         flow.tick(flow.next_deadline().unwrap(), &mut out);
-        assert!(sent(&mut out).is_empty(), "the answers can be under way, although their client no longer waits");
+        assert!(sent(&mut out).is_empty(), "the responses can be in flight, although their client no longer waits");
         let look_at = Instant(1) + CARRIED_WITHIN;
         flow.tick(look_at, &mut out);
         assert_eq!(sent(&mut out), [4], "the deadline of the third has passed");

@@ -120,22 +120,22 @@ impl Scene {
 
         while let Some(Ask { to, ask, request, .. }) = self.coordinator.poll_ask() {
             self.asks.push((ask, to));
-            self.trace.push_str(&format!("ask {} {}\n", to.0, word(&request)));
+            self.trace.push_str(&format!("request {} {}\n", to.0, word(&request)));
         }
         for effect in out {
             self.trace.push_str(&match effect {
                 Effect::Answer { to, result, held: _ } => {
-                    let text = format!("answer {to} {}\n", verdict(&result));
+                    let text = format!("response {to} {}\n", verdict(&result));
                     self.answered = Some(result);
                     text
                 }
                 Effect::MissedWrite(MissedWrite { target, by, lsn: Some(_), .. }) => {
-                    format!("{} owes it to {}\n", by.0, target.0)
+                    format!("{} hands off to {}\n", by.0, target.0)
                 }
                 Effect::MissedWrite(MissedWrite { target, by, lsn: None, .. }) => {
-                    format!("{} compares with {}\n", by.0, target.0)
+                    format!("{} runs anti-entropy with {}\n", by.0, target.0)
                 }
-                Effect::Exchange { with } => format!("exchange {}\n", with.0),
+                Effect::Exchange { with } => format!("exchange metadata with {}\n", with.0),
             });
         }
     }
@@ -158,7 +158,7 @@ impl Scene {
 
     /// Answers the newest question to `node`.
     fn answer(&mut self, node: u64, response: PeerResponse) {
-        let ask = self.asks.iter().rev().find(|(_, to)| to.0 == node).expect("it was asked").0;
+        let ask = self.asks.iter().rev().find(|(_, to)| to.0 == node).expect("it got a request").0;
         self.trace.push_str(&format!("  {node} says {}\n", said(&response)));
         self.run(|c, around, out| c.answered(around, ask, response, out));
     }
@@ -337,8 +337,8 @@ fn a_batch_answers_once_with_every_verdict() {
     scene.start_batch(vec![get(Some(1)), get(Some(4))]);
     let nothing = scene.state(&Object::default());
     scene.answer(1, nothing);
-    assert_eq!(scene.trace.matches("answer 9").count(), 1);
-    assert!(scene.trace.contains("TooFewNodes { asked: 4, nodes: 3 }"));
+    assert_eq!(scene.trace.matches("response 9").count(), 1);
+    assert!(scene.trace.contains(&format!("{:?}", RequestError::TooFewNodes { asked: 4, nodes: 3 })));
     assert_eq!(scene.coordinator.in_flight(), 0);
 }
 
@@ -401,7 +401,7 @@ fn refused(request: DataRequest) -> String {
     let mut scene = Scene::new();
     scene.start(request);
     assert!(scene.asks.is_empty(), "{}", scene.trace);
-    scene.trace.trim_start_matches("answer 9 ").split(':').next().unwrap_or_default().to_owned()
+    scene.trace.trim_start_matches("response 9 ").split(':').next().unwrap_or_default().to_owned()
 }
 
 #[test]

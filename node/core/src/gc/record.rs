@@ -40,7 +40,7 @@ pub(super) struct Settlement {
 
 /// The record of forgetting is damaged, or a newer version wrote it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("record of forgetting: {reason}")]
+#[error("tombstone GC record: {reason}")]
 pub struct RecordError {
     reason: String,
 }

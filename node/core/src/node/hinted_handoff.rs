@@ -305,7 +305,7 @@ impl Node {
                     self.deliver(turn, id, to, delivery_request(row, hold_for))
                 }
                 HandoffEffect::Lost { peer, partition } => {
-                    tracing::warn!(node = %peer, ?partition, "cannot list its missed writes: comparing the partition");
+                    tracing::warn!(node = %peer, ?partition, "cannot list its pending handoffs: running anti-entropy");
                     let partitions = BTreeSet::from([partition]);
                     self.notify_repair(turn, RepairInput::Lost { peer, partitions });
                 }

@@ -111,7 +111,7 @@ impl Node {
         let store = self.place(cell);
         tracing::error!(
             %store, damaged_records,
-            "a log is damaged: this node lost acknowledged writes and is catching up"
+            "a write-ahead log is damaged: this node lost acknowledged writes and is catching up"
         );
         self.begin_incarnations([cell], out);
     }

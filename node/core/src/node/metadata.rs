@@ -111,7 +111,7 @@ impl Node {
                     }
                 }
                 SystemEffect::Distrust { node, error } => {
-                    tracing::error!(%node, %error, "another node sent an invalid system state");
+                    tracing::error!(%node, %error, "another node sent invalid cluster metadata");
                 }
             }
         }

@@ -147,7 +147,7 @@ impl Rig {
             self.now.instant = self.now.instant + Duration::from_millis(1);
             self.handle(Input::Tick);
         }
-        self.answers.pop().expect("it answers at once")
+        self.answers.pop().expect("it responds at once")
     }
 
     pub(super) fn keyspace(&mut self) -> KeyspaceId {

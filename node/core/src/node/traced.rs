@@ -51,7 +51,7 @@ pub(super) const fn kind(request: &ReplicaRequest) -> &'static str {
         ReplicaRequest::Apply { .. } => "apply",
         ReplicaRequest::Get { .. } => "get",
         ReplicaRequest::Scan(_) => "scan",
-        ReplicaRequest::Admit { .. } => "admit",
+        ReplicaRequest::Admit { .. } => "validate",
         ReplicaRequest::Mint { .. } => "mint",
         ReplicaRequest::Bind { .. } => "bind",
         ReplicaRequest::Propose(_) => "propose",

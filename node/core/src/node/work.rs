@@ -160,7 +160,7 @@ impl Node {
             ReplicaEffect::Answer { .. }
             | ReplicaEffect::Ack { .. }
             | ReplicaEffect::Voted { .. }
-            | ReplicaEffect::Dropped { .. } => unreachable!("the cell's worker delivers answers"),
+            | ReplicaEffect::Dropped { .. } => unreachable!("the cell's worker delivers responses"),
             ReplicaEffect::Leased => self.leased(turn.now, cell, turn.out),
             ReplicaEffect::Persisted(ticket) => {
                 self.system_persisted(turn.now, ticket, turn.out);

@@ -378,7 +378,7 @@ mod tests {
         assert_eq!(admit(HOG, &large, DiskSpace::Scarce), Err(RequestError::DiskFull));
         assert_eq!(admit(HOG, &operate(Operation::Delete), DiskSpace::Scarce), Ok(()));
         assert!((0..16).all(|_| admit(OTHER, &large, DiskSpace::Scarce).is_ok()));
-        assert!(admit(HOG, &large, DiskSpace::Enough).is_ok(), "there is room again");
+        assert!(admit(HOG, &large, DiskSpace::Enough).is_ok(), "there is capacity again");
     }
 
     #[test]

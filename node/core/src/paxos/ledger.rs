@@ -315,7 +315,7 @@ mod tests {
         let future = Stamp::of(WallTime(NOW.0 + CLOCK_AHEAD_MS_MAX)).0;
         let taken = (1..1_000).filter(|lane| flooded.apply(&write(*lane, future - 1, add(0, None, None))).is_ok());
         assert_eq!(taken.count(), 64);
-        assert!(flooded.apply(&write(1, future, add(0, None, None))).is_ok(), "a lane keeps its place");
+        assert!(flooded.apply(&write(1, future, add(0, None, None))).is_ok(), "a slot keeps its place");
 
         let Err(Unapplied::Ticket { fitting }) = flooded.apply(&write(1_000, future, add(0, None, None))) else {
             panic!()

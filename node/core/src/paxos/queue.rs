@@ -383,6 +383,6 @@ mod tests {
 
         let turns: Vec<_> = std::iter::from_fn(|| shares.next_turn()).map(|(_, place)| place.keyspace.0).collect();
         assert_eq!([1, 2].map(|principal| turns.iter().filter(|of| **of == principal).count()), [8, 100]);
-        assert!(!shares.note_value(PrincipalId(2), VERSIONED_BYTES_MAX), "its rounds have found long values");
+        assert!(!shares.note_value(PrincipalId(2), VERSIONED_BYTES_MAX), "its rounds have found large values");
     }
 }

@@ -505,7 +505,7 @@ fn are_due(hints: &Hints, now: Instant, target: NodeId) -> bool {
 fn can_be_sent(row: &HandoffRow) -> bool {
     let fits = row.delta.len() <= PAGE_OBJECT_BYTES_MAX as usize;
     if !fits {
-        tracing::error!(place = ?row.place, bytes = row.delta.len(), "dropped a hint that is too long to be delivered");
+        tracing::error!(place = ?row.place, bytes = row.delta.len(), "dropped a hint that is too large to deliver");
     }
     fits
 }

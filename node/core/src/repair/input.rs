@@ -15,7 +15,7 @@ use super::rate_limit::Moved;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RepairConfig {
     /// Each partition is compared with every other holder once in this time. Milliseconds.
-    pub exchange_period_ms: usize,
+    pub anti_entropy_period_ms: usize,
     /// Each row is verified once in this time. Seconds.
     pub scrub_period_s: usize,
     /// Most bytes per second that comparisons may send and receive, together.
@@ -28,7 +28,7 @@ impl Default for RepairConfig {
     /// See docs/design/repair.md#exchange. The rate of objects is a guess.
     fn default() -> Self {
         Self {
-            exchange_period_ms: 600_000,
+            anti_entropy_period_ms: 600_000,
             scrub_period_s: 7 * 24 * 3_600,
             bytes_per_s: 8 << 20,
             objects_per_s: 20_000,

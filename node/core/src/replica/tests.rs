@@ -249,7 +249,7 @@ fn copies_of_a_changing_object_do_not_pile_up_before_a_sync() {
     while bench.replica.is_behind() {
         bench.next_turn();
     }
-    assert!((2..=12).contains(&bench.replica.unsynced.len()), "{} answers wait", bench.replica.unsynced.len());
+    assert!((2..=12).contains(&bench.replica.unsynced.len()), "{} responses wait", bench.replica.unsynced.len());
 
     bench.replica.view_changed(&mut bench.out);
     let is_refused = |answer: &&PeerResponse| **answer == PeerResponse::Refused(Refusal::UnknownView);

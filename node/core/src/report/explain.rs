@@ -68,9 +68,9 @@ fn held(answer: Option<&PeerResponse>) -> Result<Held, String> {
             Ok(Held { object: without_receipts(object).unwrap_or_else(|| object.clone()), digest: *digest })
         }
         Some(PeerResponse::Refused(Refusal::NotSynced)) => Err("catching up".into()),
-        Some(PeerResponse::Refused(Refusal::OtherEpoch)) => Err("busy; ask again".into()),
+        Some(PeerResponse::Refused(Refusal::OtherEpoch)) => Err("busy; try again".into()),
         Some(PeerResponse::Refused(why)) => Err(why.to_string()),
-        Some(_) | None => Err("no answer".into()),
+        Some(_) | None => Err("no response".into()),
     }
 }
 

@@ -64,7 +64,7 @@ mod tests {
 
         reads.answered(1);
         assert!(!reads.admits(Instant(2), "ada") && reads.admits(Instant(2), "bob"));
-        assert!(reads.admits(Instant(0) + ANSWERS_WITHIN, "ada"), "answers can get lost");
+        assert!(reads.admits(Instant(0) + ANSWERS_WITHIN, "ada"), "responses can get lost");
         reads.answered(2);
         assert!(reads.admits(Instant(2), "ada"));
     }

@@ -116,7 +116,7 @@ impl<T: Copy> ReportView<'_, T> {
 
         let StoreFigures { written, log_bytes, memory, .. } = &self.stores;
         let storage = [
-            ("storage_log_bytes_written", *log_bytes),
+            ("storage_wal_bytes_written", *log_bytes),
             ("storage_rows_bytes_written", written.rows_bytes),
             ("storage_digests_bytes_written", written.digests_bytes),
             ("storage_feed_bytes_written", written.feed_bytes),
@@ -141,8 +141,8 @@ impl<T: Copy> ReportView<'_, T> {
             ("horizon_late_days", late_days.into()),
             ("horizon_awaited_nodes", awaited.len() as u64),
             ("behind_partitions", *behind_partitions),
-            ("forgotten_rows", self.stores.forgotten.keys),
-            ("forgotten_bytes", self.stores.forgotten.bytes),
+            ("gc_purged_rows", self.stores.forgotten.keys),
+            ("gc_purged_bytes", self.stores.forgotten.bytes),
         ]
     }
 
@@ -167,18 +167,18 @@ impl<T: Copy> ReportView<'_, T> {
         let repaired = self.stores.repaired;
         let pulls = self.repair.pulls();
         let named = [
-            ("repair_exchanges", figures.exchanges_count),
+            ("anti_entropy_exchanges", figures.exchanges_count),
             ("repair_partitions_clean_age_max_s", self.repair.clean_age_max().as_secs()),
             ("repair_partitions_never_clean", self.repair.never_clean_count() as u64),
-            ("repair_bytes_compared", figures.exchanged.bytes),
-            ("repair_bytes_exchange", repaired.exchange.bytes),
-            ("repair_keys_exchange", repaired.exchange.keys),
+            ("anti_entropy_bytes", figures.exchanged.bytes),
+            ("repair_bytes_anti_entropy", repaired.exchange.bytes),
+            ("repair_keys_anti_entropy", repaired.exchange.keys),
             ("repair_bytes_transfer", figures.streamed.bytes),
             ("repair_keys_transfer", figures.streamed.objects),
             ("repair_bytes_read_repair", repaired.read_repair.bytes),
             ("repair_keys_read_repair", repaired.read_repair.keys),
-            ("repair_bytes_handoff", repaired.handoff.bytes),
-            ("repair_keys_handoff", repaired.handoff.keys),
+            ("repair_bytes_hinted_handoff", repaired.handoff.bytes),
+            ("repair_keys_hinted_handoff", repaired.handoff.keys),
             ("repair_bytes_scrub", figures.healed.bytes),
             ("repair_keys_scrub", figures.healed.objects),
             ("repair_pulls_wanted", pulls.wanted_count as u64),
@@ -196,10 +196,10 @@ impl<T: Copy> ReportView<'_, T> {
             ("hints_bytes", figures.hints_bytes),
             ("hints_oldest_s", figures.hints_oldest_s),
             ("hints_refused", figures.hints_refused),
-            ("debts", figures.missed_writes),
-            ("debts_lost", figures.missed_writes_lost),
-            ("handoff_keys", figures.keys),
-            ("handoff_bytes", figures.bytes),
+            ("pending_handoffs", figures.missed_writes),
+            ("pending_handoffs_lost", figures.missed_writes_lost),
+            ("hinted_handoff_keys", figures.keys),
+            ("hinted_handoff_bytes", figures.bytes),
         ]
     }
 }

@@ -62,12 +62,12 @@ impl<T: Copy> ReportView<'_, T> {
         if self.forgetting.behind_partitions > 0 {
             let count = self.forgetting.behind_partitions;
             warnings.push(format!(
-                "this node has missed the removal of tombstones: it shows no row of {count} partitions before it has \
+                "this node has missed tombstone GC: it shows no row of {count} partitions before it has \
                  taken them over from other nodes"
             ));
         }
         if self.stores.pressure > 0.0 {
-            warnings.push("memtables are more than half full: writers are slowed".into());
+            warnings.push("memtables are more than half full: write backpressure is on".into());
         }
         match self.stores.disk_space {
             DiskSpace::Enough => {}
@@ -88,7 +88,7 @@ impl<T: Copy> ReportView<'_, T> {
         }
 
         if self.view.state.presence == Presence::Parting {
-            warnings.push("this node is departing and still passes hints on: do not stop it yet".into());
+            warnings.push("this node is draining and still passes hints on: do not stop it yet".into());
         }
         if self.view.transition.is_lossy() {
             warnings.push(

@@ -95,7 +95,7 @@ pub struct DiskLimits {
     /// Memory for pages of the rows file.
     pub page_cache_bytes: usize,
     /// Length of one log file. It is rounded up to whole blocks.
-    pub log_segment_bytes: usize,
+    pub wal_segment_bytes: usize,
     /// Free disk space below which clients' writes fail with `disk_full`. An eighth of it is occupied by the
     /// ballast file.
     pub reserve_bytes: usize,
@@ -105,7 +105,7 @@ impl Default for DiskLimits {
     /// Guesses. A log file contains some hundred thousand small writes, and the reserve is enough to finish a
     /// flush and a repair.
     fn default() -> Self {
-        Self { page_cache_bytes: 64 << 20, log_segment_bytes: 32 << 20, reserve_bytes: 256 << 20 }
+        Self { page_cache_bytes: 64 << 20, wal_segment_bytes: 32 << 20, reserve_bytes: 256 << 20 }
     }
 }
 
@@ -185,15 +185,15 @@ limits! {
     memory_bytes_max: node.storage.bytes, "BYTES", usize::MAX;
     /// Largest size of the log. From half of it on, its objects are moved to the rows file; beyond that,
     /// writes are slowed down.
-    log_bytes_max: node.storage.log_bytes, "BYTES", usize::MAX;
+    wal_bytes_max: node.storage.log_bytes, "BYTES", usize::MAX;
     /// Most bytes of hints for one unreachable node. Beyond that, this node accepts no more hints for it.
     hint_bytes_per_node_max: node.handoff.hint_bytes_per_target_max, "BYTES", usize::MAX;
     /// Most bytes of hints for all unreachable nodes.
     hint_bytes_max: node.handoff.hint_bytes_max, "BYTES", usize::MAX;
     /// Bytes per second delivered to nodes that had missed them.
-    handoff_bytes_per_s: node.handoff.bytes_per_s, "BYTES", usize::MAX;
+    hinted_handoff_bytes_per_s: node.handoff.bytes_per_s, "BYTES", usize::MAX;
     /// Size of one log file.
-    log_segment_bytes: disk.log_segment_bytes, "BYTES", 1 << 40;
+    wal_segment_bytes: disk.wal_segment_bytes, "BYTES", 1 << 40;
     /// Memory for pages of the rows file.
     page_cache_bytes_max: disk.page_cache_bytes, "BYTES", usize::MAX;
     /// Free disk space below which clients' writes fail with `disk_full`.
@@ -211,7 +211,7 @@ limits! {
     /// Sessions of an object from which further clients write without a session, at least once.
     crowd_sessions_max: node.objects.crowd_sessions_max, "COUNT", usize::MAX;
     /// Time in which each partition is compared once with every other node that holds it.
-    exchange_period_ms: node.repair.exchange_period_ms, "MS", 7 * DAY_MS;
+    anti_entropy_period_ms: node.repair.anti_entropy_period_ms, "MS", 7 * DAY_MS;
     /// Time in which every row is verified once.
     scrub_period_s: node.repair.scrub_period_s, "S", 1 << 30;
     /// Bytes per second for comparisons and transfers.
@@ -231,7 +231,7 @@ limits! {
 const MEMORY_PER_CONNECTION: u64 = 2 << 20;
 /// One operation per nanosecond.
 const RATE_MAX: usize = 1_000_000_000;
-/// A day in ms: the largest `link_stalled_ms_max`, and a seventh of the largest `exchange_period_ms`.
+/// A day in ms: the largest `link_stalled_ms_max`, and a seventh of the largest `anti_entropy_period_ms`.
 const DAY_MS: usize = 24 * 60 * 60 * 1_000;
 
 #[cfg(test)]

@@ -326,7 +326,7 @@ mod tests {
         let sent_count = (0..10_000).filter(|ticket| watch(HOG, *ticket)).count();
         assert!((500..1_000).contains(&sent_count), "{sent_count}");
         assert!(watch(OTHER, 10_000));
-        assert_eq!(drain(&outbox).len(), 2 * (sent_count + 1), "each question that was sent is cancelled");
+        assert_eq!(drain(&outbox).len(), 2 * (sent_count + 1), "each request that was sent is cancelled");
         assert!(watch(HOG, 10_001));
     }
 }

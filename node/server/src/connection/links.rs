@@ -166,7 +166,7 @@ where
                         Ok(response) => response,
                         // The request counts as not answered, because it may have taken effect.
                         Err(error) if error.is_unknown_variant() => {
-                            tracing::warn!(%node, "ignored an answer that only a newer version knows");
+                            tracing::warn!(%node, "ignored a response that only a newer version knows");
                             continue;
                         }
                         Err(error) => return Err(bad(error)),
@@ -292,7 +292,7 @@ fn admit(frame: &Frame, principal: Option<PrincipalId>, outbox: &Outbox) -> Resu
         Admission::Admitted => Ok(Capacity::Yes),
         Admission::NodeOverloaded if frame.body.len() <= STATUS_BYTES_MAX => Ok(Capacity::OnlyForStatus),
         Admission::NodeOverloaded | Admission::Overloaded => Ok(Capacity::No),
-        Admission::Duplicate => Err(bad(format!("request id {} is under way already", frame.request.0))),
+        Admission::Duplicate => Err(bad(format!("request id {} is in flight already", frame.request.0))),
     }
 }
 

@@ -151,7 +151,7 @@ mod tests {
         let both = [slow(hog.clone()), slow(hog.clone())];
         tokio::task::yield_now().await;
         let late = take_long(&hog, LONG_BYTES + 1, async { 1 });
-        assert!(timeout(WHOLE_WITHIN / 2, late).await.is_err(), "the whole room is taken");
+        assert!(timeout(WHOLE_WITHIN / 2, late).await.is_err(), "the whole capacity is taken");
         assert_eq!(take_long(&other, LONG_BYTES + 1, async { 2 }).await.unwrap().0, 2);
         for slow in both {
             assert_eq!(slow.await.unwrap().unwrap_err().code(), "bad_request");

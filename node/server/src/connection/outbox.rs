@@ -589,7 +589,7 @@ mod tests {
         assert_eq!(other.admit(None, RequestId(2), 1), Admission::NodeOverloaded);
         third.end_with(&RequestError::DiskFull);
         assert!(matches!(third.drain_into(&mut Writes(Vec::new())).await, LinkEnd::GoodbyeSaid));
-        assert_eq!(other.admit(None, RequestId(2), 1), Admission::Admitted, "the answer was read");
+        assert_eq!(other.admit(None, RequestId(2), 1), Admission::Admitted, "the response was read");
     }
 
     #[tokio::test(flavor = "current_thread")]

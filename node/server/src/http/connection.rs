@@ -85,13 +85,13 @@ mod tests {
         let (client, server) = duplex(HEADERS_BYTES_MAX);
         let permit = Arc::new(ConnectionLimit::new(1).enter(None).unwrap());
         let link = HttpConnection { is_private: true, is_tls: false, proxies: None, permit };
-        (client, serve(Box::new(server), link, Router::new().route("/", get(async || "answered"))))
+        (client, serve(Box::new(server), link, Router::new().route("/", get(async || "responded"))))
     }
 
     async fn ask(client: &mut DuplexStream) -> String {
         client.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
         let mut answer = Vec::new();
-        while !answer.ends_with(b"answered") {
+        while !answer.ends_with(b"responded") {
             assert_ne!(client.read_buf(&mut answer).await.unwrap(), 0, "the connection broke");
         }
         String::from_utf8(answer).unwrap()

@@ -98,7 +98,7 @@ mod tests {
             held.add(Some(budget.account("a").hold()));
             held.keep(Bytes::from(vec![b'x'; 500]))
         });
-        assert!(answers[0].is_ok() && answers[1].is_err(), "only one answer has an overdraft");
+        assert!(answers[0].is_ok() && answers[1].is_err(), "only one response has an overdraft");
         assert_eq!(budget.held(), 1_100);
     }
 

@@ -84,12 +84,12 @@ impl Figures {
         };
         let replicas: Vec<_> =
             requests.replicas.iter().filter_map(|(node, figures)| Some((name_of(node)?, figures))).collect();
-        let help = "Time until a replica answers a request";
+        let help = "Time until a replica responds to a request";
         let mut metric = encoder.encode_descriptor("replica_duration_seconds", help, None, MetricType::Histogram)?;
         for (node, figures) in &replicas {
             encode_times(&mut metric.encode_family(&[("node", *node)])?, &figures.answers)?;
         }
-        let help = "Requests that a replica did not answer";
+        let help = "Requests to which a replica did not respond";
         let mut metric = encoder.encode_descriptor("replica_failures", help, None, MetricType::Counter)?;
         for (node, figures) in &replicas {
             for (reason, count) in [("refused", figures.refused), ("late", figures.late), ("lost", figures.lost)] {
@@ -168,7 +168,7 @@ const FAMILIES: &[Family] = &[
     family(
         "storage_pressure_ratio",
         MetricKind::Ratio,
-        "How much writes are slowed",
+        "Write backpressure: 0 is none, 1 refuses writes",
         &[(&[], "storage_pressure_percent")],
     ),
     family(
@@ -176,7 +176,7 @@ const FAMILIES: &[Family] = &[
         MetricKind::Counter,
         "Bytes written to the disk",
         &[
-            (&[("to", "log")], "storage_log_bytes_written"),
+            (&[("to", "wal")], "storage_wal_bytes_written"),
             (&[("to", "rows")], "storage_rows_bytes_written"),
             (&[("to", "digests")], "storage_digests_bytes_written"),
             (&[("to", "feed")], "storage_feed_bytes_written"),
@@ -218,50 +218,60 @@ const FAMILIES: &[Family] = &[
         "Hints refused because a limit was reached",
         &[(&[], "hints_refused")],
     ),
-    family("tombstones", MetricKind::Gauge, "Deleted keys that are not forgotten yet", &[(&[], "tombstones")]),
+    family("tombstones", MetricKind::Gauge, "Deleted keys that are not purged yet", &[(&[], "tombstones")]),
     family(
         "horizon_late_days",
         MetricKind::Gauge,
-        "Days for which no tombstone could be removed",
+        "Days for which no tombstone could be purged",
         &[(&[], "horizon_late_days")],
     ),
-    family("forgotten_rows", MetricKind::Counter, "Tombstones that were removed", &[(&[], "forgotten_rows")]),
-    family("forgotten_bytes", MetricKind::Counter, "Bytes of rows that forgetting freed", &[(&[], "forgotten_bytes")]),
-    family("debts_lost", MetricKind::Counter, "Partitions of which missed writes are unknown", &[(&[], "debts_lost")]),
+    family("gc_purged_rows", MetricKind::Counter, "Tombstones that were purged", &[(&[], "gc_purged_rows")]),
     family(
-        "handoff_keys",
+        "gc_purged_bytes",
         MetricKind::Counter,
-        "Keys delivered to nodes that had missed them",
-        &[(&[], "handoff_keys")],
+        "Bytes of rows that tombstone GC freed",
+        &[(&[], "gc_purged_bytes")],
     ),
     family(
-        "handoff_bytes",
+        "pending_handoffs_lost",
         MetricKind::Counter,
-        "Bytes delivered to nodes that had missed them",
-        &[(&[], "handoff_bytes")],
+        "Partitions whose pending handoffs were left to anti-entropy",
+        &[(&[], "pending_handoffs_lost")],
     ),
-    family("repair_exchanges", MetricKind::Counter, "Comparisons with another replica", &[(&[], "repair_exchanges")]),
+    family(
+        "hinted_handoff_keys",
+        MetricKind::Counter,
+        "Keys delivered by hinted handoff",
+        &[(&[], "hinted_handoff_keys")],
+    ),
+    family(
+        "hinted_handoff_bytes",
+        MetricKind::Counter,
+        "Bytes delivered by hinted handoff",
+        &[(&[], "hinted_handoff_bytes")],
+    ),
+    family(
+        "anti_entropy_exchanges",
+        MetricKind::Counter,
+        "Anti-entropy exchanges with another replica",
+        &[(&[], "anti_entropy_exchanges")],
+    ),
     family(
         "repair_clean_age_seconds",
         MetricKind::Gauge,
         "Longest time since a partition was last found equal",
         &[(&[], "repair_partitions_clean_age_max_s")],
     ),
-    family(
-        "repair_compared_bytes",
-        MetricKind::Counter,
-        "Bytes moved by comparisons",
-        &[(&[], "repair_bytes_compared")],
-    ),
+    family("anti_entropy_bytes", MetricKind::Counter, "Bytes moved by anti-entropy", &[(&[], "anti_entropy_bytes")]),
     family(
         "repair_keys",
         MetricKind::Counter,
         "Keys that this node lacked and received",
         &[
-            (&[("cause", "exchange")], "repair_keys_exchange"),
+            (&[("cause", "anti_entropy")], "repair_keys_anti_entropy"),
             (&[("cause", "transfer")], "repair_keys_transfer"),
             (&[("cause", "read_repair")], "repair_keys_read_repair"),
-            (&[("cause", "handoff")], "repair_keys_handoff"),
+            (&[("cause", "hinted_handoff")], "repair_keys_hinted_handoff"),
             (&[("cause", "scrub")], "repair_keys_scrub"),
         ],
     ),
@@ -270,10 +280,10 @@ const FAMILIES: &[Family] = &[
         MetricKind::Counter,
         "Bytes that this node lacked and received",
         &[
-            (&[("cause", "exchange")], "repair_bytes_exchange"),
+            (&[("cause", "anti_entropy")], "repair_bytes_anti_entropy"),
             (&[("cause", "transfer")], "repair_bytes_transfer"),
             (&[("cause", "read_repair")], "repair_bytes_read_repair"),
-            (&[("cause", "handoff")], "repair_bytes_handoff"),
+            (&[("cause", "hinted_handoff")], "repair_bytes_hinted_handoff"),
             (&[("cause", "scrub")], "repair_bytes_scrub"),
         ],
     ),

@@ -57,8 +57,9 @@ impl Problem {
 
     /// Creates the error for a write that must say what the client has seen.
     pub(super) fn context_required() -> Self {
-        let detail = "read the key first and send its Shoal-Context (or, if that is too long for a header, the record's `context` in the \
-            body of a POST), or `Shoal-Context: none` to add a value beside the current ones";
+        let detail = "read the key first and send its Shoal-Context (or, if that is too large for a header, \
+            the record's `context` in the body of a POST), or `Shoal-Context: none` to add a value beside the \
+            current ones";
         Self::new(StatusCode::PRECONDITION_REQUIRED, "context_required", detail.into())
     }
 
@@ -99,7 +100,7 @@ impl Problem {
 
     /// Creates the error for an answer of this node that does not fit the request.
     pub(super) fn senseless() -> Self {
-        Self::damaged("the node's answer does not fit the question")
+        Self::damaged("the node's response does not fit the request")
     }
 
     /// Whether the client lacks a valid token, or a right.
@@ -150,7 +151,7 @@ impl From<RequestError> for Problem {
             "forbidden" => StatusCode::FORBIDDEN,
             "unknown_keyspace" | "unknown_credential" => StatusCode::NOT_FOUND,
             "keyspace_gone" => StatusCode::GONE,
-            "keyspace_exists" | "wrong_type" | "type_conflict" | "layout_refused" | "ticket_refused" => {
+            "keyspace_exists" | "wrong_type" | "type_conflict" | "layout_refused" | "idempotency_key_refused" => {
                 StatusCode::CONFLICT
             }
             "context_mismatch" | "context_invalid" | "context_lost" => StatusCode::PRECONDITION_FAILED,

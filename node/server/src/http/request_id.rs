@@ -24,7 +24,7 @@ pub(super) async fn name(mut request: Request, next: Next) -> Response {
     let method = request.method().clone();
     let mut response = next.run(request).await;
     // The path is not logged, because it contains keys.
-    debug!(request = &*text, %method, status = response.status().as_u16(), "answered");
+    debug!(request = &*text, %method, status = response.status().as_u16(), "responded");
     response.headers_mut().insert(HEADER, name);
     response
 }

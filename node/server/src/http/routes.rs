@@ -128,7 +128,7 @@ async fn check_origin(State(site): State<Arc<Site>>, request: Request, next: Nex
             ACCESS_CONTROL_ALLOW_HEADERS,
             HeaderValue::from_static(
                 "authorization, content-type, if-match, if-none-match, last-event-id, shoal-context, shoal-fence, shoal-session, \
-                 shoal-ticket, traceparent, x-request-id",
+                 shoal-idempotency-key, traceparent, x-request-id",
             ),
         );
     }

@@ -81,7 +81,7 @@ async fn a_client_does_not_wait_for_each_connection_of_a_crowd_with_pipelined_re
         ask(&client, HEALTH).await;
         let answers = crowd.iter().map(|socket| String::from_utf8(arrived(socket)).unwrap().matches("200 OK").count());
         let count: usize = answers.sum();
-        assert!(count < 8 * CROWD_COUNT, "the crowd got {count} answers first");
+        assert!(count < 8 * CROWD_COUNT, "the crowd got {count} responses first");
     };
     LocalSet::new().run_until(test).await;
 }

@@ -63,7 +63,7 @@ impl Session {
         ConnectResponse::new(status).write(&mut answer).await.map_err(io::Error::other)?;
         if !status.is_success() {
             part(connection, &mut answer).await;
-            return Err(io::Error::other(format!("{} answered {status}", asked.url)));
+            return Err(io::Error::other(format!("{} responded with {status}", asked.url)));
         }
         let (send, mut receive) = accept_stream(connection).await?;
         // The stream begins with its kind and the session's id, which are skipped because there is only one

@@ -171,7 +171,7 @@ mod tests {
             let [mut third, mut fourth, mut little] = ["hog", "hog", name].map(take);
             assert!([&mut third, &mut fourth, &mut little].into_iter().all(|slot| slot.now_or_never().is_none()));
             drop(first);
-            let little = little.now_or_never().expect("it is this client's turn");
+            let little = little.now_or_never().expect("this client is next");
             assert!((&mut third).now_or_never().is_none());
             drop(little);
             let third = third.now_or_never().expect("no other client waits");

@@ -39,8 +39,8 @@ impl Default for CommitTimes {
 
 impl CommitTimes {
     pub(crate) fn register(&self, registry: &mut Registry) {
-        let help = "From the first write of a group to the log until it is synced";
-        registry.register_with_unit("log_commit_duration", help, Unit::Seconds, self.0.clone());
+        let help = "From the first write of a group to the write-ahead log until it is synced";
+        registry.register_with_unit("wal_commit_duration", help, Unit::Seconds, self.0.clone());
     }
 }
 
@@ -124,7 +124,7 @@ impl StorageThreads {
         let for_reads = shared;
         let name = |lane: &str| format!("shoal-{lane}-{}", options.place.cell.0);
         let threads = vec![
-            spawn(name("log"), move || for_log.run_log()),
+            spawn(name("wal"), move || for_log.run_log()),
             spawn(name("rows"), move || for_rows.run(&for_rows.inboxes.rows, &for_rows.rows)),
             spawn(name("reads"), move || for_reads.run(&for_reads.inboxes.reads, &for_reads.reads)),
             spawn(name("lists"), move || for_lists.run(&for_lists.inboxes.lists, &for_lists.lists)),

@@ -190,7 +190,7 @@ impl<'n> NodeAccess<'n> {
         match &self.taken {
             TakenPart::Worker(node, _) => node,
             TakenPart::Whole(node, _) => node,
-            TakenPart::Nothing => unreachable!("the node is used only during a turn"),
+            TakenPart::Nothing => unreachable!("the node is used only during a loop iteration"),
         }
     }
 

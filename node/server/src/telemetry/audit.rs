@@ -129,7 +129,10 @@ impl Audit {
             if let Some(change) = change {
                 let (by, credential, address) = fields(&by);
                 let request = name.as_deref();
-                info!(target: "audit", by, credential, address, request, "{change}; the client disconnected before the answer");
+                info!(
+                    target: "audit",
+                    by, credential, address, request, "{change}; the client disconnected before the response"
+                );
             }
         }
     }

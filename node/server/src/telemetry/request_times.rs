@@ -33,7 +33,7 @@ impl RequestTimes {
 
     /// Adds the metric `request_duration_seconds` to a registry.
     pub(crate) fn register(&self, registry: &mut Registry) {
-        let help = "From a client's request to its answer";
+        let help = "From a client's request to its response";
         registry.register_with_unit("request_duration", help, Unit::Seconds, self.0.clone());
     }
 
@@ -95,7 +95,10 @@ impl Meter {
             let connection = of.0.0;
             let request = of.1.0;
             let took_us = took.as_micros() as u64;
-            debug!(target: "requests", request = id.as_deref(), connection, number = request, operation, outcome, took_us, "answered");
+            debug!(
+                target: "requests",
+                request = id.as_deref(), connection, number = request, operation, outcome, took_us, "responded"
+            );
         }
     }
 

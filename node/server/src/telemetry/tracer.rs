@@ -157,7 +157,7 @@ impl Tracer {
             recorder.answers.retain(|_, span| now.since(span.began) <= ANSWER_WITHIN);
         }
         if parent.is_sampled && recorder.answers.len() < ANSWERS_COUNT_MAX {
-            let span = recorder.span(Some(parent), SpanKind::Server, "answer".to_owned(), now);
+            let span = recorder.span(Some(parent), SpanKind::Server, "respond".to_owned(), now);
             recorder.answers.insert(of, span);
         }
     }
@@ -231,7 +231,7 @@ impl Recorder {
             && now.since(oldest.get().began) > ANSWER_WITHIN
         {
             let span = oldest.remove();
-            self.finish(span, Some("no_answer"), now);
+            self.finish(span, Some("no_response"), now);
         }
     }
 }

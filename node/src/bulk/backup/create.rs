@@ -90,7 +90,7 @@ pub(super) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
         0_u64 => Ok(()),
         count => {
             let objects = plural_as(count, "object that is", "objects that are");
-            Err(Failure::new(INCOMPLETE, format!("the backup lacks {objects} too long to be read"))
+            Err(Failure::new(INCOMPLETE, format!("the backup lacks {objects} too large to be read"))
                 .hint("all other keys can be restored from it"))
         }
     }
@@ -146,7 +146,9 @@ impl Args {
                 note_left_out(collection, key);
                 file.leave_out();
             } else if !page.complete {
-                return Err(Failure::new(INCOMPLETE, "too few replicas answered; records may be missing").hint(GOES_ON));
+                return Err(
+                    Failure::new(INCOMPLETE, "too few replicas responded; records may be missing").hint(GOES_ON)
+                );
             }
             let before = file.part().bytes;
             for row in page.rows {

@@ -192,7 +192,7 @@ impl Restore<'_> {
         if !count.complete {
             return Err(Failure::new(
                 INCOMPLETE,
-                format!("too few replicas answered to check whether `{into}` is empty"),
+                format!("too few replicas responded to check whether `{into}` is empty"),
             ));
         }
 

@@ -229,7 +229,7 @@ impl<'a> Applier<'a> {
                 Ok(BatchAnswer::Written(_)) => {
                     note_error(
                         &mut tried[at],
-                        Some(Error::Protocol { reason: "the answer to a read describes a write".into() }),
+                        Some(Error::Protocol { reason: "the response to a read describes a write".into() }),
                     )?;
                 }
                 Err(error) => note_error(&mut tried[at], Some(error))?,

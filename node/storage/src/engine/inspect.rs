@@ -87,7 +87,8 @@ impl Verification {
             .log_damage
             .first()
             .map(|damage| format!("{} is damaged at byte {}: {:?}", damage.segment, damage.offset, damage.what));
-        let record = (self.log_records_wrong > 0).then(|| "a log record does not contain a valid object".to_owned());
+        let record =
+            (self.log_records_wrong > 0).then(|| "a write-ahead log record does not contain a valid object".to_owned());
         log.or(record).or_else(|| self.rows.first_damage.clone())
     }
 }

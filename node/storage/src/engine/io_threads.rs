@@ -195,7 +195,7 @@ impl RowsLane {
 
 impl std::fmt::Debug for RowsLane {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("RowsLane").field("rows", &self.rows).finish_non_exhaustive()
+        f.debug_struct("RowsThread").field("rows", &self.rows).finish_non_exhaustive()
     }
 }
 

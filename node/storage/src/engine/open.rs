@@ -207,7 +207,10 @@ pub(super) fn check_unused<D: Disk>(disk: &D, options: &OpenOptions) -> Result<(
         let is_unused = in_file(ROWS_FILE, || rows::is_unused(&rows))?;
         let names = disk.list().map_err(|error| OpenError::Disk(error.into()))?;
         if !is_unused || names.iter().any(|name| name.starts_with(LOG_FILES)) {
-            return Err(damaged(META_FILE, "the file is missing, but the rows or the log beside it are in use"));
+            return Err(damaged(
+                META_FILE,
+                "the file is missing, but the rows or the write-ahead log beside it are in use",
+            ));
         }
     }
     Ok(())
@@ -311,7 +314,7 @@ fn replay<D: Disk>(
     })?;
 
     for damage in &found.damage {
-        tracing::error!(?damage, "the log is damaged");
+        tracing::error!(?damage, "the write-ahead log is damaged");
     }
     // A truncated segment may have contained records; their number is unknown.
     let is_loss = |damage: &&Damage| matches!(damage.what, Damaged::Records { .. } | Damaged::Length);

@@ -298,7 +298,7 @@ impl<F: StorageBackend> Log<F> {
     /// Runs `work`. After an error or a panic in it, the log refuses everything until it is opened again.
     fn stopping<T>(&mut self, work: impl FnOnce(&mut Self) -> Result<T, StoreFailure>) -> Result<T, StoreFailure> {
         if self.has_failed {
-            return Err(StoreFailure::Io { reason: "the log has failed and must be opened again".into() });
+            return Err(StoreFailure::Io { reason: "the write-ahead log has failed and must be opened again".into() });
         }
         self.has_failed = true; // in case `work` panics
         let worked = work(self);

@@ -151,7 +151,7 @@ fn config(node: usize, addresses: &[SocketAddr], links: &Links) -> String {
     format!(
         "data_dir = \"node{node}\"\nname = \"node{node}\"\nlisten = \"{listen}\"\nadvertise_client = [\"{listen}\"]\n\
          advertise_peer = [\"{relay}\"]\nseeds = {seeds:?}\nexpect = {}\nsecret_file = \"secret\"\n[limits]\n\
-         log_segment_bytes = 1048576\ndisk_reserve_bytes = 1048576\nexchange_period_ms = 2000\n",
+         wal_segment_bytes = 1048576\ndisk_reserve_bytes = 1048576\nanti_entropy_period_ms = 2000\n",
         addresses.len(),
     )
 }

@@ -8,7 +8,7 @@ use shoal_server::testing::Cluster;
 async fn a_session_in_a_crowded_key_stays_exact_and_further_ones_write_at_least_once() {
     let mut limits = ServerLimits::default();
     limits.node.objects.crowd_sessions_max = 1;
-    limits.disk.log_segment_bytes = 1 << 20;
+    limits.disk.wal_segment_bytes = 1 << 20;
     limits.disk.reserve_bytes = 1 << 20;
     let cluster = Cluster::start_with(3, limits).await.unwrap();
     let (first, second) = (cluster.client().await.unwrap(), cluster.client().await.unwrap());

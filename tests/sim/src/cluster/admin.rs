@@ -83,7 +83,7 @@ impl Sim {
                 Some(info)
             }
             Some(Ok(other)) => {
-                self.world.find("honest answers", format!("{other:?} to a creation"));
+                self.world.find("honest responses", format!("{other:?} to a creation"));
                 None
             }
             Some(Err(RequestError::KeyspaceExists { .. } | RequestError::Unknown { .. })) | None => {
@@ -218,7 +218,7 @@ impl Sim {
     /// Asks two nodes at the same time to create keyspaces with one name.
     fn rivals(&mut self) {
         let Some(grant) = self.admin.grant else { return };
-        self.world.count("rivals");
+        self.world.count("competing keyspaces");
         let name = KeyspaceName::new(format!("rival-{}", self.history.fresh_value())).expect("a name");
         let spec = self.scenario.keyspaces[0].1;
         let call = |name: &KeyspaceName| ClientCall {
@@ -257,7 +257,7 @@ impl Sim {
             let done =
                 self.ask(other, ClientRequest::Data(DataRequest::Operate(operate.clone())), Duration::from_secs(1));
             if let Some(Err(error @ RequestError::KeyspaceGone { .. })) = done {
-                self.world.find("honest answers", format!("node {other} of a keyspace just made: {error}"));
+                self.world.find("honest responses", format!("node {other} of a keyspace just made: {error}"));
             }
         }
 

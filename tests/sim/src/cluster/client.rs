@@ -215,7 +215,7 @@ impl Client {
                     let attempt = (self.index as u64) << 32 | self.next;
                     self.attempts.insert(attempt, op);
                     let text = || format!("{attempt} to {node}: {:?}", running.request);
-                    world.trace_event(CLIENTS + self.index, "asks", &attempt.to_le_bytes(), text);
+                    world.trace_event(CLIENTS + self.index, "sends", &attempt.to_le_bytes(), text);
                     let left = world.ask(self.index, node, attempt, ClientAsk::Call(grant, Box::new(call)));
                     running.open.insert(attempt, left);
                 }

@@ -78,7 +78,7 @@ impl Bench {
         let answer = sim.insist(0, &create);
         let Some(Ok(ClientResponse::Keyspace(keyspace))) = answer else { panic!("no keyspace: {answer:?}") };
         sim.run_for(Duration::from_secs(5));
-        let grant = sim.grant(0, MOMENT).expect("an answer").expect("a session");
+        let grant = sim.grant(0, MOMENT).expect("a response").expect("a session");
         Self { sim, keyspace, session: Session::new(grant) }
     }
 

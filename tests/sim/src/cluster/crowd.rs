@@ -64,7 +64,7 @@ impl Crowd {
         self.visitors_count += 1;
         self.sim.world.prolong();
         self.sim.leave_session();
-        let grant = self.sim.grant(0, PATIENCE).expect("an answer").expect("a session");
+        let grant = self.sim.grant(0, PATIENCE).expect("a response").expect("a session");
         let mut observed = Observed::default();
         if observes(operation) {
             let Got { object, context, .. } = self.read();
@@ -104,7 +104,7 @@ impl Crowd {
 
     fn ask(&mut self, request: DataRequest) -> Result<ClientResponse, RequestError> {
         let node = self.visitors_count % NODES_COUNT;
-        self.sim.ask(node, ClientRequest::Data(request), Duration::from_secs(1)).expect("an answer")
+        self.sim.ask(node, ClientRequest::Data(request), Duration::from_secs(1)).expect("a response")
     }
 }
 

@@ -74,8 +74,8 @@ impl Sim {
             self.run_for(pause);
             self.report(&mut users);
         }
-        if self.sum("forgotten_rows") > 0 {
-            self.world.count("rows forgotten during faults");
+        if self.sum("gc_purged_rows") > 0 {
+            self.world.count("rows purged during faults");
         }
 
         self.calm();

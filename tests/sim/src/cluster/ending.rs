@@ -88,7 +88,7 @@ impl Sim {
         let until = self.world.now + 2 * EXCHANGE_PERIOD;
         while self.world.now < until {
             if self.probe_replicas().iter().all(|answers| Self::is_one(answers)) && self.is_refilled() {
-                self.world.count("equal unasked");
+                self.world.count("equal without reads");
                 return;
             }
             self.run_for(Duration::from_secs(3));

@@ -52,7 +52,7 @@ impl Sim {
                 self.world.count("stood in");
             }
             answer => {
-                let text = format!("with one primary of three a sloppy write is answered {answer:?}");
+                let text = format!("with one primary of three a sloppy write returns {answer:?}");
                 self.world.find("handoff", text);
             }
         }
@@ -72,7 +72,7 @@ impl Sim {
         let until = self.world.now + HANDOFF_MAX;
         while !(0..self.world.nodes()).all(|node| self.world.status(node).is_some_and(is_through)) {
             if self.world.now > until {
-                self.world.find("handoff", "nodes still have hints or owe writes, long after the faults stopped");
+                self.world.find("handoff", "nodes still have hints or pending handoffs, long after the faults stopped");
                 return false;
             }
             self.run_for(Duration::from_millis(100));
@@ -101,7 +101,7 @@ impl Sim {
 }
 
 /// The figures that count a node's hints and the writes that it owes to others.
-const OF_OTHERS: [&str; 3] = ["hints_pending", "hints_bytes", "debts"];
+const OF_OTHERS: [&str; 3] = ["hints_pending", "hints_bytes", "pending_handoffs"];
 /// Time after which the other three nodes know that two of five have failed, on any network.
 const TOGETHER_MAX: Duration = Duration::from_secs(8);
 /// Time after the last fault in which all hints must be handed off.

@@ -223,7 +223,7 @@ impl History {
         if let Some(min) = &get.min_ctx
             && !object.context().covers_all(&opened(min))
         {
-            world.find("read your writes", format!("{:?}: the answer does not cover min_ctx", self.keys[key].place));
+            world.find("read your writes", format!("{:?}: the response does not cover min_ctx", self.keys[key].place));
         }
         object
     }

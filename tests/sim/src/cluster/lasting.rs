@@ -152,8 +152,8 @@ impl Sim {
     /// Checks that a request that needs the third node does not succeed.
     fn demand_honesty(&mut self, node: usize, request: &ClientRequest) {
         if let Some(Ok(response)) = self.ask(node, request.clone(), Duration::from_secs(1)) {
-            let text = format!("node {node} answers {response:?} to {request:?} without the third");
-            self.world.find("honest answers", text);
+            let text = format!("node {node} responds with {response:?} to {request:?} without the third");
+            self.world.find("honest responses", text);
         }
     }
 }

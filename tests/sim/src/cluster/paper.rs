@@ -94,7 +94,7 @@ impl Tale {
         let begin = self.talk_len();
         let Written { acks, fallbacks, .. } = self.write(through, replace(self.key.clone(), value, read, w));
         self.tell_requests(begin);
-        let of = if fallbacks > 0 { format!(", {fallbacks} of them a stand-in's") } else { String::new() };
+        let of = if fallbacks > 0 { format!(", {fallbacks} of them a fallback's") } else { String::new() };
         self.text.push_str(&format!("    {through} to the client: written, {acks} acks{of}\n"));
     }
 
@@ -204,7 +204,7 @@ fn replace(place: Place, value: &str, read: Option<&EncodedContext>, w: u8) -> O
 /// Returns whether a node serves, reaches all running nodes, and has nothing left to pull or to hand off.
 pub(super) fn is_at_rest(status: &Status, running_count: usize) -> bool {
     let well = status.members.iter().filter(|member| member.is_reachable() && !member.catching_up && member.in_layout);
-    let open = ["repair_partitions_never_clean", "hints_pending", "debts"].map(|name| figure(status, name));
+    let open = ["repair_partitions_never_clean", "hints_pending", "pending_handoffs"].map(|name| figure(status, name));
     status.serving.is_ok() && well.count() == running_count && open == [0; 3] && figure(status, "layouts") == 1
 }
 

@@ -97,7 +97,7 @@ fn foreign_key(sim: &mut Sim, place: impl Fn(Bytes) -> Place) -> (Place, Vec<usi
         (key, holders)
     });
     let mut foreign = held.filter(|(_, holders)| !holders.contains(&ASKED));
-    foreign.next().expect("the asked node does not hold everything")
+    foreign.next().expect("the coordinator does not hold everything")
 }
 
 fn rest(sim: &mut Sim) {

@@ -180,7 +180,7 @@ impl Stage {
     pub fn ask_as(&mut self, from: usize, to: usize, request: PeerRequest) -> PeerResponse {
         let probe = self.0.world.probe_as(self.id(from), to, request);
         self.pause(1);
-        self.0.world.probed(probe).expect("the node answers")
+        self.0.world.probed(probe).expect("the node responds")
     }
 
     /// Returns the place of the key with this number.

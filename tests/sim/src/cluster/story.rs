@@ -323,7 +323,7 @@ impl Sim {
                 self.world.find("story", format!("node {node} reports the key as absent"));
             }
             Some(_) => {}
-            None => self.world.find("story", format!("node {node} does not answer")),
+            None => self.world.find("story", format!("node {node} does not respond")),
         }
     }
 

@@ -89,7 +89,7 @@ impl Watcher {
                     self.seen.insert(row.key, object);
                 }
                 WatchEvent::Restarted => {
-                    world.count("watches begun anew");
+                    world.count("watches restarted");
                     self.named = Some(BTreeSet::new());
                 }
                 WatchEvent::CaughtUp => {

@@ -354,7 +354,7 @@ impl World {
             // No original may ever belong to it (decision 40).
             let formed = process.node.founding().filter(|_| node < self.profile.machines());
             if overdue > 0 {
-                self.find("one answer by the deadline", format!("node {node} owes {overdue} answers"));
+                self.find("one response by the deadline", format!("node {node} has {overdue} overdue responses"));
             }
             if let Some(formed) = formed {
                 let first = *self.layout.get_or_insert(formed);

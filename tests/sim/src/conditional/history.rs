@@ -109,7 +109,7 @@ impl Calls {
             (Some(Answer::Decided(Ok(_))), _) => "conditional writes made",
             (Some(Answer::Decided(Err(unmet))), _) => unmet.code(),
             (Some(Answer::Refused), _) => "conditional calls refused",
-            (None, _) => "conditional calls unanswered",
+            (None, _) => "conditional calls without a response",
         })
     }
 

@@ -186,7 +186,7 @@ impl World {
             return;
         }
         if self.courses[op].verdict == Verdict::Refused {
-            self.find(Fault::RefusedCounted, format!("op{op} is admitted after it was reported refused"));
+            self.find(Fault::RefusedCounted, format!("op{op} is validated after it was reported refused"));
         }
 
         self.courses[op].admitted = true;

@@ -75,7 +75,7 @@ fn play(seeds: Range<u64>) {
         assert!(report.findings.is_empty(), "{}{}\nto see it: {again}", report.scenario, report.findings.join("\n"));
         floors_count += report.figures.get("reads with a floor").copied().unwrap_or_default();
     }
-    assert!(floors_count > 0, "nothing was forgotten");
+    assert!(floors_count > 0, "nothing was purged");
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn tombstones_leave_every_node_when_their_writers_have_ended() {
     stage.forget(1);
     assert_eq!((stage.sum("tombstones"), stage.sum("live_rows")), (3 * 10, 3 * 10));
     stage.forget(SESSION_DAYS);
-    assert_eq!((stage.sum("tombstones"), stage.sum("forgotten_rows")), (0, 3 * 50));
+    assert_eq!((stage.sum("tombstones"), stage.sum("gc_purged_rows")), (0, 3 * 50));
     assert_eq!(shown_count(&mut stage, keyspace), 10);
 }
 
@@ -208,7 +208,7 @@ fn a_returning_node_brings_nothing_back() -> bool {
     stage.pause(DAY_S);
     let is_shown = |stage: &mut Stage, key| stage.read_through(2, keyspace, key).is_ok_and(|read| !read.is_vacant());
     let shown_at_once = KEYS.filter(|key| is_shown(&mut stage, *key)).count();
-    assert!(stage.warnings(2).contains("has missed the removal of tombstones"));
+    assert!(stage.warnings(2).contains("has missed tombstone GC"));
 
     stage.act(Act::Hear(2));
     stage.forget(1);

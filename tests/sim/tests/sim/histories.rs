@@ -90,7 +90,7 @@ fn watchers_have_seen_the_final_state_of_every_key() {
             let report = run(seed, options);
             assert!(report.findings.is_empty(), "{} {how}", explain(&report));
             changes += report.figures.get("changes watched").copied().unwrap_or_default();
-            restarts += report.figures.get("watches begun anew").copied().unwrap_or_default();
+            restarts += report.figures.get("watches restarted").copied().unwrap_or_default();
         }
     }
     assert!(
@@ -206,7 +206,7 @@ const CHANGES: &[&str] = &[
     "fault freeze",
     "acks of fallbacks",
     "hints refused",
-    "equal unasked",
+    "equal without reads",
 ];
 /// Events that must happen in a few hundred histories. `limits_in_merge_are_seen` shows that keys also exceed
 /// limits.
@@ -227,7 +227,7 @@ const FAULTS: &[&str] = &[
     "storage failures",
     "failures of one store of several",
     "opens failed",
-    "rivals",
+    "competing keyspaces",
     "drops",
     "expiring writes",
     "third dead",

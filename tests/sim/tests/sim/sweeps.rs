@@ -76,7 +76,7 @@ fn a_dropped_keyspace_leaves_no_row_and_no_hint_also_on_a_node_that_was_away() {
     stage.rest();
     stage.pause(SWEPT);
     assert_eq!((stage.sum("dropped_rows"), stage.sum("live_rows")), (0, 3 * 20));
-    assert_eq!(stage.sum("debts_lost"), 0, "the change feeds of the other keyspace must stay complete");
+    assert_eq!(stage.sum("pending_handoffs_lost"), 0, "the change feeds of the other keyspace must stay complete");
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn an_expiring_keyspace_keeps_nothing_also_on_a_node_that_was_away() {
     stage.act(Act::Boot(2));
     stage.rest();
     stage.pause(SWEPT);
-    assert_eq!((stage.sum("rows_bytes"), stage.sum("debts_lost")), (0, 0));
+    assert_eq!((stage.sum("rows_bytes"), stage.sum("pending_handoffs_lost")), (0, 0));
     stage.write(keyspace, 0..1, None);
     assert_eq!(stage.copies_count(keyspace, 0), 3);
 }

@@ -32,13 +32,13 @@ use super::state::SystemState;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StateError {
     /// Longer than any state that a node creates.
-    #[error("system state has {bytes} bytes; the limit is {STATE_BYTES_MAX}")]
+    #[error("cluster metadata has {bytes} bytes; the limit is {STATE_BYTES_MAX}")]
     TooLong { bytes: usize },
     /// Written by a newer version. Upgrade this node first.
-    #[error("system state has version {version}; this build supports {VERSION}")]
+    #[error("cluster metadata has version {version}; this build supports {VERSION}")]
     Version { version: u8 },
     /// The bytes are not the canonical encoding of a state.
-    #[error("malformed system state: {reason}")]
+    #[error("malformed cluster metadata: {reason}")]
     Malformed { reason: String },
 }
 

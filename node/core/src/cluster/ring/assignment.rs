@@ -285,7 +285,7 @@ mod tests {
             feasible += usize::from(is_within);
         }
 
-        assert!(feasible > 100 && feasible < 300, "{feasible} of 300 have an answer");
+        assert!(feasible > 100 && feasible < 300, "{feasible} of 300 have a solution");
     }
 
     #[test]

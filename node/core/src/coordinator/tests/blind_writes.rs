@@ -11,7 +11,7 @@ fn blind_put() -> DataRequest {
 fn while_clocks_agree_a_put_reads_nothing() {
     let mut scene = Scene::new();
     scene.start(blind_put());
-    assert_eq!(scene.trace, "ask 1 mint\n");
+    assert_eq!(scene.trace, "request 1 mint\n");
 }
 
 #[test]
@@ -21,7 +21,7 @@ fn while_clocks_differ_a_put_is_dated_after_a_value_that_only_other_replicas_hol
     scene.answer(1, scene.state(&Object::default()));
     let (_, other) = *scene.asks.last().unwrap();
     scene.answer(other.0, scene.state(&put(1)));
-    assert!(scene.trace.ends_with("ask 1 mint after 1\n"), "{}", scene.trace);
+    assert!(scene.trace.ends_with("request 1 mint after 1\n"), "{}", scene.trace);
 }
 
 #[test]
@@ -29,7 +29,7 @@ fn a_put_goes_on_when_the_read_before_it_fails() {
     let mut scene = Scene { clocks_differ: true, ..Scene::new() };
     scene.start(blind_put());
     scene.wait(500);
-    assert!(scene.trace.ends_with("ask 1 mint\n"), "{}", scene.trace);
+    assert!(scene.trace.ends_with("request 1 mint\n"), "{}", scene.trace);
 }
 
 #[test]
@@ -41,6 +41,6 @@ fn a_removal_takes_content_that_only_other_replicas_hold() {
         scene.answer(1, scene.state(&Object::default()));
         let (_, other) = *scene.asks.last().unwrap();
         scene.answer(other.0, scene.state(&put(1)));
-        assert!(scene.trace.ends_with("ask 1 mint over 1 actors\n"), "{}", scene.trace);
+        assert!(scene.trace.ends_with("request 1 mint over 1 actors\n"), "{}", scene.trace);
     }
 }

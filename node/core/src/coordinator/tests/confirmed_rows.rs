@@ -29,7 +29,7 @@ fn many_answers_of_one_client_are_confirmed_with_few_reads_at_a_time() {
     let mut scene = Scene::new();
     (0..100).for_each(|_| scene.confirm_page());
     assert!(scene.coordinator.in_flight() <= CONFIRMED_ROWS_MAX + 100, "{}", scene.coordinator.in_flight());
-    assert!(scene.asks.len() < 100, "the reads take turns: {}", scene.asks.len());
+    assert!(scene.asks.len() < 100, "the reads are served round robin: {}", scene.asks.len());
 
     let mut answers_count = 0;
     let mut reads_count = 0;

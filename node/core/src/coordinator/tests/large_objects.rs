@@ -18,13 +18,13 @@ fn flood() -> Scene {
 #[test]
 fn reads_of_a_long_object_count_with_its_size_and_hold_up_no_short_read() {
     let mut scene = flood();
-    assert_eq!(scene.trace.matches("ask 2 an object of up to 4500000 bytes").count(), 3, "the window has 16 MiB");
+    assert_eq!(scene.trace.matches("request 2 an object of up to 4500000 bytes").count(), 3, "the window has 16 MiB");
     assert_eq!(scene.coordinator.budget.held(), 40 * 4_500_000);
 
     scene.principal = "other";
     scene.start(get(None));
     [2, 3].into_iter().for_each(|node| scene.answer(node, scene.state(&put(1))));
-    assert!(scene.trace.ends_with("answer 9 got from 2\n"), "{}", scene.trace);
+    assert!(scene.trace.ends_with("response 9 got from 2\n"), "{}", scene.trace);
 }
 
 #[test]
@@ -55,7 +55,7 @@ fn long_answers_wait_while_their_client_pauses() {
 
     // Each turn handles one answer, and a read needs two.
     (0..6).for_each(|_| scene.wait(1));
-    assert_eq!(scene.trace.matches("answer 9 got").count(), 3, "{}", scene.trace);
+    assert_eq!(scene.trace.matches("response 9 got").count(), 3, "{}", scene.trace);
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn short_answers_that_complete_the_reads_of_a_long_object_wait_while_their_clien
         scene.run(|coordinator, around, out| coordinator.answered(around, ask, PeerResponse::Same, out));
     }
     for answers_count in 0..5 {
-        assert_eq!(scene.trace.matches("answer 9 got").count(), answers_count, "{}", scene.trace);
+        assert_eq!(scene.trace.matches("response 9 got").count(), answers_count, "{}", scene.trace);
         scene.wait(1);
     }
 }

@@ -27,7 +27,7 @@ impl Scene {
     }
 
     fn missed_count(&self) -> usize {
-        self.trace.matches("owes it to").count()
+        self.trace.matches("hands off to").count()
     }
 }
 
@@ -46,7 +46,7 @@ fn a_missed_write_is_delivered_by_one_primary_that_acknowledged_it() {
     scene.answer(1, PeerResponse::Admitted);
     scene.answer(1, applied());
     scene.answer(2, applied());
-    assert_eq!(scene.coordinator.in_flight(), 0, "it has its answer");
+    assert_eq!(scene.coordinator.in_flight(), 0, "it has its response");
     scene.wait(1_000);
     insta::assert_snapshot!(scene.trace);
 }
@@ -57,13 +57,18 @@ fn if_no_ack_reaches_the_coordinator_the_replicas_compare_what_they_hold() {
     scene.start(write(None));
     scene.wait(1_000);
     assert!(scene.trace.contains("unknown"), "{}", scene.trace);
-    assert_eq!(scene.trace.matches("compares with").count(), 3, "each pair of three replicas: {}", scene.trace);
+    assert_eq!(
+        scene.trace.matches("runs anti-entropy with").count(),
+        3,
+        "each pair of three replicas: {}",
+        scene.trace
+    );
     // No replica was asked, so there is nothing to compare.
     let mut scene = Scene::new();
     [1, 2, 3].into_iter().for_each(|node| scene.down(node));
     scene.start(write(None));
     scene.wait(1_000);
-    assert!(!scene.trace.contains("compares"), "{}", scene.trace);
+    assert!(!scene.trace.contains("anti-entropy"), "{}", scene.trace);
 }
 
 #[test]
@@ -76,7 +81,7 @@ fn a_write_with_a_short_deadline_still_waits_for_its_acks() {
     scene.answer(1, PeerResponse::Admitted);
     [1, 2, 3].into_iter().for_each(|node| scene.answer(node, applied()));
     scene.wait(1_000);
-    assert!(!scene.trace.contains("owes") && !scene.trace.contains("compares"), "{}", scene.trace);
+    assert!(!scene.trace.contains("hands off") && !scene.trace.contains("anti-entropy"), "{}", scene.trace);
     assert!(scene.coordinator.ops.is_empty() && scene.coordinator.asks.is_empty());
 }
 
@@ -102,12 +107,12 @@ fn a_sloppy_write_asks_one_fallback_for_each_primary_it_cannot_do_without() {
     scene.down(primaries[2]);
     scene.start(write(None));
     scene.answer(primaries[0], PeerResponse::Admitted);
-    assert!(scene.trace.contains(&format!("ask {} hold for", fallbacks[0])), "{}", scene.trace);
+    assert!(scene.trace.contains(&format!("request {} store hint for", fallbacks[0])), "{}", scene.trace);
     scene.answer(primaries[0], applied());
     scene.answer(fallbacks[0], applied());
     assert!(scene.trace.contains("written with 2, 1 by fallbacks"), "{}", scene.trace);
     // Two of three acks are enough, so only one missing primary gets a hint. The other one gets it from a change feed.
-    assert_eq!((scene.trace.matches("hold for").count(), scene.missed_count()), (1, 1), "{}", scene.trace);
+    assert_eq!((scene.trace.matches("store hint for").count(), scene.missed_count()), (1, 1), "{}", scene.trace);
 }
 
 #[test]
@@ -152,7 +157,7 @@ fn a_write_that_full_primaries_refuse_does_not_become_a_hint() {
     scene.down(primaries[2]);
     scene.start(write(None));
     primaries[..2].iter().for_each(|node| scene.answer(*node, PeerResponse::Refused(Refusal::Full)));
-    assert!(scene.trace.contains("disk_full") && !scene.trace.contains("hold for"), "{}", scene.trace);
+    assert!(scene.trace.contains("disk_full") && !scene.trace.contains("store hint for"), "{}", scene.trace);
 }
 
 #[test]
@@ -166,11 +171,11 @@ fn if_most_primaries_are_full_another_one_admits_no_write_for_them() {
     scene.trace.clear();
     scene.start(write(Some(1)));
     refuse(&mut scene);
-    assert!(scene.trace.contains("disk_full") && !scene.trace.contains("ask 1"), "{}", scene.trace);
+    assert!(scene.trace.contains("disk_full") && !scene.trace.contains("request 1"), "{}", scene.trace);
 
     scene.wait(600_000);
     scene.start(write(Some(1)));
-    assert!(scene.trace.contains("ask 1"), "{}", scene.trace);
+    assert!(scene.trace.contains("request 1"), "{}", scene.trace);
 }
 
 #[test]
@@ -180,9 +185,9 @@ fn a_slow_primary_gets_a_stand_in_after_the_hedge_delay_and_its_own_ack_still_co
     scene.start(write(None));
     scene.answer(primaries[0], PeerResponse::Admitted);
     scene.answer(primaries[0], applied());
-    assert!(!scene.trace.contains("hold for"), "{}", scene.trace);
+    assert!(!scene.trace.contains("store hint for"), "{}", scene.trace);
     scene.wait(50);
-    assert_eq!(scene.trace.matches("hold for").count(), 1, "{}", scene.trace);
+    assert_eq!(scene.trace.matches("store hint for").count(), 1, "{}", scene.trace);
     scene.answer(primaries[1], applied());
     assert!(scene.trace.contains("written with 2\n"), "{}", scene.trace);
     scene.answer(fallbacks[0], applied());
@@ -199,7 +204,7 @@ fn a_delta_that_a_primary_has_checked_and_refused_is_not_given_to_fallbacks() {
         for node in primaries {
             scene.answer(node, PeerResponse::Refused(refusal.clone()));
         }
-        assert!(!scene.trace.contains("hold for") && scene.trace.contains("unavailable"), "{}", scene.trace);
+        assert!(!scene.trace.contains("store hint for") && scene.trace.contains("unavailable"), "{}", scene.trace);
     }
 }
 

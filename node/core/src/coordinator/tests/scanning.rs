@@ -46,7 +46,7 @@ fn a_page_of_keys_ends_when_it_has_examined_many_bytes() {
             coordinator.answered(around, ask, PeerResponse::Rows { rows, finished: false }, out)
         });
     }
-    assert!(scene.trace.ends_with("answer 9 8 rows, complete true\n"), "{}", scene.trace);
+    assert!(scene.trace.ends_with("response 9 8 rows, complete true\n"), "{}", scene.trace);
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn the_names_of_deleted_rows_count_as_examined_bytes() {
             coordinator.answered(around, ask, PeerResponse::Rows { rows, finished: false }, out)
         });
     }
-    assert!(scene.trace.ends_with("answer 9 0 rows, complete true\n"), "{}", scene.trace);
+    assert!(scene.trace.ends_with("response 9 0 rows, complete true\n"), "{}", scene.trace);
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn a_page_ends_when_it_has_merged_heavy_rows() {
             let answer = PeerResponse::Rows { rows, finished: true };
             scene.run(|coordinator, around, out| coordinator.answered(around, ask, answer, out));
         }
-        assert!(scene.trace.ends_with(&format!("answer 9 {expected} rows, complete true\n")), "{}", scene.trace);
+        assert!(scene.trace.ends_with(&format!("response 9 {expected} rows, complete true\n")), "{}", scene.trace);
     }
 }
 
@@ -96,7 +96,7 @@ fn a_short_answer_begins_no_merge_of_long_rows_for_the_scan_of_a_pausing_client(
     scene.answer(2, PeerResponse::Rows { rows: Vec::new(), finished: true });
     assert!(scene.answered.is_none(), "{}", scene.trace);
     scene.wait(1);
-    assert!(scene.trace.ends_with("answer 9 1 rows, complete true\n"), "{}", scene.trace);
+    assert!(scene.trace.ends_with("response 9 1 rows, complete true\n"), "{}", scene.trace);
 }
 
 #[test]
@@ -119,8 +119,8 @@ fn a_short_page_passes_many_deleted_rows_in_few_questions() {
         (shown, rounds) = (shown + rows_max, rounds + 1);
     }
 
-    assert!(scene.trace.ends_with("answer 9 1 rows, complete true\n"), "{}", scene.trace);
-    assert!(rounds <= 13, "{rounds} rounds of questions");
+    assert!(scene.trace.ends_with("response 9 1 rows, complete true\n"), "{}", scene.trace);
+    assert!(rounds <= 13, "{rounds} rounds of requests");
 }
 
 #[test]
@@ -136,7 +136,7 @@ fn a_page_of_a_partition_ends_when_many_rows_lack_its_prefix() {
             coordinator.answered(around, ask, PeerResponse::Rows { rows, finished: false }, out)
         });
     }
-    assert!(scene.trace.ends_with("answer 9 0 rows, complete true\n"), "{}", scene.trace);
+    assert!(scene.trace.ends_with("response 9 0 rows, complete true\n"), "{}", scene.trace);
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn a_page_names_a_row_that_is_too_long_and_has_the_rows_before_it() {
     for ((ask, _), answer) in std::mem::take(&mut scene.asks).into_iter().zip(answers) {
         scene.run(|coordinator, around, out| coordinator.answered(around, ask, answer, out));
     }
-    assert!(scene.trace.ends_with("answer 9 1 rows, without b\"k\"\n"), "{}", scene.trace);
+    assert!(scene.trace.ends_with("response 9 1 rows, without b\"k\"\n"), "{}", scene.trace);
 }
 
 #[test]
@@ -161,9 +161,9 @@ fn a_page_goes_on_with_another_replica_if_one_is_silent() {
         scene.start(keys(10));
         scene.answer(1, rows());
         scene.wait(499);
-        assert!(!scene.trace.contains("ask 3"), "{}", scene.trace);
+        assert!(!scene.trace.contains("request 3"), "{}", scene.trace);
         scene.wait(1);
         scene.answer(first, rows());
-        assert!(scene.trace.ends_with("answer 9 1 rows, complete true\n"), "{}", scene.trace);
+        assert!(scene.trace.ends_with("response 9 1 rows, complete true\n"), "{}", scene.trace);
     }
 }

@@ -66,7 +66,7 @@ fn a_small_client_gets_a_page_of_any_rows_while_another_one_holds_the_budget() {
         for (ask, _) in std::mem::take(&mut scene.asks) {
             scene.run(|coordinator, around, out| coordinator.answered(around, ask, page.clone(), out));
         }
-        assert!(scene.trace.ends_with(&format!("answer 9 {rows_count} rows, complete true\n")), "{}", scene.trace);
+        assert!(scene.trace.ends_with(&format!("response 9 {rows_count} rows, complete true\n")), "{}", scene.trace);
     }
 }
 
@@ -83,7 +83,7 @@ fn a_client_that_left_holds_nothing_but_its_writes_go_on() {
     assert_eq!(scene.coordinator.in_flight(), 2);
     scene.trace.clear();
     scene.answer(1, applied());
-    assert!(scene.trace.contains("ask 2 apply") && !scene.trace.contains("answer"), "{}", scene.trace);
+    assert!(scene.trace.contains("request 2 apply") && !scene.trace.contains("response"), "{}", scene.trace);
     scene.wait(1_000);
     assert_eq!((scene.coordinator.in_flight(), scene.held()), (0, 0));
 }
@@ -131,14 +131,14 @@ fn scans_wait_for_room_and_the_client_that_holds_least_comes_first() {
     let mut scene = Scene::with_budget(256 << 10);
     (0..4).for_each(|_| scene.ask_as("hog", scan()));
     scene.ask_as("bob", scan());
-    assert_eq!(scene.trace.matches("ask 1 scan").count(), 2);
+    assert_eq!(scene.trace.matches("request 1 scan").count(), 2);
     let first: Vec<RequestId> = scene.asks.iter().take(2).map(|(ask, _)| *ask).collect();
     for ask in first {
         scene.run(|coordinator, around, out| coordinator.answered(around, ask, rows(), out));
     }
-    assert_eq!(scene.trace.matches("ask 1 scan").count(), 3, "bob's has begun");
+    assert_eq!(scene.trace.matches("request 1 scan").count(), 3, "bob's has begun");
     scene.wait(1_000);
-    assert_eq!(scene.trace.matches("answer 9 overloaded").count(), 2, "{}", scene.trace);
+    assert_eq!(scene.trace.matches("response 9 overloaded").count(), 2, "{}", scene.trace);
     scene.wait(1_000);
     assert_eq!((scene.coordinator.in_flight(), scene.held()), (0, 0));
 }
@@ -224,7 +224,7 @@ fn a_client_that_asks_for_much_at_once_lets_others_wait_for_one_turn_only() {
     let at_once = scene.asks.len();
     assert!((1..1_000).contains(&at_once), "{at_once}");
     scene.ask_as("bob", get(Some(1)));
-    assert_eq!(scene.asks.len(), at_once, "the turn is used up");
+    assert_eq!(scene.asks.len(), at_once, "the quantum is used up");
     let waiting = scene.coordinator.in_flight();
     scene.trace.clear();
     scene.now.instant = scene.coordinator.next_deadline().unwrap();
@@ -248,7 +248,7 @@ fn the_requests_of_a_pausing_client_wait_and_those_of_others_start() {
         (0..5).for_each(|_| scene.ask_as(principal, get(Some(1))));
         assert_eq!(scene.coordinator.backlog.len(), 5, "{principal}");
     }
-    assert!(!scene.coordinator.has_backlog(), "the event loop can rest until the pause ends");
+    assert!(!scene.coordinator.has_backlog(), "the event loop can rest until the throttle ends");
 
     assert_eq!(scene.coordinator.backlog.next_deadline(), Some(end));
     scene.now.instant = end;
@@ -306,7 +306,7 @@ fn a_batch_whose_answer_is_full_starts_no_more_reads_and_all_its_writes() {
     }
     scene.trace.clear();
     scene.start_all();
-    assert!(!scene.trace.contains("get") && scene.trace.contains("ask 1 admit"), "{}", scene.trace);
+    assert!(!scene.trace.contains("get") && scene.trace.contains("request 1 validate"), "{}", scene.trace);
 }
 
 #[test]
@@ -316,7 +316,7 @@ fn a_request_whose_turn_comes_too_late_is_refused_and_stores_nothing() {
     scene.ask_as("bob", write(None));
     scene.trace.clear();
     scene.wait(1_000);
-    assert!(!scene.trace.contains("apply") && !scene.trace.contains("admit"), "{}", scene.trace);
+    assert!(!scene.trace.contains("apply") && !scene.trace.contains("validate"), "{}", scene.trace);
     assert_eq!((scene.coordinator.in_flight(), scene.held()), (0, 0));
 }
 
@@ -359,7 +359,7 @@ fn a_client_with_an_open_request_can_scan_while_another_one_holds_the_whole_budg
     let _all = scene.coordinator.budget.account("hog").reserve(256 << 20).unwrap();
     let _request = scene.coordinator.budget.account("bob").reserve(100).unwrap();
     scene.ask_as("bob", scan());
-    assert!(scene.trace.contains("ask 1 scan"), "{}", scene.trace);
+    assert!(scene.trace.contains("request 1 scan"), "{}", scene.trace);
 }
 
 #[test]
@@ -398,12 +398,12 @@ fn answered_writes_do_not_pile_up_for_a_slow_replica_and_are_noted_as_missed() {
         scene.answer(1, applied());
     }
     let kept_count = scene.coordinator.lingering_count();
-    assert!(kept_count < 40, "{kept_count} MiB are under way or wait");
-    assert_eq!(scene.trace.matches("1 owes it to 2").count(), 100 - kept_count);
+    assert!(kept_count < 40, "{kept_count} MiB are in flight or wait");
+    assert_eq!(scene.trace.matches("1 hands off to 2").count(), 100 - kept_count);
 
     // The replica answers again, and gets only the writes that were kept.
     while let Some((ask, _)) = scene.asks.pop() {
         scene.run(|coordinator, around, out| coordinator.answered(around, ask, applied(), out));
     }
-    assert_eq!(scene.trace.matches("ask 2 apply").count(), kept_count);
+    assert_eq!(scene.trace.matches("request 2 apply").count(), kept_count);
 }

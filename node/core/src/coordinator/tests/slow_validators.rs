@@ -27,7 +27,7 @@ fn a_write_whose_first_replica_is_silent_enters_by_the_next_one() {
     scene.answer(3, applied());
     scene.answer(1, applied_under(1, &[]));
     assert!(matches!(scene.answered, Some(Ok(ClientResponse::Written(_)))), "{}", scene.trace);
-    assert_eq!(scene.trace.matches("ask 2").count(), 1, "{}", scene.trace);
+    assert_eq!(scene.trace.matches("request 2").count(), 1, "{}", scene.trace);
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn an_operation_that_a_silent_replica_was_to_bind_is_bound_by_the_next_one() {
     assert!(scene.answered.is_none(), "{}", scene.trace);
     scene.answer(1, applied_under(1, &[]));
     assert!(matches!(scene.answered, Some(Ok(_))), "{}", scene.trace);
-    assert_eq!(scene.trace.matches("apply").count(), 2, "node 2 has not answered: {}", scene.trace);
+    assert_eq!(scene.trace.matches("apply").count(), 2, "node 2 has not responded: {}", scene.trace);
     scene.answer(2, bound(2));
     assert_eq!(
         scene.trace.matches("apply").count(),
@@ -102,7 +102,7 @@ fn the_own_replica_does_not_mint_while_a_slow_one_may_still_bind() {
     scene.start(operate());
     scene.wait(200);
     scene.wait(200);
-    assert_eq!(scene.trace.lines().last(), Some("ask 1 bind"), "{}", scene.trace);
+    assert_eq!(scene.trace.lines().last(), Some("request 1 bind"), "{}", scene.trace);
 }
 
 #[test]
@@ -112,5 +112,5 @@ fn a_slow_replica_that_is_asked_again_must_still_check_the_write() {
     scene.wait(200);
     scene.answer(2, PeerResponse::Refused(Refusal::UnknownView));
     scene.wait(25);
-    assert_eq!(scene.trace.lines().last(), Some("ask 2 admit"), "{}", scene.trace);
+    assert_eq!(scene.trace.lines().last(), Some("request 2 validate"), "{}", scene.trace);
 }

@@ -36,7 +36,7 @@ fn trace(operation: &Operation, horizon: Day) -> String {
 fn a_reader_can_reset_a_sum_that_its_replica_got_from_another_reset() {
     for operation in [Operation::CounterReset, Operation::Delete] {
         let trace = trace(&operation, SUMMED);
-        assert!(!trace.is_empty() && !trace.contains("answer"), "{trace}");
+        assert!(!trace.is_empty() && !trace.contains("response"), "{trace}");
     }
 }
 

@@ -27,7 +27,7 @@ impl Scene {
     fn changes(&mut self) -> Changes {
         match self.answered.take() {
             Some(Ok(ClientResponse::Changes(changes))) => changes,
-            other => panic!("{other:?} is no answer to a watch"),
+            other => panic!("{other:?} is not a response to a watch"),
         }
     }
 
@@ -125,7 +125,7 @@ fn buffers_count(rows: &[Row]) -> usize {
 #[test]
 fn a_changed_key_is_fetched_and_merged_once_for_all_its_watches() {
     let mut scene = Scene::new();
-    assert_eq!(scene.watch_tenfold(), 3, "one question to each replica");
+    assert_eq!(scene.watch_tenfold(), 3, "one request to each replica");
     assert_eq!(scene.answer_all(1, &shown(&put(1), 11)), []);
     let rows = scene.answer_all(2, &shown(&put(2), 7));
     assert_eq!(Object::decode(&rows[0].object).unwrap(), merge(&put(1), &put(2)));
@@ -170,7 +170,7 @@ fn watches_that_share_no_row_merge_their_long_objects_in_different_turns() {
     show_different_long_objects(&mut scene);
     scene.answer(2, shown(&put(1), 11));
     for answers_count in 2..=5 {
-        assert_eq!(scene.trace.matches("answer 9").count(), answers_count, "{}", scene.trace);
+        assert_eq!(scene.trace.matches("response 9").count(), answers_count, "{}", scene.trace);
         scene.wait(1);
     }
 }
@@ -183,7 +183,7 @@ fn a_short_answer_begins_no_merge_of_long_objects_for_the_watches_of_a_pausing_c
     scene.coordinator.pause(principal, scene.now.instant + Duration::from_millis(10));
     assert_eq!(scene.answer_all(2, &shown(&put(1), 11)), []);
     scene.wait(10);
-    assert_eq!(scene.trace.matches("answer 9").count(), 1, "{}", scene.trace);
+    assert_eq!(scene.trace.matches("response 9").count(), 1, "{}", scene.trace);
 }
 
 #[test]
@@ -229,7 +229,7 @@ fn a_watch_goes_on_without_one_replica_and_begins_anew_without_two() {
     scene.watch(cursor.clone());
     scene.down(3);
     scene.wait(1_000);
-    assert!(scene.changes().cursor.is_some(), "nothing has changed, and that is an answer");
+    assert!(scene.changes().cursor.is_some(), "nothing has changed, and that is a response");
     scene.down(2);
     scene.watch(cursor);
     assert!(matches!(scene.answered, Some(Err(RequestError::Unavailable { replied: 1, needed: 2 }))));
@@ -250,7 +250,7 @@ fn the_open_questions_of_a_watch_are_cancelled_when_its_client_leaves() {
     let cursor = scene.cursor();
     scene.asks.clear();
     scene.watch(cursor);
-    let expected: Vec<_> = scene.asks.iter().map(|(ask, to)| format!("ask {} cancel {}", to.0, ask.0)).collect();
+    let expected: Vec<_> = scene.asks.iter().map(|(ask, to)| format!("request {} cancel {}", to.0, ask.0)).collect();
     assert_eq!(expected.len(), 3);
 
     scene.trace.clear();
@@ -264,7 +264,7 @@ fn a_long_object_is_asked_for_again_once_for_all_its_watches() {
     scene.watch_tenfold();
     scene.answer_all(1, &shown(&put(1), 11));
     scene.answer_all(2, &PeerResponse::TooLong { key: "k".into(), bytes: 800_000, collection: Bytes::new() });
-    assert_eq!(scene.trace.matches("ask 2 an object of up to 900000 bytes").count(), 1);
+    assert_eq!(scene.trace.matches("request 2 an object of up to 900000 bytes").count(), 1);
     assert_eq!(scene.answer_all(2, &shown(&put(1), 11)).len(), 10);
 }
 
@@ -353,7 +353,7 @@ fn a_thousand_watches_of_one_key_get_its_object_over_several_turns() {
     scene.wait(5);
 
     (1..=3).for_each(|node| _ = scene.answer_all(node, &shown(&put(1), 11)));
-    let answers_count = |scene: &Scene| scene.trace.matches("answer 9").count();
+    let answers_count = |scene: &Scene| scene.trace.matches("response 9").count();
     assert!(answers_count(&scene) <= 256 && scene.coordinator.has_backlog());
     while scene.coordinator.has_backlog() {
         scene.wait(1);
@@ -380,7 +380,7 @@ fn the_waiting_questions_of_watches_that_have_ended_are_not_sent() {
             break;
         }
     }
-    assert!(scene.coordinator.flow.next_deadline().is_some(), "a question waits");
+    assert!(scene.coordinator.flow.next_deadline().is_some(), "a request waits");
 
     scene.run(|coordinator, around, _| coordinator.forget(around.now.instant, |_| true));
     scene.wait(100);

@@ -13,12 +13,12 @@ pub(super) fn word(request: &ReplicaRequest) -> String {
         }
         ReplicaRequest::Get { have, .. } => if have.is_some() { "get, have" } else { "get" }.into(),
         ReplicaRequest::Scan(scan) => format!("scan up to {}", scan.rows_max),
-        ReplicaRequest::Admit { .. } => "admit".into(),
+        ReplicaRequest::Admit { .. } => "validate".into(),
         ReplicaRequest::Mint { dated_after, .. } if dated_after.0 > 0 => format!("mint after {}", dated_after.0),
         ReplicaRequest::Mint { observed: Some(seen), .. } => format!("mint over {} actors", seen.actors().count()),
         ReplicaRequest::Mint { .. } => "mint".into(),
         ReplicaRequest::Bind { .. } => "bind".into(),
-        ReplicaRequest::Hold { target, .. } => format!("hold for {}", target.0),
+        ReplicaRequest::Hold { target, .. } => format!("store hint for {}", target.0),
         ReplicaRequest::Propose(_) => "propose".into(),
         ReplicaRequest::Vote { .. } => "vote".into(),
         ReplicaRequest::Held { .. } => "held".into(),
@@ -34,7 +34,7 @@ pub(super) fn said(response: &PeerResponse) -> String {
     match response {
         PeerResponse::Refused(refusal) => format!("refused: {refusal}"),
         PeerResponse::Applied(_) => "applied".into(),
-        PeerResponse::Admitted => "admitted".into(),
+        PeerResponse::Admitted => "validated".into(),
         PeerResponse::Minted { .. } => "minted".into(),
         PeerResponse::Bound { .. } => "bound".into(),
         PeerResponse::Same => "same".into(),
@@ -52,7 +52,7 @@ pub(super) fn said(response: &PeerResponse) -> String {
         | PeerResponse::Members(_)
         | PeerResponse::Owed
         | PeerResponse::Report(_)
-        | PeerResponse::Repair(_) => panic!("no replica answers this: {response:?}"),
+        | PeerResponse::Repair(_) => panic!("no replica responds with this: {response:?}"),
     }
 }
 

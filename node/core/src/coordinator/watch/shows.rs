@@ -326,7 +326,7 @@ mod tests {
         let mut ask =
             |now, number| shows.is_first(Instant(now), &show(NodeId(1), RequestId(number), late), &place(0), |_| false);
         assert!(ask(0, 1) && !ask(1, 2));
-        assert!(ask(late.0, 3), "the first may never be answered");
+        assert!(ask(late.0, 3), "the first may never get a response");
         assert_eq!(followers(&mut shows, 1), []);
         assert_eq!(followers(&mut shows, 3), [RequestId(2)]);
 

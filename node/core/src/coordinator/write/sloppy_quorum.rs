@@ -116,7 +116,7 @@ mod tests {
         let mut stand_ins = StandIns::new([7, 8, 9].map(NodeId));
         let can = |node: NodeId| node != NodeId(7);
         assert_eq!(stand_ins.ask(NodeId(1), can), Some(NodeId(8)));
-        assert_eq!(stand_ins.ask(NodeId(1), can), None, "node 8 stands in for it");
+        assert_eq!(stand_ins.ask(NodeId(1), can), None, "node 8 is its fallback");
         assert_eq!(stand_ins.ask(NodeId(2), can), Some(NodeId(9)));
         assert_eq!((stand_ins.hold(NodeId(9)), stand_ins.hold(NodeId(7))), (Some(NodeId(2)), None));
         assert!(stand_ins.holds_for(NodeId(2)) && !stand_ins.holds_for(NodeId(1)));

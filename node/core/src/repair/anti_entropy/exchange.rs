@@ -199,7 +199,7 @@ impl Exchange {
                     (question, &response)
                     && error.is_frame_limit()
                 {
-                    tracing::warn!(?partition, %error, "an object is too long to be copied from another node");
+                    tracing::warn!(?partition, %error, "an object is too large to be copied from another node");
                     self.too_long.insert(partition);
                     response = PeerResponse::Same;
                 }

@@ -109,7 +109,7 @@ impl Side {
                 PeerResponse::Rows { rows, finished }
             }
             PeerRequest::Replica(_) | PeerRequest::Repair(_) | PeerRequest::Node(_) => {
-                panic!("repair asks no replica for {request:?}")
+                panic!("repair does not send {request:?}")
             }
         }
     }

@@ -167,11 +167,11 @@ fn check_room(bytes: usize) -> Result<(), Problem> {
     }
     let actual = bytes as u64;
     let max = BYTES_MAX as u64;
-    Err(RequestError::Limit { limit: "batch_answer".into(), actual, max }.into())
+    Err(RequestError::Limit { limit: "batch_response".into(), actual, max }.into())
 }
 
 fn raw(answer: &impl Serialize) -> ItemAnswer {
-    ItemAnswer::Other(to_raw_value(answer).expect("answers have nothing that JSON has not"))
+    ItemAnswer::Other(to_raw_value(answer).expect("responses have nothing that JSON has not"))
 }
 
 const OK: u16 = StatusCode::OK.as_u16();

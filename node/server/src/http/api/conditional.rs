@@ -87,7 +87,7 @@ impl Terms {
             (None, Some(false)) => return Err("if_absent: must be `true`".into()),
             (None, None) => None,
         };
-        let ticket = take::<String>(members, "ticket")?.map(|text| parse_ticket(&text)).transpose()?;
+        let ticket = take::<String>(members, "idempotency_key")?.map(|text| parse_ticket(&text)).transpose()?;
         Ok(Self { condition, fence: take(members, "fence")?, ticket })
     }
 
@@ -97,7 +97,7 @@ impl Terms {
             || self.fence.and(other.fence).is_some()
             || self.ticket.and(other.ticket).is_some()
         {
-            return Err(Problem::request("a condition, fence or ticket is in the body, and another one in a header"));
+            return Err(Problem::request("a condition, fence or idempotency key is in both the body and a header"));
         }
         Ok(Self {
             condition: self.condition.or(other.condition),
@@ -199,9 +199,8 @@ impl AddressedObject {
                 Ok(_) => return Err(Problem::senseless()),
                 Err(RequestError::TicketRefused { ticket }) if stamps_left > 0 => write.ticket = ticket,
                 Err(error @ RequestError::TicketRefused { ticket }) => {
-                    return Err(
-                        Problem::from(error).with(json!({ "ticket": format!("{:x}:{}", ticket.lane, ticket.stamp.0) }))
-                    );
+                    return Err(Problem::from(error)
+                        .with(json!({ "idempotency_key": format!("{:x}:{}", ticket.lane, ticket.stamp.0) })));
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -278,7 +277,8 @@ fn parse_ticket(text: &str) -> Result<Ticket, String> {
     let parse = |(lane, stamp): (&str, &str)| {
         Some(Ticket { lane: u64::from_str_radix(lane, 16).ok()?, stamp: Stamp(stamp.parse().ok()?) })
     };
-    let invalid = || "a ticket is LANE:STAMP, with up to 16 random hex digits and the microseconds since 1970".into();
+    let invalid =
+        || "an idempotency key is SLOT:STAMP: up to 16 random hex digits, and the microseconds since 1970".into();
     text.split_once(':').and_then(parse).ok_or_else(invalid)
 }
 
@@ -289,7 +289,8 @@ fn holder_of(holder: &RawValue) -> Result<Value, String> {
 /// Header with a fencing token.
 pub(super) const FENCE: HeaderName = HeaderName::from_static("shoal-fence");
 /// Header that lets a write be repeated.
-pub(super) const TICKET: HeaderName = HeaderName::from_static("shoal-ticket");
-pub(super) const NOT_CONSISTENT: &str = "conditions, fences, tickets, add, next and locks need a consistent keyspace, created with `--consistent` or `\"conflict\": \"refuse\"`";
+pub(super) const TICKET: HeaderName = HeaderName::from_static("shoal-idempotency-key");
+pub(super) const NOT_CONSISTENT: &str = "conditions, fences, idempotency keys, add, next and locks need a consistent \
+    keyspace, created with `--consistent` or `\"conflict\": \"refuse\"`";
 /// New stamps that the node tries for a write without a ticket. One is enough unless the key is very busy.
 const STAMPS_MAX: u32 = 8;

@@ -131,7 +131,7 @@ impl AddressedObject {
 
         if numbered.is_some() || matches!(seen, SeenContext::This(_)) {
             return Err(Problem::request(
-                "a consistent keyspace takes a version and a ticket, not a context or a session",
+                "a consistent keyspace takes a version and an idempotency key, not a context or a session",
             ));
         }
         self.decide(caller, writing, change, terms).await.map(MadeWrite::Decided)
@@ -166,7 +166,7 @@ impl AddressedObject {
         numbered: WriteNumber,
     ) -> Result<client::Written, Problem> {
         if self.info.spec.ttl_max_s.is_some() {
-            return Err(Problem::request("an expiring keyspace forgets its keys, so it takes no numbered writes"));
+            return Err(Problem::request("an expiring keyspace purges its keys, so it takes no numbered writes"));
         }
         let reading = ReadParameters { r: None, timeout_ms: writing.timeout_ms };
         let got = self.get(caller, &reading, change.seen.clone()).await?;

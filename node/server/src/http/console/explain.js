@@ -53,11 +53,11 @@ function picture({ live, live_count: liveCount, gone }, writer) {
   ];
 }
 
-function replicas({ replicas, hints, owed }) {
+function replicas({ replicas, hints, pending_handoffs: pending }) {
   const cells = ({ name, role, state, digest }) => {
-    const waiting = [...owed.filter(({ to }) => to === name).map(({ by }) => by), ...hints.filter(({ target }) => target === name).map(({ holder }) => holder)];
+    const waiting = [...pending.filter(({ to }) => to === name).map(({ by }) => by), ...hints.filter(({ target }) => target === name).map(({ holder }) => holder)];
     const health = state === 'complete' ? badge('has everything', 'good') : badge(state === '-' ? 'not asked' : state, 'warn');
-    return [name, role, [health, waiting.length > 0 && faint(` gets missed writes from ${[...new Set(waiting)].join(', ')}`)], make('code', {}, digest?.slice(0, 8) ?? '–')];
+    return [name, role, [health, waiting.length > 0 && faint(` awaits a handoff from ${[...new Set(waiting)].join(', ')}`)], make('code', {}, digest?.slice(0, 8) ?? '–')];
   };
   return table(['Node', 'Role', 'State', 'Digest'], replicas.toSorted((one, other) => one.name.localeCompare(other.name)).map(cells), { id: 'replicas' });
 }

@@ -17,7 +17,7 @@ export function nodesOf({ status, views, layouts, repair }) {
     const isDown = !isOwn && !['alive', 'suspect'].includes(member?.state);
     const holdsData = place ? place.partitions_before + place.partitions_after > 0 : member.in_layout;
     const url = member?.addresses[0] && `${location.protocol}//${member.addresses[0]}/console/`;
-    const answers = isReachable && view?.answered !== false;
+    const answers = isReachable && view?.responded !== false;
     return { id, name: member?.name || place?.name || id, member, place, view, report: repairing?.report, isOwn, isDown, answers, holdsData, url };
   };
   const ids = new Set([...status.members, ...placed].map(({ node }) => node));
@@ -30,7 +30,7 @@ export function findings(cluster) {
   if (found.length > 0) return found.sort((one, other) => LEVELS.indexOf(one.level) - LEVELS.indexOf(other.level));
   if (cluster.isLimited) return [{ level: '', title: `${cluster.status.name} sees no fault.`, advice: 'To see more of the cluster, the token needs the grant read:*.' }];
   const answering = cluster.nodes.length === 1 ? 'The only node answers' : `All ${cluster.nodes.length} nodes answer and reach each other`;
-  return [{ level: 'good', title: 'All is well.', advice: `${answering}, no writes are owed, and ${cluster.status.name} has no warnings.` }];
+  return [{ level: 'good', title: 'All is well.', advice: `${answering}, no handoffs are pending, and ${cluster.status.name} has no warnings.` }];
 }
 
 // Returns "n1 is", "n1 and n2 are", or "7 nodes are".
@@ -77,8 +77,8 @@ function ofLinks({ nodes }) {
 function ofRepair({ nodes }) {
   const damaged = nodes.filter((node) => node.report?.damaged_rows > 0);
   const rows = counted(total(damaged, (node) => node.report.damaged_rows), 'damaged row');
-  const owed = nodes.flatMap((node) => node.report?.owed ?? []).filter((one) => one.hints.keys + one.partitions.length > 0);
-  const behind = nodes.filter((node) => node.answers && (node.member.catching_up || owed.some(({ to }) => to === node.name)));
+  const pending = nodes.flatMap((node) => node.report?.pending_handoffs ?? []).filter((one) => one.hints.keys + one.partitions.length > 0);
+  const behind = nodes.filter((node) => node.answers && (node.member.catching_up || pending.some(({ to }) => to === node.name)));
   return [
     damaged.length > 0 && { level: 'bad', title: `${subject(damaged, 'has', 'have')} ${rows}.`, advice: 'The other replicas restore them, but the disk may be failing.', runbook: 'damaged-disk' },
     behind.length > 0 && { level: 'warn', title: `${subject(behind, 'is', 'are')} catching up.`, advice: 'This ends by itself. Do not stop another node before that.' },

@@ -2,7 +2,7 @@
 
 import { badge, bytes, card, counted, faint, make, number, remark, sentence, span, table, total, update } from './dom.js';
 
-// With more nodes, a cell of the matrix has no room for words.
+// With more nodes, a cell of the matrix has no space for words.
 const WORDY_COUNT_MAX = 6;
 const SIGNS = { good: '●', warn: '▲', bad: '✕', faint: '·' };
 
@@ -18,9 +18,9 @@ export function nodesPage(page) {
     const isWordy = nodes.length <= WORDY_COUNT_MAX;
     update(links, matrix(nodes, isWordy));
     update(legend, 'Each row shows what one node says about the others', isWordy ? ', with the time of a round trip.' : ': ● reachable, ▲ in doubt, ✕ down, · no answer.');
-    const heads = ['Node', 'Compared and equal', 'Oldest comparison', 'Owes writes to', 'Has received', 'Damaged rows'];
-    update(repair, table(heads, nodes.map(repairRow)), remark('Nodes compare their partitions, and deliver the writes that another node has missed.'));
-    update(space, forgetting(status));
+    const heads = ['Node', 'Equal by anti-entropy', 'Oldest exchange', 'Pending handoffs to', 'Has received', 'Damaged rows'];
+    update(repair, table(heads, nodes.map(repairRow)), remark('Anti-entropy finds the differences between replicas. Hinted handoff delivers the writes that another node has missed.'));
+    update(space, tombstoneGc(status));
   };
 }
 
@@ -36,7 +36,7 @@ function matrix(nodes, isWordy) {
 
 // Returns the colour and the words for what one node says about another.
 function seen(viewer, subject) {
-  if (!viewer.view?.answered) return ['faint', 'no answer'];
+  if (!viewer.view?.responded) return ['faint', 'no answer'];
   if (viewer === subject) return ['faint', 'itself'];
   const found = viewer.view.members.find(({ node }) => node === subject.id);
   if (!found) return ['warn', 'unknown'];
@@ -47,21 +47,21 @@ function seen(viewer, subject) {
 
 function repairRow({ name, report }) {
   if (!report) return [name, badge('no answer', 'bad'), ...Array.from({ length: 4 }, () => faint('?'))];
-  const clean = report.compared.filter((one) => one.clean_s !== null);
-  const owed = report.owed.filter((one) => one.hints.keys + one.partitions.length > 0);
-  const debt = ({ to, hints }) => (hints.keys > 0 ? `${to} (${counted(hints.keys, 'hint')})` : to);
+  const clean = report.anti_entropy.filter((one) => one.clean_s !== null);
+  const pending = report.pending_handoffs.filter((one) => one.hints.keys + one.partitions.length > 0);
+  const handoff = ({ to, hints }) => (hints.keys > 0 ? `${to} (${counted(hints.keys, 'hint')})` : to);
   return [
     name,
-    make('span', { class: clean.length < report.compared.length && 'warn' }, `${clean.length} of ${report.compared.length}`),
+    make('span', { class: clean.length < report.anti_entropy.length && 'warn' }, `${clean.length} of ${report.anti_entropy.length}`),
     clean.length > 0 ? `${span(Math.max(...clean.map((one) => one.clean_s)))} ago` : faint('–'),
-    owed.length > 0 ? make('span', { class: 'warn' }, owed.map(debt).join(', ')) : faint('no node'),
+    pending.length > 0 ? make('span', { class: 'warn' }, pending.map(handoff).join(', ')) : faint('no node'),
     bytes(total(Object.values(report.repaired), (amount) => amount.bytes)),
     make('span', { class: report.damaged_rows > 0 ? 'bad' : 'faint' }, number(report.damaged_rows)),
   ];
 }
 
-function forgetting({ name, forgetting, figures }) {
-  const kept = `A deleted key leaves a tombstone for some days. ${name} keeps ${number(figures.tombstones)}, and has removed ${number(figures.forgotten_rows)} since its start.`;
-  const free = figures.reclaimable_bytes > 0 && `${bytes(figures.reclaimable_bytes)} have become free inside the files. A file shrinks when half of it is free.`;
-  return [make('p', {}, kept, ' ', free), remark(sentence(`forgotten so far: ${forgetting.summary}`))];
+function tombstoneGc({ name, tombstone_gc: gc, metrics }) {
+  const kept = `A deleted key leaves a tombstone for some days. ${name} keeps ${number(metrics.tombstones)}, and has purged ${number(metrics.gc_purged_rows)} since its start.`;
+  const free = metrics.reclaimable_bytes > 0 && `${bytes(metrics.reclaimable_bytes)} have become free inside the files. A file shrinks when half of it is free.`;
+  return [make('p', {}, kept, ' ', free), remark(sentence(`purged so far: ${gc.summary}`))];
 }

@@ -169,8 +169,9 @@ impl<'a> ExplainedKey<'a> {
         json!({
             "address": address.to_string(), "partition": self.explanation.partition.index,
             "replicas": replicas.collect::<Vec<_>>(), "live": live.collect::<Vec<_>>(), "live_count": live_count, "gone": ranges_document(self.gone.ranges()),
-            "outdated": outdated.collect::<Vec<_>>(), "hints": hints.collect::<Vec<_>>(), "owed": owed.collect::<Vec<_>>(),
-            "forgotten_through": super::date(self.whole.context().floor()),
+            "outdated": outdated.collect::<Vec<_>>(), "hints": hints.collect::<Vec<_>>(),
+            "pending_handoffs": owed.collect::<Vec<_>>(),
+            "purged_through": super::date(self.whole.context().floor()),
             "writers": self.stores.iter().map(|(actor, node)| (actor.to_string(), json!(node))).collect::<serde_json::Map<_, _>>(),
         })
     }

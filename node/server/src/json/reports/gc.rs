@@ -30,7 +30,7 @@ pub fn forgotten(status: &Status) -> String {
     {
         (name, 0, None) => name,
         (name, away, None) => format!("{name} (away for {}; too few nodes are left to go on)", days(away)),
-        (name, _, Some(left)) => format!("{name} (does not run; forgetting goes on without it in {})", days(left)),
+        (name, _, Some(left)) => format!("{name} (does not run; tombstone GC goes on without it in {})", days(left)),
     };
     let awaited: Vec<String> = report.awaited.iter().map(awaited).collect();
     let list = |words: &str, names: Vec<String>| (!names.is_empty()).then(|| format!("{words} {}", names.join(", ")));

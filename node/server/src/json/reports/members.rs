@@ -13,8 +13,8 @@ pub fn status(status: &Status) -> Json {
         "layout": status.layout.map(|layout| layout.to_string()),
         "serving": status.serving.is_ok(), "not_serving_because": status.serving.as_ref().err(),
         "members": members(&status.members),
-        "warnings": status.warnings, "forgetting": super::gc::document(status),
-        "figures": figures.collect::<serde_json::Map<_, _>>(),
+        "warnings": status.warnings, "tombstone_gc": super::gc::document(status),
+        "metrics": figures.collect::<serde_json::Map<_, _>>(),
     })
 }
 
@@ -41,7 +41,9 @@ pub fn views(views: &[MemberView]) -> Json {
         .iter()
         .map(|view| {
             let members = view.members.as_deref().map(members);
-            json!({ "node": view.node.to_string(), "name": view.name, "answered": members.is_some(), "members": members })
+            json!({
+                "node": view.node.to_string(), "name": view.name, "responded": members.is_some(), "members": members,
+            })
         })
         .collect()
 }

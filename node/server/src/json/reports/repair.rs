@@ -51,20 +51,21 @@ fn document(view: &RepairView, names: &Names) -> Json {
     let report = view.report.as_ref().map(|report| {
         let repaired = report.repaired.iter().map(|(cause, moved)| (word(*cause).to_owned(), amount(moved)));
         json!({
-            "compared": report.compared.iter().map(compared).collect::<Vec<_>>(),
-            "owed": report.owed.iter().map(owed).collect::<Vec<_>>(), "unsettled": report.unsettled_count,
+            "anti_entropy": report.compared.iter().map(compared).collect::<Vec<_>>(),
+            "pending_handoffs": report.owed.iter().map(owed).collect::<Vec<_>>(),
+            "unsettled": report.unsettled_count,
             "repaired": repaired.collect::<serde_json::Map<_, _>>(),
             "pulls": Transfer::of_one(&report.pulls).document(), "damaged_rows": report.damaged_rows,
         })
     });
-    json!({ "node": view.node.to_string(), "name": view.name, "answered": report.is_some(), "report": report })
+    json!({ "node": view.node.to_string(), "name": view.name, "responded": report.is_some(), "report": report })
 }
 
 const fn word(cause: RepairCause) -> &'static str {
     match cause {
         RepairCause::ReadRepair => "read_repair",
-        RepairCause::Handoff => "handoff",
-        RepairCause::Exchange => "exchange",
+        RepairCause::Handoff => "hinted_handoff",
+        RepairCause::Exchange => "anti_entropy",
         RepairCause::Transfer => "transfer",
         RepairCause::Heal => "heal",
     }

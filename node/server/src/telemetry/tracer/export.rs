@@ -46,7 +46,7 @@ async fn run(collector: Uri, name: String, zero_ns: u128, mut spans: mpsc::Recei
         let spans: Vec<Json> = gathered.drain(..).map(|span| document(&span, zero_ns)).collect();
         let count = spans.len();
         let sent = timeout(SEND_WITHIN, send(&collector, &request(&name, spans))).await;
-        let result = sent.unwrap_or_else(|_| Err("no answer in time".into()));
+        let result = sent.unwrap_or_else(|_| Err("no response in time".into()));
         if let Err(error) = &result
             && is_well
         {

@@ -72,7 +72,7 @@ impl RowsWriter {
         // A copy must end before its next chunk takes the reserve, because that would stop all writers.
         let chunk_bytes = CHUNK_FACTOR * u64::min(bytes, self.bounds.bytes_max as u64);
         if compactor.copy.is_some() && !compactor.files.has_room(chunk_bytes) {
-            tracing::warn!(rows_bytes = bytes, "the disk has too little room for a copy of the rows");
+            tracing::warn!(rows_bytes = bytes, "the disk has too little free space for a copy of the rows");
             compactor.file_factor = (2 * compactor.file_factor).min(LEN_FACTOR_MAX);
             swept.stock.compaction = Compaction::Needless;
             return compactor.give_up();

@@ -152,8 +152,8 @@ fn candidate<D: Disk>(disk: &D, store_id: u64, name: String) -> Result<Candidate
 
 /// Reads the whole blocks of a file.
 fn content(file: &impl StorageBackend, bytes: u64) -> Result<Blocks, StoreFailure> {
-    let bytes =
-        usize::try_from(bytes).map_err(|_| StoreFailure::Damaged { reason: "a log file is too long".into() })?;
+    let bytes = usize::try_from(bytes)
+        .map_err(|_| StoreFailure::Damaged { reason: "a write-ahead log file is too large".into() })?;
     let mut content = Blocks::zeroed(bytes - bytes % BLOCK_BYTES);
     file.read(0, &mut content)?;
     Ok(content)

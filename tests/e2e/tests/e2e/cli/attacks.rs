@@ -151,10 +151,10 @@ fn malformed_and_oversized_requests_are_refused_with_a_fitting_error() {
         ("an invalid keyspace name", get("/v1/data/%00/c/k"), 400, "bad_request"),
         ("an invalid parameter", get("/v1/data/app/c/k?r=many"), 400, "bad_request"),
         ("an unknown parameter", get("/v1/data/app/c/k?x=1"), 400, "bad_request"),
-        ("a long body without a token, refused before it is sent", stranger.into(), 401, "unauthenticated"),
+        ("a large body without a token, refused before it is sent", stranger.into(), 401, "unauthenticated"),
     ];
     for (what, request, status, code) in cases {
-        let answer = say(&servers, request.as_bytes()).unwrap_or_else(|| panic!("{what}: no answer"));
+        let answer = say(&servers, request.as_bytes()).unwrap_or_else(|| panic!("{what}: no response"));
         assert_eq!(answer.status, status, "{what}: {answer:?}");
         if !code.is_empty() {
             assert_eq!(answer.code(), code, "{what}");

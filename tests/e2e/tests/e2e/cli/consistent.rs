@@ -206,14 +206,18 @@ fn http_has_the_usual_conditional_requests() {
 
     // A ticket with an old stamp is replaced once. Then all repetitions get the first answer.
     for ticket in ["a:1", "b:2", "c:3", "d:4"] {
-        ada("POST", &format!("Shoal-Ticket: {ticket}"), r#"{"add":0}"#);
+        ada("POST", &format!("Shoal-Idempotency-Key: {ticket}"), r#"{"add":0}"#);
     }
-    let (status, _, refusal) = ada("POST", "Shoal-Ticket: a:1", r#"{"add":1}"#);
-    assert_eq!((status, &refusal["code"]), (409, &json!("ticket_refused")));
-    let ticket = format!("Shoal-Ticket: {}", refusal["ticket"].as_str().unwrap());
+    let (status, _, refusal) = ada("POST", "Shoal-Idempotency-Key: a:1", r#"{"add":1}"#);
+    assert_eq!((status, &refusal["code"]), (409, &json!("idempotency_key_refused")));
+    let ticket = format!("Shoal-Idempotency-Key: {}", refusal["idempotency_key"].as_str().unwrap());
     assert_eq!([0, 1].map(|_| ada("POST", &ticket, r#"{"add":1}"#).2["value"].clone()), [4, 4]);
 
-    assert_eq!(ada("POST", &ticket, r#"{"add":2}"#).2["code"], "ticket_refused", "another write cannot use it");
+    assert_eq!(
+        ada("POST", &ticket, r#"{"add":2}"#).2["code"],
+        "idempotency_key_refused",
+        "another write cannot use it"
+    );
 
     let batch =
         r#"[{"at":"core/locks/a","acquire":"me","for_s":600},{"at":"core/names/ada","put":5,"if_absent":true}]"#;

@@ -138,7 +138,7 @@ fn commands_print_the_nodes_of_a_key_and_of_a_keyspace() {
 
     for n in 0..3 {
         let status = json_of(&dev.run(&["--via", dev.address(n), "status", "--json"]).ok());
-        assert_eq!(status["name"], format!("n{}", n + 1), "the requested node must answer");
+        assert_eq!(status["name"], format!("n{}", n + 1), "the requested node must respond");
         assert_eq!(status["serving"], true);
         let weights: Vec<_> = status["members"].as_array().unwrap().iter().map(|member| &member["weight"]).collect();
         assert_eq!(weights, [100; 3]);

@@ -128,7 +128,7 @@ fn a_wrong_port_in_via_is_reported_before_the_timeout_with_the_right_addresses()
     let note = BufReader::new(waiting.stderr.take().unwrap()).lines().next().unwrap().unwrap();
     waiting.kill().unwrap();
     waiting.wait().unwrap();
-    assert!(note.contains(&format!("no node answers at {via} yet")) && note.contains(dev.address(0)), "{note}");
+    assert!(note.contains(&format!("no node responds at {via} yet")) && note.contains(dev.address(0)), "{note}");
 
     let failed = dev.run(&["--via", &via, "--timeout", "0.5", "get", "app/users/ada"]);
     failed.fails("connect", 4);

@@ -42,8 +42,8 @@ impl Small {
         command.arg(beside("shoal")).arg("server").args(settings);
         command.args(["--expect", "1", "--found-alone", "--until-stdin-closes"]);
         for (flag, mib) in [
-            ("--log-segment-bytes", 1),
-            ("--log-bytes-max", 8),
+            ("--wal-segment-bytes", 1),
+            ("--wal-bytes-max", 8),
             ("--memory-bytes-max", 8),
             ("--disk-reserve-bytes", 16),
         ] {
@@ -150,7 +150,7 @@ fn store_commands_count_the_records_of_a_stopped_node_and_name_damaged_files() {
     let inspected: Value = serde_json::from_str(&place.run(&["store", "inspect", &data, "--json"]).ok()).unwrap();
     // A flush may have moved some records from the log to the rows.
     let store = &inspected["stores"][0];
-    let (records, rows) = (store["log"]["records"].as_u64().unwrap(), store["rows"].as_u64().unwrap());
+    let (records, rows) = (store["wal"]["records"].as_u64().unwrap(), store["rows"].as_u64().unwrap());
     assert_eq!(records + rows, 20, "{inspected}");
     let printed = place.run(&["store", "inspect", &data]).ok();
     assert!(printed.contains("rows.redb") && printed.contains("log-000001"), "{printed}");

@@ -11,7 +11,7 @@ const KEY: &str = "app/users/ada";
 fn owed(status: &Value) -> Vec<(String, String, usize, u64)> {
     let text = |value: &Value| value.as_str().unwrap().to_owned();
     let of = |view: &Value| {
-        let owed = view["report"]["owed"].as_array().cloned().unwrap_or_default();
+        let owed = view["report"]["pending_handoffs"].as_array().cloned().unwrap_or_default();
         let one = |one: &Value| {
             let partitions = one["partitions"].as_array().unwrap().len();
             (text(&view["name"]), text(&one["to"]), partitions, one["hints"]["keys"].as_u64().unwrap())
@@ -55,18 +55,21 @@ fn missed_writes_and_moving_data_are_visible_in_the_command_line() {
             && owed.iter().any(|(by, to, _, hints)| *by == name(fallback) && *to == name(away) && *hints == 1)
     };
     let status = servers.until_says(via, &["repair", "status"], is_owed);
-    let silent: Vec<&Value> = status.as_array().unwrap().iter().filter(|view| view["answered"] == false).collect();
+    let silent: Vec<&Value> = status.as_array().unwrap().iter().filter(|view| view["responded"] == false).collect();
     assert_eq!(silent.len(), 1, "{status}");
-    assert!(servers.run(via, &["repair", "status"]).ok().contains("no answer"));
+    assert!(servers.run(via, &["repair", "status"]).ok().contains("no response"));
 
     let explained = servers.until_says(via, &["explain", KEY], |_| true);
     let states = |explained: &Value| {
         explained["replicas"].as_array().unwrap()[..3].iter().map(|one| one["state"].clone()).collect::<Vec<_>>()
     };
-    assert_eq!(states(&explained), ["complete", "complete", "no answer"]);
+    assert_eq!(states(&explained), ["complete", "complete", "no response"]);
     let hint = &explained["hints"][0];
     assert_eq!((&hint["holder"], &hint["target"]), (&json!(name(fallback)), &json!(name(away))));
-    assert_eq!((&hint["live"][0]["content"], &explained["owed"][0]["to"]), (&json!("3"), &json!(name(away))));
+    assert_eq!(
+        (&hint["live"][0]["content"], &explained["pending_handoffs"][0]["to"]),
+        (&json!("3"), &json!(name(away)))
+    );
     // The first value is gone. Each sibling may have observed it, but neither has observed the other.
     let live = explained["live"].as_array().unwrap();
     let [first, second] = &live[..] else { panic!("{explained}") };
@@ -76,14 +79,14 @@ fn missed_writes_and_moving_data_are_visible_in_the_command_line() {
 
     servers.start_again(away);
     let has_all = |status: &Value| {
-        status.as_array().unwrap().iter().filter(|view| view["answered"] == true).count() == 4
+        status.as_array().unwrap().iter().filter(|view| view["responded"] == true).count() == 4
             && owed(status).is_empty()
     };
     servers.until_says(via, &["repair", "status"], has_all);
-    assert!(servers.run(away, &["repair", "status"]).ok().contains("Nothing is owed"));
+    assert!(servers.run(away, &["repair", "status"]).ok().contains("No pending handoffs"));
     let explained = servers.until_says(away, &["explain", KEY], |_| true);
     assert_eq!(states(&explained), ["complete"; 3], "{explained}");
-    assert_eq!((&explained["hints"], &explained["owed"]), (&json!([]), &json!([])));
+    assert_eq!((&explained["hints"], &explained["pending_handoffs"]), (&json!([]), &json!([])));
 
     // The plan shows the data that a leaving node will move, before it moves.
     assert!(servers.run(via, &["cluster", "plan"]).ok().contains("no change is staged"));

@@ -164,7 +164,7 @@ impl Servers {
         let mut last = String::new();
         while let Err(seen) = (0..COUNT).filter(|index| self.processes[*index].is_some()).try_for_each(|index| {
             let passed_s = begin.elapsed().as_secs();
-            let figures = &self.ask(index, &["status"])?["figures"];
+            let figures = &self.ask(index, &["status"])?["metrics"];
             let never = &figures["repair_partitions_never_clean"];
             let age_s = figures["repair_partitions_clean_age_max_s"].as_u64().ok_or("no age")?;
             let is_equal = *never == 0 && age_s + 1 < passed_s;
@@ -283,8 +283,8 @@ impl Servers {
         let cluster = self.cluster_id.as_ref().map_or_else(String::new, |id| format!("cluster_id = \"{id}\"\n"));
         let text = format!(
             "{cluster}data_dir = \"{name}\"\nname = \"{name}\"\nlisten = \"{}\"\nseeds = [\"{}\"]\nexpect = {}\n\
-             secret_file = \"{}\"\n[limits]\nlog_segment_bytes = 1048576\ndisk_reserve_bytes = 1048576\n\
-             exchange_period_ms = 2000\nrepair_bytes_per_s = 1048576\n",
+             secret_file = \"{}\"\n[limits]\nwal_segment_bytes = 1048576\ndisk_reserve_bytes = 1048576\n\
+             anti_entropy_period_ms = 2000\nrepair_bytes_per_s = 1048576\n",
             self.address(index),
             self.address_at(0),
             self.expect,

@@ -49,7 +49,7 @@ impl Client {
                     }
                 }
             }
-            (task, response) => world.find("honest answers", format!("{response:?} to {task:?}")),
+            (task, response) => world.find("honest responses", format!("{response:?} to {task:?}")),
         }
     }
 
@@ -87,7 +87,7 @@ impl Client {
     fn fall_back(&mut self, world: &mut World, history: &mut History, refused: &BoundWrite) {
         let BoundWrite { key, bound, can_fall_back, .. } = refused;
         if !can_fall_back {
-            world.find("honest answers", "a client that cannot fall back was told that its key is crowded");
+            world.find("honest responses", "a client that cannot fall back was told that its key is crowded");
         }
         let Write { operation, observed, fate, .. } = &history.keys[*key].writes[refused.write];
         world.count(if *fate == Fate::Refused { "fallen back" } else { "fallen back after an unknown outcome" });
@@ -122,6 +122,6 @@ pub(super) fn judge(world: &mut World, error: &RequestError) {
             | RequestError::Incompatible { .. }
     );
     if wrong {
-        world.find("honest answers", format!("a correct client was told: {error}"));
+        world.find("honest responses", format!("a correct client was told: {error}"));
     }
 }

@@ -28,7 +28,7 @@ pub fn hinted_handoff() -> String {
     story.put("B", "D2", Some(&read), 3);
     story.tell_held();
 
-    story.say("A is back. D hands the write over and deletes its copy. (Comparisons that A begins are left out.)");
+    story.say("A is back. D hands the write over and deletes its copy. (Anti-entropy that A begins is left out.)");
     let begin = story.talk_len();
     story.boot("A");
     story.rest();
@@ -74,7 +74,7 @@ pub fn divergence_and_reconciliation() -> String {
 /// Dynamo, §4.7.
 #[must_use]
 pub fn replica_synchronisation() -> String {
-    let head = "Replica synchronisation: a replica missed a write, and a comparison of Merkle trees finds it.\n\
+    let head = "Replica synchronisation: a replica missed a write, and anti-entropy with Merkle trees finds it.\n\
                 Dynamo, §4.7. The key K is one of thirty in its partition. Only K is sent.";
     let mut story = Tale::begin(head, &["A", "B", "C"], 3, |_, _| true);
     story.put_others(29);

@@ -69,7 +69,7 @@ impl Tale {
         for question in talk.questions[range].iter().filter(|question| is_told(question)) {
             let Some(what) = self.question(&question.request) else { continue };
             let (from, to) = (self.cast[question.pair.0], self.cast[question.pair.1]);
-            let answer = question.answer.as_ref().map_or_else(|| "no answer".into(), |answer| self.answer(answer));
+            let answer = question.answer.as_ref().map_or_else(|| "no response".into(), |answer| self.answer(answer));
             text.push_str(&format!("    {:<54} {answer}\n", format!("{from} to {to}: {what}")));
         }
         self.text.push_str(&text);
@@ -104,10 +104,12 @@ impl Tale {
             },
             ReplicaRequest::Mint { place, .. } if *place == self.key => "write this for a client".into(),
             ReplicaRequest::Bind { place, .. } if *place == self.key => "bind this for a client".into(),
-            ReplicaRequest::Admit { place, delta, .. } if *place == self.key => format!("admit {}", self.object(delta)),
+            ReplicaRequest::Admit { place, delta, .. } if *place == self.key => {
+                format!("validate {}", self.object(delta))
+            }
             ReplicaRequest::Scan(scan) if scan.partition == here => "all rows of the partition?".into(),
             ReplicaRequest::Hold { target, place, delta } if *place == self.key => {
-                format!("hold for {}: {}", self.name_of(*target), self.object(delta))
+                format!("hint for {}: {}", self.name_of(*target), self.object(delta))
             }
             _ => return None,
         };
@@ -136,7 +138,7 @@ impl Tale {
             PeerResponse::Applied(_) => "stored".into(),
             PeerResponse::Minted { delta, .. } => format!("stored {}", self.object(delta)),
             PeerResponse::Bound { delta, .. } => format!("it is {}", self.object(delta)),
-            PeerResponse::Admitted => "admitted".into(),
+            PeerResponse::Admitted => "validated".into(),
             PeerResponse::Same => "the same".into(),
             PeerResponse::State { object, .. } => self.object(object),
             PeerResponse::Rows { rows, .. } => {
@@ -149,7 +151,7 @@ impl Tale {
             PeerResponse::Repair(RepairAnswer::Nodes(hashes)) => format!("{} hashes", hashes.len()),
             PeerResponse::Repair(RepairAnswer::Keys { keys, .. }) => format!("{} key and its digest", keys.len()),
             PeerResponse::Owed => "noted".into(),
-            PeerResponse::TooLong { .. } => "too long".into(),
+            PeerResponse::TooLong { .. } => "too large".into(),
             PeerResponse::System { .. }
             | PeerResponse::Voted(_)
             | PeerResponse::Current { .. }

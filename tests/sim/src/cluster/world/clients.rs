@@ -90,7 +90,7 @@ impl World {
     fn deliver_call(&mut self, link: ClientLink, attempt: u64, call: &ClientCall) {
         let ClientLink { client, node, connection, session } = link;
         let bytes = codec::encode(call);
-        self.trace_event(node, "asked", &bytes, || format!("by client {client} as {attempt}: {call:?}"));
+        self.trace_event(node, "request", &bytes, || format!("by client {client} as {attempt}: {call:?}"));
         let call: ClientCall = codec::decode(&bytes).expect("a call survives the codec");
         let request = RequestId(attempt);
         let due = self.now + Duration::from_millis(u64::from(call.deadline_ms)) + ANSWER_SLACK;
@@ -126,8 +126,8 @@ impl World {
         result: Result<ClientResponse, RequestError>,
     ) {
         let bytes = codec::encode(&result);
-        self.trace_event(node, "answers", &bytes, || format!("{}: {result:?}", request.0));
-        let result = codec::decode(&bytes).expect("an answer survives the codec");
+        self.trace_event(node, "response", &bytes, || format!("{}: {result:?}", request.0));
+        let result = codec::decode(&bytes).expect("a response survives the codec");
         let Some(process) = &mut self.hosts[node].process else { return };
         let mut answered = process.clients.answer(connection, request);
         if self.mutant == Some(Mutant::AnswerTwice) && request.0.is_multiple_of(50) {
@@ -137,7 +137,7 @@ impl World {
             Ok(Some(client)) => self.post(node, client, request.0, Outcome::Answer(result)),
             Ok(None) => {}
             Err(()) => {
-                self.find("one answer by the deadline", format!("node {node} answers {} again", request.0));
+                self.find("one response by the deadline", format!("node {node} responds to {} again", request.0));
             }
         }
     }

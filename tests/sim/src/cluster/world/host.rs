@@ -162,7 +162,7 @@ pub(super) fn config(scenario: &Scenario, index: usize) -> NodeConfig {
             forgetting: scenario.forgetting,
             storage: StoreBudget { bytes: scenario.storage.budget_bytes, log_bytes: 8 << 20 },
             repair: RepairConfig {
-                exchange_period_ms: EXCHANGE_PERIOD.as_millis() as usize,
+                anti_entropy_period_ms: EXCHANGE_PERIOD.as_millis() as usize,
                 scrub_period_s: scenario.scrub_period_s,
                 ..RepairConfig::default()
             },

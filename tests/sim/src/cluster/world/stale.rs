@@ -88,7 +88,7 @@ impl World {
     /// Starts a second process under the machine's name, on this disk.
     pub(super) fn double(&mut self, node: usize, disk: SimDisk) {
         let Some(double) = self.profile.double_of(node) else { return };
-        self.count(if disk.files().is_empty() { "empty doubles" } else { "copies" });
+        self.count(if disk.files().is_empty() { "empty duplicates" } else { "copies" });
         if let Some(original) = &self.hosts[node].process {
             self.stale.originals.entry(node).or_insert(original.node.incarnation());
         }
@@ -106,7 +106,10 @@ impl World {
             let is_same = process.node.incarnation() == incarnation;
             let serving = process.node.status(self.now).serving;
             if self.profile.loser.is_none() && !(is_same && serving.is_ok()) {
-                self.find("doubles", format!("node {node} has yielded: the same store {is_same}, serves {serving:?}"));
+                self.find(
+                    "duplicates",
+                    format!("node {node} has yielded: the same store {is_same}, serves {serving:?}"),
+                );
             }
         }
     }

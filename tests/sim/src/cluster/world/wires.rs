@@ -207,7 +207,7 @@ impl World {
         }
         let Some((caller, callee)) = self.network.pair_of(link.0) else { return };
         if callee != node {
-            self.find("progress", format!("node {node} answers on a link of {callee}"));
+            self.find("progress", format!("node {node} responds on a link of {callee}"));
             return;
         }
 
@@ -255,7 +255,7 @@ impl World {
             if self.network.connections.get(&(to, from)).is_none_or(|open| open.epoch != epoch) {
                 return;
             }
-            let response = codec::decode(&bytes).expect("an answer survives the codec");
+            let response = codec::decode(&bytes).expect("a response survives the codec");
             if matches!(response, PeerResponse::Leases { .. }) {
                 self.has_seen(from, to);
             }

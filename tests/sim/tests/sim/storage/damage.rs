@@ -165,7 +165,7 @@ fn a_damaged_row_is_neither_returned_nor_absent_until_it_is_repaired() {
     drop(rig);
     let mut rig = Rig::open(&disk).unwrap();
     rig.settle();
-    assert_eq!(rig.read(&key(0)).as_ref(), Some(&whole), "after the log was replayed");
+    assert_eq!(rig.read(&key(0)).as_ref(), Some(&whole), "after the WAL was replayed");
     rig.store.flush(&mut rig.out);
     rig.settle();
     drop(rig);

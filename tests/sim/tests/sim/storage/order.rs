@@ -156,7 +156,7 @@ impl World {
     fn take_events(&mut self) {
         for event in std::mem::take(&mut self.rig.events) {
             if let StoreEvent::Scanned { id, page } = event {
-                let walk = self.walks.remove(&id).expect("a scan is answered once");
+                let walk = self.walks.remove(&id).expect("a scan gets one response");
                 self.page(walk, page);
             }
         }

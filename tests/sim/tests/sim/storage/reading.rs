@@ -49,7 +49,7 @@ fn searches_for_absent_keys_next_to_long_rows_count_what_they_fetch() {
     let done = rig.engine.perform(vec![StoreEffect::Reads(ReadEffect::Load { keys })]);
     let [StoreDone::Loaded { rows, .. }] = &done[..] else { panic!("{done:?}") };
     assert!(rows[0].row.is_some() && rows[0].wasted_bytes > 1_000_000, "{:?}", rows[0]);
-    assert!(rows[4..].iter().all(|loaded| loaded.row.is_none()), "the load ends after a few long pages");
+    assert!(rows[4..].iter().all(|loaded| loaded.row.is_none()), "the load ends after a few large pages");
 }
 
 #[test]

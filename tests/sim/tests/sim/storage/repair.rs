@@ -46,7 +46,7 @@ fn page(rig: &mut Rig, wanted: FeedId) -> FeedPage {
         .events
         .iter()
         .position(|event| matches!(event, StoreEvent::Repair(RepairEvent::Feed { id, .. }) if *id == wanted));
-    match rig.events.swap_remove(at.expect("the store answers each feed request")) {
+    match rig.events.swap_remove(at.expect("the store responds to each feed request")) {
         StoreEvent::Repair(RepairEvent::Feed { page, .. }) => page,
         other => unreachable!("expected a page, found {other:?}"),
     }
@@ -128,7 +128,7 @@ fn list_page(rig: &mut Rig, request: KeysRequest) -> BucketKeys {
     rig.store.list_keys(request, &mut rig.out);
     rig.settle();
     let at = rig.events.iter().position(|event| matches!(event, StoreEvent::Repair(RepairEvent::Keys { .. })));
-    match rig.events.swap_remove(at.expect("the store answers each list request")) {
+    match rig.events.swap_remove(at.expect("the store responds to each list request")) {
         StoreEvent::Repair(RepairEvent::Keys { keys, .. }) => keys,
         other => unreachable!("expected a list, found {other:?}"),
     }
@@ -242,7 +242,7 @@ fn loaded_rows_are_readable_survive_a_crash_and_are_in_digests_and_feed() {
         StoreEvent::Repair(RepairEvent::Digests { digests, .. }) => Some(digests.clone()),
         _ => None,
     });
-    let digests = digests.expect("the store answers each digest request");
+    let digests = digests.expect("the store responds to each digest request");
     let sums: Vec<u128> = digests.buckets.iter().map(|(_, bucket)| bucket.sum).collect();
     assert_eq!((digests.rows_count, sums), (1, vec![delta.digest(&DIGEST_KEY, &first.place()).0]));
 
@@ -337,7 +337,7 @@ fn a_verification_finds_wrong_digests_and_rebuilds_them() {
             StoreEvent::Repair(RepairEvent::Verified { report, .. }) => Some(report),
             _ => None,
         });
-        assert_eq!(!report.expect("the store answers each verification").digests_wrong.is_empty(), is_wrong);
+        assert_eq!(!report.expect("the store responds to each verification").digests_wrong.is_empty(), is_wrong);
     }
 }
 

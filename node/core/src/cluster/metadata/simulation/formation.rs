@@ -32,7 +32,7 @@ fn rival_proposals_with_too_few_members_form_exactly_one_layout() {
         rivalries += usize::from(founding.proposals.len() > 1);
         later_rounds += usize::from(founding.formed().unwrap().round > 0);
     }
-    assert!(rivalries >= 20, "the histories are too tame: {rivalries} with rivals");
+    assert!(rivalries >= 20, "the histories are too tame: {rivalries} with competing proposals");
     assert!(later_rounds > 0, "votes never split: {later_rounds}");
 }
 

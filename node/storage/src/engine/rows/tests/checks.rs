@@ -7,7 +7,7 @@ impl World {
         self.check_rows();
         for (key, object) in &self.model {
             let StoreDone::Loaded { rows, .. } = self.reader().load(vec![key.clone()]).unwrap() else {
-                panic!("a load answers with rows");
+                panic!("a load returns rows");
             };
             match rows[0].row.as_ref().unwrap() {
                 RowRead::Found(stored) => assert_eq!(stored.object, object.encode()),

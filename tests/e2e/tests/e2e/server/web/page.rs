@@ -262,7 +262,7 @@ pub(in crate::server) async fn send_over(
     let _ = stream.write_all(&[format!("{request}\r\n").as_bytes(), body].concat()).await;
     let mut answer = Vec::new();
     let _ = stream.read_to_end(&mut answer).await;
-    let end = answer.windows(4).position(|bytes| bytes == b"\r\n\r\n").expect("the answer has no headers");
+    let end = answer.windows(4).position(|bytes| bytes == b"\r\n\r\n").expect("the response has no headers");
     let head = String::from_utf8(answer[..end].to_vec()).unwrap();
     let mut lines = head.split("\r\n");
     let status = lines.next().unwrap().split(' ').nth(1).unwrap().parse().unwrap();

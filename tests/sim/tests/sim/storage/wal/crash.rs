@@ -54,7 +54,7 @@ fn a_crash_at_any_point_loses_nothing_synced_and_is_not_reported_as_damage() {
         }
     }
     assert!(images > 5_000, "{images} images");
-    assert!(2 * eventful > seeds.end, "only {eventful} seeds release segments and reopen the log");
+    assert!(2 * eventful > seeds.end, "only {eventful} seeds release segments and reopen the WAL");
 }
 
 #[test]

@@ -42,7 +42,7 @@ fn check_named(disk: &SimDisk, replay_from: u64, written: &[LogRecord], what: &s
         })
     };
     let expected: Vec<_> = written.iter().filter(|record| found.contains(&record.lsn)).cloned().collect();
-    assert!(visited == expected, "{what}: the log returned a record that was not written");
+    assert!(visited == expected, "{what}: the WAL returned a record that was not written");
     for LogRecord { lsn, .. } in written {
         assert!(
             found.contains(lsn) != lost(*lsn),
@@ -114,7 +114,7 @@ fn a_reopened_log_seals_the_groups_that_it_found() {
     log.seal(&disk).unwrap();
     let operations = disk.operations();
     log.seal(&disk).unwrap();
-    assert_eq!(disk.operations(), operations, "sealing a sealed log writes nothing");
+    assert_eq!(disk.operations(), operations, "sealing a sealed WAL writes nothing");
     disk.flip("log-000001", 4096 + 70, 3);
     let (_, visited, replayed) = open(&disk, 0).unwrap();
     assert_eq!(visited, []);
