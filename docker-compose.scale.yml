@@ -26,7 +26,7 @@ services:
       SHOAL_SEEDS: node:7400
       SHOAL_EXPECT: "${SHOAL_EXPECT:-3}"
       SHOAL_TRUSTED_PROXIES: 172.16.0.0/12,192.168.0.0/16,10.0.0.0/8
-      # A node answers HTTP requests only for host names that it knows. `node` is the common name of all nodes.
+      # A node serves HTTP requests only for host names that it knows. `node` is the common name of all nodes.
       SHOAL_WEB_ORIGINS: http://node:7400
       # These settings are for commands in a container. They connect to any of the nodes.
       SHOAL_NAME: node

@@ -1,6 +1,6 @@
 """Processes for test.py: a development cluster with access control, a Prometheus that scrapes it, and an nginx in
 front of it. All listen on loopback only, and end with their `with` block. Tests do not sleep; they repeat a request
-until its answer is as expected."""
+until its response is as expected."""
 
 import http.client
 import json
@@ -66,19 +66,19 @@ class Prometheus(Process):
         options = ["--config.file=prometheus.yml", "--storage.tsdb.path=data", f"--web.listen-address={self.address}", "--log.level=warn"]
         super().__init__(home, program, *options)
 
-    def ask(self, path, **parameters):
+    def request(self, path, **parameters):
         url = f"http://{self.address}/api/v1/{path}?{urllib.parse.urlencode(parameters)}"
-        with urllib.request.urlopen(url, timeout=30) as answer:
-            return json.load(answer)["data"]
+        with urllib.request.urlopen(url, timeout=30) as response:
+            return json.load(response)["data"]
 
     def query(self, expression):
-        return self.ask("query", query=expression)["result"]
+        return self.request("query", query=expression)["result"]
 
     def until_all_are_read(self, count):
         last = None
         while True:
             try:
-                targets = sorted((target["health"], target["lastError"]) for target in self.ask("targets")["activeTargets"])
+                targets = sorted((target["health"], target["lastError"]) for target in self.request("targets")["activeTargets"])
             except urllib.error.URLError as error:
                 if self.process.poll() is not None:
                     raise
@@ -111,11 +111,11 @@ class Nginx(Process):
         make = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=localhost -addext subjectAltName=DNS:localhost"
         subprocess.run([*make.split(), "-out", self.certificate, "-keyout", key], check=True, capture_output=True)
         program = ROOT / "target/nginx/usr/sbin/nginx"
-        # A worker process would run as another user, which cannot store long bodies in `home`.
+        # A worker process would run as another user, which cannot store large bodies in `home`.
         super().__init__(home, program, "-p", home, "-c", "nginx.conf", "-e", "stderr", "-g", "daemon off; master_process off;")
 
-    def ask(self, method, path, headers, body=None):
-        """Returns the answer. Waits until nginx has started."""
+    def request(self, method, path, headers, body=None):
+        """Returns the response. Waits until nginx has started."""
         context = ssl.create_default_context(cafile=self.certificate)
         while True:
             connection = http.client.HTTPSConnection(self.address, context=context, timeout=30)

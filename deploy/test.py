@@ -79,20 +79,20 @@ class Files(unittest.TestCase):
         with tempfile.TemporaryDirectory() as place, cluster.Cluster(place) as shoal:
             token = shoal.run("token", "create", "web", "--grant", "write:app").strip()
             with cluster.Nginx(place, DEPLOY / "nginx/shoal.conf", shoal.addresses) as nginx:
-                ask = functools.partial(ask_with, nginx, token)
+                request = functools.partial(request_with, nginx, token)
                 for _ in shoal.addresses:
-                    ask("POST", "/v1/data/app/shop/sold", {}, json.dumps({"counter_add": 1}))
-                events = ask("GET", "/v1/data/app/shop/", {"Accept": "text/event-stream"})
+                    request("POST", "/v1/data/app/shop/sold", {}, json.dumps({"counter_add": 1}))
+                events = request("GET", "/v1/data/app/shop/", {"Accept": "text/event-stream"})
                 first = next(line for line in events if line.startswith(b"data: "))
                 self.assertEqual(json.loads(first.removeprefix(b"data: "))["value"], len(shoal.addresses))
 
                 # The requests of a page that was loaded over TLS.
-                found = json.load(nginx.ask("GET", "/shoal.json", {"Origin": f"https://{nginx.address}"}))
+                found = json.load(nginx.request("GET", "/shoal.json", {"Origin": f"https://{nginx.address}"}))
                 socket = found["nodes"][0]["websocket"][0]
                 self.assertEqual(socket, f"wss://{nginx.address}/shoal/ws")
                 upgrade = {"Connection": "Upgrade", "Upgrade": "websocket", "Sec-WebSocket-Version": "13"}
                 upgrade |= {"Sec-WebSocket-Key": "dGhlIHNhbXBsZSBub25jZQ==", "Origin": f"https://{nginx.address}"}
-                self.assertEqual(nginx.ask("GET", "/shoal/ws", upgrade).status, 101)
+                self.assertEqual(nginx.request("GET", "/shoal/ws", upgrade).status, 101)
 
     def test_no_request_makes_the_proxy_refuse_other_clients(self):
         with tempfile.TemporaryDirectory() as place, cluster.Cluster(place) as shoal:
@@ -100,31 +100,31 @@ class Files(unittest.TestCase):
                 # A node closes the connection at these requests, while nginx still sends the body.
                 for path, headers in [("/v1/<", {}), ("/v1", {f"x{number}": "1" for number in range(120)})]:
                     for _ in shoal.addresses:
-                        self.assertIn(nginx.ask("PUT", path, headers, bytes(2_900_000)).status, [400, 431, 502])
-                        self.assertEqual(nginx.ask("GET", "/healthz", {}).status, 200)
+                        self.assertIn(nginx.request("PUT", path, headers, bytes(2_900_000)).status, [400, 431, 502])
+                        self.assertEqual(nginx.request("GET", "/healthz", {}).status, 200)
                 long_origin = {"Host": "127.0.0.1", "Origin": "a" * 8_000 + "://127.0.0.1"}
-                self.assertEqual(nginx.ask("GET", "/healthz", long_origin).status, 403)
+                self.assertEqual(nginx.request("GET", "/healthz", long_origin).status, 403)
 
     def test_a_proxy_passes_the_context_of_a_crowded_key(self):
         with tempfile.TemporaryDirectory() as place, cluster.Cluster(place) as shoal:
             token = shoal.run("token", "create", "web", "--grant", "write:app").strip()
             with cluster.Nginx(place, DEPLOY / "nginx/shoal.conf", shoal.addresses) as nginx:
-                ask = functools.partial(ask_with, nginx, token)
-                # Each session makes the context longer, until the key is crowded.
+                request = functools.partial(request_with, nginx, token)
+                # Each session makes the context larger, until the key is crowded.
                 for _ in range(256):
-                    session = json.load(ask("POST", "/v1/sessions", {}))["session"]
-                    ask("POST", "/v1/data/app/shop/tags", {"Shoal-Session": f"{session}:1"}, json.dumps({"set_add": 1}))
-                answer = ask("GET", "/v1/data/app/shop/tags?r=3", {"Origin": f"https://{nginx.address}"})
-                self.assertGreater(len(answer.headers["Shoal-Context"]), 3 << 10)
+                    session = json.load(request("POST", "/v1/sessions", {}))["session"]
+                    request("POST", "/v1/data/app/shop/tags", {"Shoal-Session": f"{session}:1"}, json.dumps({"set_add": 1}))
+                response = request("GET", "/v1/data/app/shop/tags?r=3", {"Origin": f"https://{nginx.address}"})
+                self.assertGreater(len(response.headers["Shoal-Context"]), 3 << 10)
 
 
-def ask_with(nginx, token, method, path, headers, body=None):
-    """Returns the successful answer to a request with a token."""
+def request_with(nginx, token, method, path, headers, body=None):
+    """Returns the successful response to a request with a token."""
     # A majority of the nodes accepts a new token at once, the others a moment later.
-    while (answer := nginx.ask(method, path, headers | {"Authorization": f"Bearer {token}"}, body)).status == 401:
-        answer.close()
-    assert answer.status < 300, (method, path, answer.status)
-    return answer
+    while (response := nginx.request(method, path, headers | {"Authorization": f"Bearer {token}"}, body)).status == 401:
+        response.close()
+    assert response.status < 300, (method, path, response.status)
+    return response
 
 
 if __name__ == "__main__":

@@ -36,7 +36,7 @@ function written(count, version) {
 // Measures a first sync into an empty browser. Then the page is closed, some documents change, and the page is
 // opened again for the later sync.
 async function sync() {
-  const figures = ['shown', 'kept', 'diskBytes', 'again', 'current'];
+  const metrics = ['shown', 'kept', 'diskBytes', 'again', 'current'];
   const results = await beside(async (system, round) => {
     const changed = written(documents, round).slice(0, changes);
     const context = await browser();
@@ -51,47 +51,47 @@ async function sync() {
     }
     return { shown: first.shown, kept: first.kept, diskBytes, again: again.shown, current: again.current };
   });
-  return table(['ms, or bytes', ...figures], results, figures);
+  return table(['ms, or bytes', ...metrics], results, metrics);
 }
 
 // Measures the operations per second of one tab, one after the other and 64 at a time.
 async function operations() {
-  const turns = [1, 64].flatMap((lanes) => ['write', 'read', 'keep'].map((what) => ({ what, lanes })));
+  const workloads = [1, 64].flatMap((tasks) => ['write', 'read', 'keep'].map((what) => ({ what, tasks })));
   const results = await beside(async (system, round) => {
     const context = await browser();
     const page = await opened(context, system);
     await page.evaluate(system.operations);
     const rates = {};
-    for (const { what, lanes } of turns) rates[`${what} ${lanes}`] = await page.evaluate(rate, { what, lanes, seconds, round });
+    for (const { what, tasks } of workloads) rates[`${what} ${tasks}`] = await page.evaluate(rate, { what, tasks, seconds, round });
     await context.close();
     rmSync(context.directory, { recursive: true });
     return rates;
   });
-  const figures = turns.map(({ what, lanes }) => `${what} ${lanes}`);
-  return table(['operations/s', ...figures], results, figures);
+  const metrics = workloads.map(({ what, tasks }) => `${what} ${tasks}`);
+  return table(['operations/s', ...metrics], results, metrics);
 }
 
 // Runs in the page. It reads the documents that the previous step has written. No document is written twice,
 // because PouchDB would then need its current revision.
-async function rate({ what, lanes, seconds, round }) {
+async function rate({ what, tasks, seconds, round }) {
   const value = { title: 'x'.repeat(100) };
   const began = performance.now();
   const end = began + seconds * 1000;
   let count = 0;
-  const lane = async () => {
+  const task = async () => {
     while (performance.now() < end) {
       const number = count++;
-      if (what === 'read') await operations.read(`write-${lanes}-${round}-${number % operations.written}`);
-      else await operations[what](`${what}-${lanes}-${round}-${number}`, value);
+      if (what === 'read') await operations.read(`write-${tasks}-${round}-${number % operations.written}`);
+      else await operations[what](`${what}-${tasks}-${round}-${number}`, value);
     }
   };
-  await Promise.all(Array.from({ length: lanes }, lane));
+  await Promise.all(Array.from({ length: tasks }, task));
   if (what === 'write') operations.written = count;
   return (count * 1000) / (performance.now() - began);
 }
 
 // Starts both systems and measures them in turn, round by round. Returns their results by name.
-async function beside(turn) {
+async function beside(measureOne) {
   const systems = [];
   const results = {};
   try {
@@ -99,7 +99,7 @@ async function beside(turn) {
     for (const system of systems) await system.write(written(documents, 0));
     for (let round = 1; round <= rounds; round++) {
       for (const system of round % 2 ? systems : [...systems].reverse()) {
-        const result = await turn(system, round);
+        const result = await measureOne(system, round);
         console.error(`round ${round}, ${system.name}:`, JSON.stringify(result));
         (results[system.name] ??= []).push(result);
       }
@@ -110,10 +110,10 @@ async function beside(turn) {
   return results;
 }
 
-function table(head, results, figures) {
+function table(head, results, metrics) {
   const { Shoal: ours, PouchDB: theirs } = results;
-  const medians = (rows) => figures.map((figure) => Math.round(median(rows.map((row) => row[figure]))));
-  const ratios = figures.map((figure) => median(ours.map((row, round) => row[figure] / theirs[round][figure])).toFixed(2));
+  const medians = (rows) => metrics.map((metric) => Math.round(median(rows.map((row) => row[metric]))));
+  const ratios = metrics.map((metric) => median(ours.map((row, round) => row[metric] / theirs[round][metric])).toFixed(2));
   return [head, ['Shoal', ...medians(ours)], ['PouchDB', ...medians(theirs)], ['Shoal / PouchDB', ...ratios]];
 }
 

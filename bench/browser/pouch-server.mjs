@@ -14,7 +14,7 @@ const databases = PouchDB.defaults({ prefix: join(directory, 'data-') });
 const files = { inMemoryConfig: true, logPath: join(directory, 'log.txt') };
 
 const app = express();
-app.get('/', (_, answer) => answer.type('html').send('<!doctype html><title>PouchDB</title>'));
-app.get('/pouchdb.js', (_, answer) => answer.type('js').send(library));
+app.get('/', (_, response) => response.type('html').send('<!doctype html><title>PouchDB</title>'));
+app.get('/pouchdb.js', (_, response) => response.type('js').send(library));
 app.use('/db', expressPouch(databases, { mode: 'minimumForPouchDB', ...files }));
 const server = app.listen(0, '127.0.0.1', () => console.log(server.address().port));

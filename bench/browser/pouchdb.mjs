@@ -19,11 +19,11 @@ export class Pouch {
 
   // Writes documents, and replaces existing ones with the same keys.
   async write(documents) {
-    await this.#ask('PUT', '');
+    await this.#request('PUT', '');
     const keys = documents.map(({ key }) => key);
-    const { rows } = await this.#ask('POST', '/_all_docs', { keys });
+    const { rows } = await this.#request('POST', '/_all_docs', { keys });
     const docs = documents.map(({ key, value }, at) => ({ ...value, _id: key, _rev: rows[at].value?.rev }));
-    await this.#ask('POST', '/_bulk_docs', { docs });
+    await this.#request('POST', '/_bulk_docs', { docs });
   }
 
   async stop() {
@@ -33,10 +33,10 @@ export class Pouch {
     rmSync(this.directory, { recursive: true });
   }
 
-  async #ask(method, path, body) {
+  async #request(method, path, body) {
     const headers = { 'content-type': 'application/json' };
-    const answer = await fetch(`${this.page}db/docs${path}`, { method, headers, body: body && JSON.stringify(body) });
-    return answer.json();
+    const response = await fetch(`${this.page}db/docs${path}`, { method, headers, body: body && JSON.stringify(body) });
+    return response.json();
   }
 
   // The following functions run in the page.

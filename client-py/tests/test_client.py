@@ -59,7 +59,7 @@ def start_again(node: int) -> None:
 
 
 class Lossy(httpx.HTTPTransport):
-    """Loses the answers to those writes for which `loses` returns true. The nodes have stored them."""
+    """Loses the responses to those writes for which `loses` returns true. The nodes have stored them."""
 
     def __init__(self, loses: Callable[[], bool]) -> None:
         super().__init__()
@@ -111,7 +111,7 @@ class Blocking(unittest.TestCase):
         self.shoal.delete(key, after=self.shoal.get(key))
         self.assertTrue(self.shoal.get(key).is_absent)
 
-    def test_conditional_writes_count_once_if_their_answers_are_lost(self) -> None:
+    def test_conditional_writes_count_once_if_their_responses_are_lost(self) -> None:
         losses = itertools.cycle([True, False])
         shoal = self.connect(transport=Lossy(lambda: next(losses)))
         shoal.create("core/lost/name", 1)
@@ -206,7 +206,7 @@ class Blocking(unittest.TestCase):
         shown = [result.value if isinstance(result, Entry) else getattr(result, "code") for result in results]
         self.assertEqual(shown, ["wrong_type", 1, None, "unknown_keyspace"])
 
-    def test_threads_count_exactly_while_answers_are_lost(self) -> None:
+    def test_threads_count_exactly_while_responses_are_lost(self) -> None:
         losses = itertools.cycle([True, False, False])
         lossy = self.connect(transport=Lossy(lambda: next(losses)))
         with ThreadPoolExecutor(8) as threads:
@@ -266,7 +266,7 @@ class Blocking(unittest.TestCase):
         self.shoal.repeat(pickle.loads(pickle.dumps(raised.exception)).write)
         self.assertEqual(self.shoal.get(self.key).value, 11)
 
-    def test_a_batch_whose_answer_is_lost_is_not_sent_again(self) -> None:
+    def test_a_batch_whose_response_is_lost_is_not_sent_again(self) -> None:
         with self.failing("unknown"):
             self.connect(transport=Lossy(lambda: True)).apply_many([(self.key, Operation.counter_add(1))])
         self.assertEqual(self.shoal.get(self.key).value, 1)
@@ -313,12 +313,12 @@ class Blocking(unittest.TestCase):
         refusals = [[{"code": "rate_limited", "detail": "wait", "retry_after_ms": 1}]]
         real = httpx.HTTPTransport()
 
-        def answer(request: httpx.Request) -> httpx.Response:
+        def respond(request: httpx.Request) -> httpx.Response:
             return httpx.Response(200, json=refusals.pop()) if refusals and "batch" in request.url.path else real.handle_request(request)
 
         self.shoal.put(self.key, 1)
         with real:
-            self.assertEqual(self.connect(transport=httpx.MockTransport(answer)).clear(self.collection), 1)
+            self.assertEqual(self.connect(transport=httpx.MockTransport(respond)).clear(self.collection), 1)
         self.assertTrue(self.shoal.get(self.key).is_absent and not refusals)
 
     def test_a_node_with_an_untrusted_certificate_is_passed_over(self) -> None:

@@ -86,7 +86,7 @@ spec:
             # cluster exists.
             - { name: SHOAL_SEEDS, value: "shoal-0.shoal-ring:7400,shoal-1.shoal-ring:7400" }
             - { name: SHOAL_EXPECT, value: "3" }
-            # The JSON API answers only for host names that the node knows. These are the names of the service.
+            # The JSON API serves only host names that the node knows. These are the names of the service.
             - { name: SHOAL_WEB_ORIGINS, value: "http://shoal:7400,http://shoal.$(NAMESPACE).svc:7400" }
           ports:
             - { name: quic, containerPort: 7400, protocol: UDP }

@@ -40,8 +40,8 @@ test('a repeated addition in a session counts once', async () => {
 });
 
 test('the pages of a collection have all keys that a batch has written', async () => {
-  const { data: answers } = await shoal.POST('/v1/batch', { body: ['a', 'b', 'c'].map((key) => ({ at: `app/tags/${key}`, set_add: key })) });
-  assert.deepEqual(answers?.map((answer) => answer.status), [200, 200, 200]);
+  const { data: responses } = await shoal.POST('/v1/batch', { body: ['a', 'b', 'c'].map((key) => ({ at: `app/tags/${key}`, set_add: key })) });
+  assert.deepEqual(responses?.map((response) => response.status), [200, 200, 200]);
 
   const path = { keyspace: 'app', collection: 'tags' };
   async function page(cursor?: string) {

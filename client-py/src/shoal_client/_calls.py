@@ -31,9 +31,9 @@ CHANGED = {"changed", "exists", "absent"}
 UNMET = {*CHANGED, "too_little", "too_much", "not_a_number", "held", "not_held", "fenced"}
 #: One attempt may take this part of a call's time, so that a silent node leaves time for others.
 ATTEMPT_PART = 0.3
-#: The node gets this part of an attempt's time, so that its answer still arrives.
+#: The node gets this part of an attempt's time, so that its response still arrives.
 NODE_PART = 0.9
-#: Most requests under way. The pool of httpx becomes very slow if hundreds wait in it.
+#: Most requests in flight. The pool of httpx becomes very slow if hundreds wait in it.
 REQUESTS_MAX = 20
 TIMEOUT_MAX_SECONDS = 24 * 3600
 PAUSE_FIRST_SECONDS = 0.025
@@ -47,7 +47,7 @@ SETTINGS_SECONDS = 60
 
 @dataclass(frozen=True)
 class Request:
-    """A request that any node can answer."""
+    """A request that any node can serve."""
 
     method: str
     path: str
@@ -97,7 +97,7 @@ def hold(name: str, deadline: float, count: int = 1) -> Call[Callable[[], None]]
 
 @dataclass
 class Session:
-    """A session, with the number of its last write to each key. `None`: that write may be under way, so the key needs another session."""
+    """A session, with the number of its last write to each key. `None`: that write may be in flight, so the key needs another session."""
 
     name: str
     began: float
@@ -124,12 +124,12 @@ class Cluster:
         self.timeout = timeout
         self.node = random.randrange(len(self.urls))
         self.settings: dict[str, tuple[float, Document]] = {}
-        self.begin_anew()
+        self.restart()
 
-    def begin_anew(self) -> None:
-        """Drops the session and the lane, which no other process may use."""
+    def restart(self) -> None:
+        """Drops the session and the sequence slot, which no other process may use."""
         self.session: Session | None = None
-        self.lane, self.stamp = secrets.token_hex(8), 0
+        self.slot, self.stamp = secrets.token_hex(8), 0
 
     def deadline(self) -> float:
         """Returns the end of a call that begins now, on the monotonic clock."""
@@ -156,10 +156,10 @@ class Cluster:
         rounds = failures_count // len(self.urls)
         return random.uniform(0, min(PAUSE_FIRST_SECONDS * 2 ** min(rounds, 10), PAUSE_MAX_SECONDS)) if rounds else 0
 
-    def ask(self, request: Request, deadline: float, may_be_stored: bool = False) -> Call[httpx.Response]:
-        """Sends a request to one node after the other. Returns the answer if it is a success, or says that a key is absent."""
+    def request(self, request: Request, deadline: float, may_be_stored: bool = False) -> Call[httpx.Response]:
+        """Sends a request to one node after the other. Returns the response if it is a success, or says that a key is absent."""
         failures_count = 0
-        error = ShoalError("timeout", "no answer before the deadline")
+        error = ShoalError("timeout", "no response before the deadline")
         while release := (yield Lock("requests", deadline - time.monotonic(), REQUESTS_MAX)):
             if (seconds := deadline - time.monotonic()) <= 0:
                 break
@@ -168,12 +168,12 @@ class Cluster:
                 seconds = min(seconds, self.timeout * ATTEMPT_PART)
             if request.path.startswith(("data/", "batch")):
                 attempt = replace(request, parameters={**request.parameters, "timeout_ms": max(1, int(seconds * NODE_PART * 1000))})
-            answer = yield Send(self.prepare(attempt, node, seconds))
+            response = yield Send(self.prepare(attempt, node, seconds))
             release()
-            failure = Failure.of(answer)
+            failure = Failure.of(response)
             if failure is None:
-                assert isinstance(answer, httpx.Response)
-                return answer
+                assert isinstance(response, httpx.Response)
+                return response
 
             error, failures_count = failure.error, failures_count + 1
             may_be_stored |= failure.may_have_happened and request.repeat != "reads"
@@ -193,8 +193,8 @@ class Cluster:
         if self.settings.get(name, (0, {}))[0] <= time.monotonic():
             release = yield from hold(f"keyspaces/{name}", deadline)
             if self.settings.get(name, (0, {}))[0] <= time.monotonic():
-                answer = yield from self.ask(Request("GET", f"keyspaces/{name}"), deadline)
-                self.settings[name] = (time.monotonic() + SETTINGS_SECONDS, answer.json())
+                response = yield from self.request(Request("GET", f"keyspaces/{name}"), deadline)
+                self.settings[name] = (time.monotonic() + SETTINGS_SECONDS, response.json())
             release()
         return self.settings[name][1]
 
@@ -205,7 +205,7 @@ class Cluster:
             return Written(settings["n"] // 2 + 1, 0, False, False, (yield from self.decide(request, deadline))["version"])
         if settings.get("ttl_max"):
             # An expiring keyspace takes no numbered writes.
-            return Written.of((yield from self.ask(replace(request, repeat="counts_again"), deadline)).json())
+            return Written.of((yield from self.request(replace(request, repeat="counts_again"), deadline)).json())
         try:
             return (yield from self.write_in_session(request, deadline))
         except ShoalError as error:
@@ -216,19 +216,19 @@ class Cluster:
             return (yield from self.write_in_session(request, deadline))
 
     def decide(self, request: Request, deadline: float) -> Call[Document]:
-        """Sends a write to a consistent keyspace until there is a verdict. Its ticket makes it count once."""
-        release = yield from hold(f"lane/{request.path}", deadline)
+        """Sends a write to a consistent keyspace until there is a verdict. Its idempotency key makes it count once."""
+        release = yield from hold(f"slot/{request.path}", deadline)
         self.stamp = max(self.stamp + 1, time.time_ns() // 1000)
-        ticket = f"{self.lane}:{self.stamp}"
+        idempotency_key = f"{self.slot}:{self.stamp}"
         try:
             while True:
-                attempt = replace(request, headers={**request.headers, "Shoal-Idempotency-Key": ticket}, repeat="counts_once")
+                attempt = replace(request, headers={**request.headers, "Shoal-Idempotency-Key": idempotency_key}, repeat="counts_once")
                 try:
-                    return dict((yield from self.ask(attempt, deadline)).json())
+                    return dict((yield from self.request(attempt, deadline)).json())
                 except ShoalError as error:
                     if error.code != "idempotency_key_refused":
                         raise
-                    ticket = error.problem["idempotency_key"]
+                    idempotency_key = error.problem["idempotency_key"]
         finally:
             release()
 
@@ -254,7 +254,7 @@ class Cluster:
         """Sends a numbered write until there is a verdict."""
         request = Request(write.method, write.path, write.parameters, write.headers, write.body, "counts_once")
         try:
-            return Written.of((yield from self.ask(request, deadline, may_be_stored)).json())
+            return Written.of((yield from self.request(request, deadline, may_be_stored)).json())
         except UnknownOutcome as error:
             raise UnknownOutcome(error.detail, write) from None
 
@@ -264,8 +264,8 @@ class Cluster:
             # Concurrent calls must agree on one session, because a key remembers only 200.
             release = yield from hold("sessions", deadline)
             if (session := self.session) is None or not session.can_write(path):
-                answer = yield from self.ask(Request("POST", "sessions"), deadline)
-                session = self.session = Session(answer.json()["session"], time.time())
+                response = yield from self.request(Request("POST", "sessions"), deadline)
+                session = self.session = Session(response.json()["session"], time.time())
             release()
         return session
 
@@ -279,23 +279,23 @@ class Failure:
     pause_seconds: float = 0
 
     @staticmethod
-    def of(answer: httpx.Response | httpx.RequestError) -> Failure | None:
-        """Returns the failure that an answer stands for; `None` if it is a success, or says that a key is absent."""
-        if isinstance(answer, httpx.LocalProtocolError):
-            return Failure(ShoalError("config", f"invalid request: {answer}"))
-        if isinstance(answer, httpx.ConnectError) and "CERTIFICATE_VERIFY_FAILED" in str(answer):
-            return Failure(ShoalError("untrusted", f"{answer}; pass as `ca` the file that `shoal connect-info --ca` prints"))
-        if isinstance(answer, httpx.RequestError):
-            is_unsent = isinstance(answer, (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout))
-            code = "timeout" if isinstance(answer, httpx.TimeoutException) and not is_unsent else "connect"
-            return Failure(ShoalError(code, f"{answer.request.url.netloc.decode()}: {answer!r}"), not is_unsent)
-        content_type = answer.headers.get("Content-Type", "")
-        if answer.is_success and (answer.status_code == 204 or content_type.startswith("application/json")):
+    def of(response: httpx.Response | httpx.RequestError) -> Failure | None:
+        """Returns the failure that a response stands for; `None` if it is a success, or says that a key is absent."""
+        if isinstance(response, httpx.LocalProtocolError):
+            return Failure(ShoalError("config", f"invalid request: {response}"))
+        if isinstance(response, httpx.ConnectError) and "CERTIFICATE_VERIFY_FAILED" in str(response):
+            return Failure(ShoalError("untrusted", f"{response}; pass as `ca` the file that `shoal connect-info --ca` prints"))
+        if isinstance(response, httpx.RequestError):
+            is_unsent = isinstance(response, (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout))
+            code = "timeout" if isinstance(response, httpx.TimeoutException) and not is_unsent else "connect"
+            return Failure(ShoalError(code, f"{response.request.url.netloc.decode()}: {response!r}"), not is_unsent)
+        content_type = response.headers.get("Content-Type", "")
+        if response.is_success and (response.status_code == 204 or content_type.startswith("application/json")):
             return None
         if not content_type.startswith("application/problem+json"):
-            return Failure(ShoalError("protocol", f"the answer {answer.status_code} is not from a node of Shoal"), True)
-        problem = answer.json()
-        if problem["code"] == "not_found" and answer.request.method == "GET":
+            return Failure(ShoalError("protocol", f"the response {response.status_code} is not from a node of Shoal"), True)
+        problem = response.json()
+        if problem["code"] == "not_found" and response.request.method == "GET":
             return None
         return Failure(error_of(problem), problem["code"] == "unknown", problem.get("retry_after_ms", 0) / 1000)
 

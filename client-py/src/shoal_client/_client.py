@@ -119,7 +119,7 @@ class Client(Methods):
         self._locks: WeakValueDictionary[str, threading.Semaphore] = WeakValueDictionary()
         self._locks_lock = threading.Lock()
         self._pid = os.getpid()
-        self._cluster.begin_anew()
+        self._cluster.restart()
 
     def _follow_fork(self) -> None:
         """Gives a child process its own connections and session. With those of its parent, its writes would count as repetitions."""
@@ -234,7 +234,7 @@ class AsyncClient(Methods):
         """Gives each event loop its own connections, and a child process also its own session."""
         if self._pid != os.getpid():
             self._pid, self._loop = os.getpid(), None
-            self._cluster.begin_anew()
+            self._cluster.restart()
         if self._loop is not asyncio.get_running_loop():
             self._loop = asyncio.get_running_loop()
             self._http = httpx.AsyncClient(**self._options)

@@ -185,7 +185,7 @@ class Entry(Content):
 class Written:
     """The acknowledgement of a write."""
 
-    #: Replicas that have the write on disk, and how many of them stand in for others.
+    #: Replicas that have the write on disk, and how many of them are fallbacks.
     acks: int
     fallbacks: int
     #: Whether fewer acks were awaited than the keyspace requires.
@@ -227,7 +227,7 @@ class CollectionSize:
     keys_count: int
     #: Of the keys and their objects on one replica.
     bytes_count: int
-    #: Whether fewer replicas answered than the keyspace requires, so that keys may be missing.
+    #: Whether fewer replicas responded than the keyspace requires, so that keys may be missing.
     weak: bool
 
     @staticmethod
@@ -253,7 +253,7 @@ def _decode_name(name: Any) -> Any:
 
 
 def decode_json(text: str | bytes) -> Any:
-    """Parses an answer that contains values. An integer that is too long for Python's `int` becomes a `Decimal`."""
+    """Parses a response that contains values. An integer that is too large for Python's `int` becomes a `Decimal`."""
     return json.loads(text, parse_int=_integer)
 
 

@@ -10,7 +10,7 @@ class ShoalError(Exception):
     def __init__(self, code: str, detail: str) -> None:
         super().__init__(code, detail)
         self.code, self.detail = code, detail
-        #: The node's answer, if there is one. After an unmet condition it has the key's `version`, `value` or `fence`.
+        #: The node's response, if there is one. After an unmet condition it has the key's `version`, `value` or `fence`.
         self.problem: dict[str, Any] = {}
 
     def __str__(self) -> str:

@@ -39,11 +39,11 @@ class Lease:
     def _acquire(self, holder: Any, give_up_at: float) -> Call[bool]:
         """Makes one attempt. After a failure it pauses and returns `False`, or raises the error if the time is up."""
         try:
-            asked_at = time.monotonic()
+            requested_at = time.monotonic()
             self.fence = (yield from self._apply({"acquire": holder, "for_s": self._seconds}))["fence"]
-            # A slow answer has used up much of the lease.
-            if time.monotonic() - asked_at > self._seconds / 2:
-                asked_at = time.monotonic()
+            # A slow response has used up much of the lease.
+            if time.monotonic() - requested_at > self._seconds / 2:
+                requested_at = time.monotonic()
                 yield from self._apply({"renew": self.fence})
         except ShoalError as error:
             if error.code not in {"held", "not_held", *RETRYABLE} or time.monotonic() >= give_up_at:
@@ -51,7 +51,7 @@ class Lease:
             pause = min(self._seconds / 10, WAIT_SECONDS_MAX) * random.uniform(0.5, 1.5)
             yield Sleep(max(0, min(pause, give_up_at - time.monotonic())))
             return False
-        self._until = asked_at + self._seconds
+        self._until = requested_at + self._seconds
         return True
 
     def _renewal_in(self) -> float:
@@ -59,7 +59,7 @@ class Lease:
         return max(0, self._until - self._seconds * 2 / 3 - time.monotonic())
 
     def _renew(self) -> Call[None]:
-        asked_at = time.monotonic()
+        requested_at = time.monotonic()
         try:
             yield from self._apply({"renew": self.fence})
         except ShoalError as error:
@@ -68,10 +68,10 @@ class Lease:
             else:
                 self._until = 0
         else:
-            self._until = asked_at + self._seconds if self.is_held else 0
+            self._until = requested_at + self._seconds if self.is_held else 0
 
     def _release(self) -> Call[bool]:
-        """Returns whether the lease has lasted until now. If no node answers, the lock is free when the lease ends."""
+        """Returns whether the lease has lasted until now. If no node responds, the lock is free when the lease ends."""
         was_held, self._until = self.is_held, 0
         try:
             yield from self._apply({"release": self.fence})

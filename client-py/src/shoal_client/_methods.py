@@ -76,7 +76,7 @@ class Methods:
         In a consistent keyspace, it raises `changed`, `exists` or `absent` if the key is no longer as `after` has seen it. With a
         lock's `fence`, it raises `fenced` if the key was written with a greater one.
         """
-        deadline = yield from self._turn_at(address)
+        deadline = yield from self._wait_for_key(address)
         conflict = yield from self._conflict_at(address, deadline)
         seen = Entry([])
         if conflict != "refuse":
@@ -91,7 +91,7 @@ class Methods:
         A concurrent write of another client becomes a new sibling. In an `lww` keyspace, one of the two writes is lost. In a
         consistent keyspace, `merge` gets no value or one, and is called again.
         """
-        deadline = yield from self._turn_at(address)
+        deadline = yield from self._wait_for_key(address)
         is_consistent = (yield from self._conflict_at(address, deadline)) == "refuse"
         while True:
             seen = yield from self._read(address, deadline)
@@ -110,7 +110,7 @@ class Methods:
 
         In a consistent keyspace, `after` and `fence` are conditions, as for `put`.
         """
-        deadline = yield from self._turn_at(address)
+        deadline = yield from self._wait_for_key(address)
         is_consistent = (yield from self._conflict_at(address, deadline)) == "refuse"
         operation = Operation.delete().after(after) if after and not is_consistent else Operation.delete()
         request = _with_terms(_post(address, operation, {}), after if is_consistent else None, fence)
@@ -151,7 +151,7 @@ class Methods:
     ) -> Call[Written]:
         """Applies an operation. It counts once, however often the client has to send it, unless the result says `at_least_once`."""
         request = _post(address, operation, {"expires_in": expires_in, "w": w, "quorum": quorum})
-        deadline = yield from self._turn_at(address)
+        deadline = yield from self._wait_for_key(address)
         return (yield from self._cluster.write(request, deadline))
 
     @method
@@ -162,8 +162,8 @@ class Methods:
     @method
     def get_many(self, addresses: Sequence[Address | str]) -> Call[list[Entry | ShoalError]]:
         """Reads up to 1,000 keys with one request. Returns an entry or an error for each."""
-        answers = yield from self._batch([{"at": Address.path_of(address), "get": True} for address in addresses], "reads")
-        return [Entry.of(one.get("record", one)) if one.get("code") in (None, "not_found") else error_of(one) for one in answers]
+        responses = yield from self._batch([{"at": Address.path_of(address), "get": True} for address in addresses], "reads")
+        return [Entry.of(one.get("record", one)) if one.get("code") in (None, "not_found") else error_of(one) for one in responses]
 
     @method
     def apply_many(self, operations: Sequence[tuple[Address | str, Operation]]) -> Call[list[Written | ShoalError]]:
@@ -172,14 +172,14 @@ class Methods:
         They have no session, so the request is not repeated once it may be stored.
         """
         items = [{"at": Address.path_of(address), **operation.document} for address, operation in operations]
-        answers = yield from self._batch(items, "counts_again")
-        return [error_of(answer) if "code" in answer else Written.of(answer) for answer in answers]
+        responses = yield from self._batch(items, "counts_again")
+        return [error_of(response) if "code" in response else Written.of(response) for response in responses]
 
     @method
     def keyspaces(self) -> Call[list[Keyspace]]:
         """Lists the keyspaces."""
-        answer = yield from self._cluster.ask(Request("GET", "keyspaces"), self._cluster.deadline())
-        return [Keyspace(settings.pop("name"), settings) for settings in answer.json()]
+        response = yield from self._cluster.request(Request("GET", "keyspaces"), self._cluster.deadline())
+        return [Keyspace(settings.pop("name"), settings) for settings in response.json()]
 
     @method
     def collections(self, keyspace: str, *, prefix: str | None = None) -> Call[list[CollectionSize]]:
@@ -188,7 +188,7 @@ class Methods:
         parameters: Document = {"prefix": prefix, "limit": 1000}
         documents, weak = [], False
         while parameters.get("cursor", True):
-            page = (yield from self._cluster.ask(Request("GET", path, parameters), self._cluster.deadline())).json()
+            page = (yield from self._cluster.request(Request("GET", path, parameters), self._cluster.deadline())).json()
             documents += page["collections"]
             weak |= not page["complete"]
             parameters["cursor"] = page.get("cursor")
@@ -206,7 +206,7 @@ class Methods:
         while parameters.get("cursor", True):
             entries, parameters["cursor"] = yield from self._page(address, parameters)
             if any(entry.weak for entry in entries):
-                raise ShoalError("unavailable", "too few replicas answered, so keys may be missing")
+                raise ShoalError("unavailable", "too few replicas responded, so keys may be missing")
             count += len(entries)
             keys = [] if dry_run else [Address(keyspace, *filter(None, (entry.collection, entry.key))) for entry in entries]
             yield from self._delete_all([{"at": Address.path_of(key), **Operation.delete().document} for key in keys])
@@ -216,13 +216,13 @@ class Methods:
         """Sends deletes. Repeats those that a node has told to wait, until none has succeeded for the client's timeout."""
         deadline = self._cluster.deadline()
         while items:
-            answers = yield from self._batch(items, "counts_again")
-            refused = [(item, answer) for item, answer in zip(items, answers) if "code" in answer]
+            responses = yield from self._batch(items, "counts_again")
+            refused = [(item, response) for item, response in zip(items, responses) if "code" in response]
             if len(refused) < len(items):
                 deadline = self._cluster.deadline()
-            for _, answer in refused:
-                if "retry_after_ms" not in answer or time.monotonic() >= deadline:
-                    raise error_of(answer)
+            for _, response in refused:
+                if "retry_after_ms" not in response or time.monotonic() >= deadline:
+                    raise error_of(response)
             if items := [item for item, _ in refused]:
                 # The node names the time for one item, and the next request has many.
                 yield Sleep(PAUSE_MAX_SECONDS)
@@ -240,7 +240,7 @@ class Methods:
         """Removes a keyspace with all its data."""
         return self._change_keyspace("DELETE", name, b"")
 
-    def _turn_at(self, address: Address | str) -> Call[float]:
+    def _wait_for_key(self, address: Address | str) -> Call[float]:
         """Waits until this client's earlier writes to a key have ended. Returns the deadline of the call."""
         deadline = self._cluster.deadline()
         yield from hold(f"data/{Address.path_of(address)}", deadline)
@@ -250,20 +250,20 @@ class Methods:
         return str((yield from self._cluster.settings_of(Address.path_of(address), deadline))["conflict"])
 
     def _decide(self, address: Address | str, operation: Document, wanted: str, **optional: Any) -> Call[int]:
-        """Applies an operation to a consistent key, and returns one member of the answer."""
+        """Applies an operation to a consistent key, and returns one member of the response."""
         operation = {**operation, **{name: value for name, value in optional.items() if value is not None}}
         return int((yield from self._cluster.decide(_post(address, Operation(operation), {}), self._cluster.deadline()))[wanted])
 
     def _read(self, address: Address | str, deadline: float, r: int | None = None) -> Call[Entry]:
-        answer = yield from self._cluster.ask(Request("GET", f"data/{Address.path_of(address)}", {"r": r}), deadline)
-        return Entry.of(decode_json(answer.content)).with_context(answer.headers.get("Shoal-Context"))
+        response = yield from self._cluster.request(Request("GET", f"data/{Address.path_of(address)}", {"r": r}), deadline)
+        return Entry.of(decode_json(response.content)).with_context(response.headers.get("Shoal-Context"))
 
     def _page(self, address: Address | str, parameters: Document) -> Call[tuple[list[Entry], str | None]]:
         """Reads the next page of a scan. Returns its entries, and the cursor if there are more."""
         if isinstance(parameters["prefix"], bytes):
             raise ShoalError("config", "a prefix must be text")
         request = Request("GET", f"data/{Address.path_of(address)}/", parameters)
-        page = decode_json((yield from self._cluster.ask(request, self._cluster.deadline())).content)
+        page = decode_json((yield from self._cluster.request(request, self._cluster.deadline())).content)
         # An entry of an incomplete page is weak: it may be outdated, and others may be missing.
         return [Entry.of({"weak": not page["complete"], **row}) for row in page["rows"]], page.get("cursor")
 
@@ -271,11 +271,11 @@ class Methods:
         if not items:
             return []
         request = Request("POST", "batch", body=encode_json(items), repeat=repeat)
-        return list(decode_json((yield from self._cluster.ask(request, self._cluster.deadline())).content))
+        return list(decode_json((yield from self._cluster.request(request, self._cluster.deadline())).content))
 
     def _change_keyspace(self, verb: str, name: str, body: bytes) -> Call[None]:
         request = Request(verb, f"keyspaces/{Address.path_of(Address(name))}", body=body, repeat="counts_again")
-        yield from self._cluster.ask(request, self._cluster.deadline())
+        yield from self._cluster.request(request, self._cluster.deadline())
         self._cluster.settings[name] = (0, {})
 
 

@@ -50,9 +50,9 @@ class Watch:
                     changes.append(Change(event["event"], Entry.of(decode_json(event["data"]))))
         return changes
 
-    def pause_after(self, answer: httpx.Response | httpx.RequestError) -> float:
+    def pause_after(self, response: httpx.Response | httpx.RequestError) -> float:
         """Returns how long to wait before the next stream. Raises the error if it is final, or has lasted for the client's timeout."""
-        failure = Failure.of(answer) or Failure(ShoalError("bad_request", f"{self.path} is neither a collection nor a keyspace"))
+        failure = Failure.of(response) or Failure(ShoalError("bad_request", f"{self.path} is neither a collection nor a keyspace"))
         if self.failures_count == 0:
             self.failing_since = time.monotonic()
         self.failures_count += 1

@@ -4,10 +4,10 @@
  *
  * ```js
  * const key = new SigningKey(process.env.SHOAL_SIGNING_KEY);
- * app.get('/token', (request, answer) => answer.send(key.sign(request.user, [grant`write:app/user:${request.user}`])));
+ * app.get('/token', (request, response) => response.send(key.sign(request.user, [grant`write:app/user:${request.user}`])));
  * ```
  *
- * The page then connects with `connect({ account: user, token: () => fetch('/token').then((answer) => answer.text()) })`.
+ * The page then connects with `connect({ account: user, token: () => fetch('/token').then((response) => response.text()) })`.
  */
 export class SigningKey {
   /** Reads a JSON Web Key (RFC 8037). Throws if the text is not one. */

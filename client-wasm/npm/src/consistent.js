@@ -1,6 +1,6 @@
 // The keys and locks of consistent keyspaces. They are not part of the replica: each call asks the nodes, by the JSON API.
 //
-// Invariants: all attempts of a write have one ticket, so it counts once. A holder counts its lease from before it asked for it.
+// Invariants: all attempts of a write have one idempotency key, so it counts once. A holder counts its lease from before it asked for it.
 // Source: docs/consistent.md, docs/formats/http.md#consistent-keyspaces. Types and their documentation: index.d.ts.
 
 import { ShoalError } from './errors.js';
@@ -18,7 +18,7 @@ export class Nodes {
   #token;
   #check;
   #node = 0;
-  #lanes = [];
+  #slots = [];
   #stamp = 0;
 
   // `check` throws if no call may begin now.
@@ -29,35 +29,35 @@ export class Nodes {
   }
 
   async write(operation) {
-    const lane = this.#lanes.pop() ?? crypto.getRandomValues(new BigUint64Array(1))[0].toString(16);
+    const slot = this.#slots.pop() ?? crypto.getRandomValues(new BigUint64Array(1))[0].toString(16);
     this.#stamp = Math.max(this.#stamp + 1, Date.now() * 1000);
     try {
-      return await this.ask({ ...operation, idempotency_key: `${lane}:${this.#stamp}` });
+      return await this.request({ ...operation, idempotency_key: `${slot}:${this.#stamp}` });
     } finally {
-      this.#lanes.push(lane);
+      this.#slots.push(slot);
     }
   }
 
   // Sends an operation to one node after the other, until there is a verdict.
-  async ask(operation) {
+  async request(operation) {
     this.#check();
     const deadline = performance.now() + CALL_MS;
     let mayBeStored = false;
     for (let failures = 1; ; failures++) {
-      const answer = await this.#send(operation);
-      if (!answer.code || answer.code === 'not_found') return answer;
+      const result = await this.#send(operation);
+      if (!result.code || result.code === 'not_found') return result;
 
-      const error = Object.assign(new ShoalError(answer.code, answer.detail), { problem: answer });
+      const error = Object.assign(new ShoalError(result.code, result.detail), { problem: result });
       if (UNMET.includes(error.code)) throw error;
       mayBeStored ||= !operation.get && ['unknown', 'offline'].includes(error.code);
-      const isRestamped = answer.idempotency_key && !mayBeStored;
+      const isRestamped = result.idempotency_key && !mayBeStored;
       if (!(error.retryable || isRestamped) || performance.now() > deadline) {
         throw mayBeStored ? new ShoalError('unknown', error.message) : error;
       }
 
-      if (isRestamped) operation.idempotency_key = answer.idempotency_key;
+      if (isRestamped) operation.idempotency_key = result.idempotency_key;
       this.#node++;
-      if (failures >= this.#urls.length) await sleep(answer.retry_after_ms ?? PAUSE_MS);
+      if (failures >= this.#urls.length) await sleep(result.retry_after_ms ?? PAUSE_MS);
     }
   }
 
@@ -69,12 +69,12 @@ export class Nodes {
     const request = { method: 'POST', headers, body: JSON.stringify([operation]), signal: AbortSignal.timeout(ATTEMPT_MS) };
     try {
       const response = await fetch(url, request);
-      const answer = await response.json();
-      if (response.ok ? answer[0] : answer.code) return response.ok ? answer[0] : answer;
+      const result = await response.json();
+      if (response.ok ? result[0] : result.code) return response.ok ? result[0] : result;
     } catch {
-      // The answer is lost, or does not come from a node.
+      // The response is lost, or does not come from a node.
     }
-    return { code: 'offline', detail: `no answer from ${url.origin}` };
+    return { code: 'offline', detail: `no response from ${url.origin}` };
   }
 }
 
@@ -99,9 +99,9 @@ export class Versioned {
   apply = (operation) => this.#nodes.write({ ...this.#terms, ...operation });
 
   async read() {
-    const answer = await this.#nodes.ask({ at: this.#terms.at, get: true });
-    if (answer.code) return { value: undefined, version: null, fence: null };
-    const { values, version, lease } = answer.record ?? answer;
+    const result = await this.#nodes.request({ at: this.#terms.at, get: true });
+    if (result.code) return { value: undefined, version: null, fence: null };
+    const { values, version, lease } = result.record ?? result;
     if (!version) throw new ShoalError('bad_request', `keyspace \`${this.address[0]}\` is not consistent`);
     const value = 'json' in values[0] ? values[0].json : Uint8Array.from(atob(values[0].base64), (byte) => byte.charCodeAt(0));
     return { value, version, fence: lease?.fence ?? null };
@@ -149,14 +149,14 @@ export async function acquire(key, { seconds = 10, holder = null, wait = true, s
   for (;;) {
     signal?.throwIfAborted();
     try {
-      let askedAt = performance.now();
+      let requestedAt = performance.now();
       const { fence } = await key.apply({ acquire: holder, for_s: seconds });
-      // A slow answer has used up much of the lease.
-      if (performance.now() - askedAt > seconds * 500) {
-        askedAt = performance.now();
+      // A slow response has used up much of the lease.
+      if (performance.now() - requestedAt > seconds * 500) {
+        requestedAt = performance.now();
         await key.apply({ renew: fence });
       }
-      return new Lease(key, fence, seconds * 1000, askedAt, closed);
+      return new Lease(key, fence, seconds * 1000, requestedAt, closed);
     } catch (error) {
       if (!wait || !(error.retryable || ['held', 'not_held'].includes(error.code))) throw error;
     }
@@ -170,15 +170,15 @@ class Lease {
   #key;
   #length;
   // When the last successful request began. The monotonic clock may stand still while a device sleeps, so both clocks count.
-  #asked;
+  #requested;
   #lost = new AbortController();
   signal = this.#lost.signal;
 
-  constructor(key, fence, length, askedAt, closed) {
+  constructor(key, fence, length, requestedAt, closed) {
     this.fence = fence;
     this.#key = key;
     this.#length = length;
-    this.#asked = [askedAt, Date.now() - (performance.now() - askedAt)];
+    this.#requested = [requestedAt, Date.now() - (performance.now() - requestedAt)];
     closed.addEventListener('abort', () => this.#lose(), { signal: this.signal });
     this.#renew();
     this.#expire();
@@ -197,16 +197,16 @@ class Lease {
     return this.release();
   }
 
-  #left = () => this.#length - Math.max(performance.now() - this.#asked[0], Date.now() - this.#asked[1]);
+  #left = () => this.#length - Math.max(performance.now() - this.#requested[0], Date.now() - this.#requested[1]);
   #lose = () => this.#lost.abort(new ShoalError('not_held', 'the lease has ended'));
 
   async #renew() {
     while (this.isHeld) {
       await sleep(this.#left() - (this.#length * 2) / 3, this.signal);
-      const asked = [performance.now(), Date.now()];
+      const requested = [performance.now(), Date.now()];
       try {
         if (this.isHeld) await this.#key.apply({ renew: this.fence });
-        if (this.isHeld) this.#asked = asked;
+        if (this.isHeld) this.#requested = requested;
       } catch (error) {
         if (!error.retryable) return this.#lose();
         await sleep(PAUSE_MS, this.signal);

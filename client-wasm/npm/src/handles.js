@@ -1,4 +1,4 @@
-// Typed handles for an object, or for one field of a map. Reads are answered from this tab's memory, and writes
+// Typed handles for an object, or for one field of a map. Reads are served from this tab's memory, and writes
 // show at once.
 // To add a data type: its handle and `TYPES` here, `VALUES` in `views.js`, `CHANGES` in `preview.js`, and the
 // operations in `web.rs`. The tests in `client-wasm/src/tests.rs` name the places that are still missing.
@@ -73,7 +73,7 @@ export class Handle extends Observable {
     await this.#rows.until(() => this.#rows.isTold, signal);
     if (this.#reading()) return this.value;
     const { keyspace, collection, key } = this.#place;
-    const reading = new Reading(await this.#parts.ask('fetch', [keyspace, collection, key], signal));
+    const reading = new Reading(await this.#parts.request('fetch', [keyspace, collection, key], signal));
     this.#rows.fetched.set(key, reading);
     return this.#type.shown(pick(reading.view, this.#path, this.#type.name) ?? null);
   }

@@ -33,7 +33,7 @@ export interface Options {
   account?: string;
   /** With `memory`, nothing is kept when the page closes. */
   storage?: 'browser' | 'memory';
-  /** `auto` uses WebTransport, or a WebSocket if that does not answer within 1.5 s. */
+  /** `auto` uses WebTransport, or a WebSocket if that does not respond within 1.5 s. */
   transport?: 'auto' | 'webtransport' | 'websocket';
   /**
    * An access token, or a function that fetches one. The function is called before each connection, after a
@@ -91,11 +91,11 @@ export interface Shoal extends Observable<Status>, AsyncDisposable {
    * version is open.
    */
   keyspace<K extends Keyspace | Collection = Keyspace>(name: string, options?: { signal?: AbortSignal }): Promise<K>;
-  /** Asks a node for the keyspaces that the token may see. Fails with `offline` if no node answers. */
+  /** Asks a node for the keyspaces that the token may see. Fails with `offline` if no node responds. */
   keyspaces(options?: { signal?: AbortSignal }): Promise<{ name: string; layout: 'collection' | 'key'; conflict: string }[]>;
   /**
    * Asks the nodes for the collections of a keyspace, in no particular order. They read all of their content, and the
-   * token must allow that. `complete` is false if too few replicas answered.
+   * token must allow that. `complete` is false if too few replicas responded.
    */
   collections(
     keyspace: string,
@@ -282,7 +282,7 @@ export interface Write extends Promise<void> {
 export interface Acked {
   /**
    * Whether the key is crowded, so that the write was made without this browser's session. It then counts more than
-   * once if it was sent again after a lost answer. Otherwise it counts exactly once.
+   * once if it was sent again after a lost response. Otherwise it counts exactly once.
    */
   readonly atLeastOnce: boolean;
 }
@@ -345,6 +345,6 @@ export class ShoalError extends Error {
   readonly code: string;
   /** Whether the same call may succeed later. */
   readonly retryable: boolean;
-  /** For versioned keys and locks: the node's answer, with the key's `version`, `value` or `fence`. */
+  /** For versioned keys and locks: the node's response, with the key's `version`, `value` or `fence`. */
   readonly problem?: { readonly version?: number; readonly value?: number; readonly fence?: number };
 }

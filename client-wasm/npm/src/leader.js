@@ -76,14 +76,14 @@ export class Leader {
     if (type === 'write') return this.#early ? this.#early.push(write) : this.#write(write);
     if (type === 'hold') return this.#perform(this.#engine.hold([message.keyspace, message.name], message.isHeld));
     if (type === 'discard') return this.#perform(this.#engine.discard(message.entry));
-    if (type === 'ask') this.#ask(message);
+    if (type === 'request') this.#request(message);
   }
 
-  #ask({ question, what, about }) {
+  #request({ requestId, what, about }) {
     try {
-      this.#perform(this.#engine[what](question, about));
+      this.#perform(this.#engine[what](requestId, about));
     } catch ([code, text]) {
-      this.responded(question, code, text);
+      this.responded(requestId, code, text);
     }
   }
 
@@ -226,10 +226,10 @@ export class Leader {
     this.#tell({ type: 'resolved', id, outcome, code, message });
   }
 
-  responded(question, code, text) {
-    // The tab may have asked for a keyspace, so the answer includes all keyspaces.
+  responded(requestId, code, text) {
+    // The tab may have asked for a keyspace, so the response includes all keyspaces.
     const keyspaces = code ? [] : JSON.parse(this.#engine.keyspaces());
-    this.#tell({ type: 'answered', question, code, text, keyspaces });
+    this.#tell({ type: 'responded', requestId, code, text, keyspaces });
   }
 
   // The connection to a node.
@@ -292,11 +292,11 @@ export class Leader {
 
   #heard() {
     const now = Date.now();
-    this.#life = { heard: now, moved: now, asked: 0, waiting: 0 };
+    this.#life = { heard: now, moved: now, pinged: 0, waiting: 0 };
   }
 
-  // Asks a silent node whether it is alive, and leaves it if it does not answer. A large value may take minutes to
-  // leave the page, and the question waits until then. Then the node gets as much time again, because networks
+  // Asks a silent node whether it is alive, and leaves it if it does not respond. A large value may take minutes to
+  // leave the page, and the ping waits until then. Then the node gets as much time again, because networks
   // buffer data, too.
   #look() {
     if (!this.#link) return;
@@ -304,10 +304,10 @@ export class Leader {
     if (waiting < life.waiting) life.moved = now;
     life.waiting = waiting;
     if (now - life.moved < PING_AFTER_MS) return;
-    if (life.asked === 0) {
-      life.asked = now;
+    if (life.pinged === 0) {
+      life.pinged = now;
       this.#perform(this.#engine.ping());
-    } else if (now - Math.max(life.asked, life.moved) >= PING_AFTER_MS + life.moved - life.heard) {
+    } else if (now - Math.max(life.pinged, life.moved) >= PING_AFTER_MS + life.moved - life.heard) {
       this.#leave();
     }
   }

@@ -10,23 +10,23 @@ import { unhex } from './views.js';
 const WEBTRANSPORT_MS = 1500;
 const OPEN_MS = 4000;
 const DISCOVER_MS = 3000;
-// Longest message that a node accepts.
+// Largest message that a node accepts.
 const PIECE_BYTES_MAX = 65_536;
 
-// Returns the cluster's description of itself, from the first of these nodes that answers. `wanted` is the
-// cluster's id: answers of other clusters are refused.
+// Returns the cluster's description of itself, from the first of these nodes that responds. `wanted` is the
+// cluster's id: responses of other clusters are refused.
 export async function discover(urls, wanted) {
-  const ask = async (url) => {
-    const answer = await fetch(new URL('/shoal.json', url), { signal: AbortSignal.timeout(DISCOVER_MS) });
-    if (!answer.ok) throw new Error(`${url} answers ${answer.status}`);
-    const found = await answer.json();
-    if (wanted && found.cluster !== wanted) throw new ShoalError('offline', `another cluster answers at ${url}: reload to use that one`);
+  const describe = async (url) => {
+    const response = await fetch(new URL('/shoal.json', url), { signal: AbortSignal.timeout(DISCOVER_MS) });
+    if (!response.ok) throw new Error(`${url} responds with ${response.status}`);
+    const found = await response.json();
+    if (wanted && found.cluster !== wanted) throw new ShoalError('offline', `another cluster responds at ${url}: reload to use that one`);
     return found;
   };
   try {
-    return await Promise.any(urls.map(ask));
+    return await Promise.any(urls.map(describe));
   } catch ({ errors }) {
-    throw errors.find(({ code }) => code === 'offline') ?? new ShoalError('offline', 'no node answers');
+    throw errors.find(({ code }) => code === 'offline') ?? new ShoalError('offline', 'no node responds');
   }
 }
 
@@ -114,7 +114,7 @@ function overWebSocket(node, WebSocket, signal) {
   });
 }
 
-// A connection. Data that is sent in one turn of the event loop leaves together. `waiting()` returns the number of
+// A connection. Data that is sent in one iteration of the event loop leaves together. `waiting()` returns the number of
 // bytes that have not left the page.
 export class Link {
   onreceived = () => {};
@@ -151,7 +151,7 @@ export class Link {
     this.#close();
   }
 
-  // Sends the waiting data now, without waiting for the end of the turn.
+  // Sends the waiting data now, without waiting for the end of the iteration.
   flush() {
     const queue = this.#queue;
     this.#queue = [];
@@ -166,7 +166,7 @@ async function within(ms, open) {
   const late = new AbortController();
   const timer = setTimeout(() => late.abort(), ms);
   const tooLate = new Promise((_, reject) => {
-    late.signal.addEventListener('abort', () => reject(new ShoalError('timeout', 'the node does not answer')));
+    late.signal.addEventListener('abort', () => reject(new ShoalError('timeout', 'the node does not respond')));
   });
   try {
     return await Promise.race([open(late.signal), tooLate]);

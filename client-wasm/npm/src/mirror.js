@@ -7,18 +7,18 @@ import { NOTHING, Reading } from './views.js';
 
 export class Mirror {
   #collections = new Map();
-  #ask;
+  #request;
   isOver = false;
 
-  // `ask(collections)` asks the leading tab for collections, each as [keyspace, name].
-  constructor(ask) {
-    this.#ask = ask;
+  // `request(collections)` asks the leading tab for collections, each as [keyspace, name].
+  constructor(request) {
+    this.#request = request;
   }
 
   collection(...place) {
     if (!this.known(...place)) {
       this.#collections.set(JSON.stringify(place), new Rows(this));
-      this.#ask([place]);
+      this.#request([place]);
     }
     return this.known(...place);
   }
@@ -29,9 +29,9 @@ export class Mirror {
   }
 
   // Asks for all collections again, because another tab leads now.
-  askAgain() {
+  requestAgain() {
     for (const rows of this.#collections.values()) rows.included = new WeakSet();
-    this.#ask([...this.#collections.keys()].map((id) => JSON.parse(id)));
+    this.#request([...this.#collections.keys()].map((id) => JSON.parse(id)));
   }
 
   change({ rows, collections }) {

@@ -1,5 +1,5 @@
 // The base of all objects that change: listeners, and waiting for a condition. Listeners are called at the end of a
-// turn of the event loop, once for all its changes.
+// iteration of the event loop, once for all its changes.
 
 import { ShoalError } from './errors.js';
 

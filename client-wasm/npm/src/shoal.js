@@ -21,10 +21,10 @@ export class Shoal extends Observable {
   #tabs;
   #mirror = new Mirror((collections) => this.#tabs.say({ type: 'join', collections }));
   #keyspaces = new Map();
-  #questions = new Map();
+  #requests = new Map();
   #wishes = new Set();
   #writes = new Map();
-  // The last id of a write or question. It starts at a random number, so that tabs use different ids.
+  // The last id of a write or request. It starts at a random number, so that tabs use different ids.
   #numbers = Math.floor(Math.random() * 2 ** 52);
   // Whether the leading tab has sent the collections that this tab asked for.
   #isTold = false;
@@ -97,10 +97,10 @@ export class Shoal extends Observable {
       if (this.#outdated && !(await this.#tabs.isLed())) throw this.#outdated;
       // The leading tab may know the keyspace already, and report it soon.
       const isKnown = this.until(() => this.#keyspaces.has(name), signal);
-      await Promise.race([this.#ask('lookUp', [name], signal), isKnown]);
+      await Promise.race([this.#request('lookUp', [name], signal), isKnown]);
     }
     const layout = this.#keyspaces.get(name);
-    const parts = { mirror: this.#mirror, tabs: this.#tabs, insist: this.#insist, write: this.#write, ask: this.#ask };
+    const parts = { mirror: this.#mirror, tabs: this.#tabs, insist: this.#insist, write: this.#write, request: this.#request };
     const collection = (within) => new Collection(parts, name, within);
     return layout === 'key' ? collection('') : { name, collection };
   }
@@ -150,7 +150,7 @@ export class Shoal extends Observable {
     this.#tell({ state: 'closed' });
     this.end();
     this.#mirror.end();
-    for (const { reject } of this.#questions.values()) reject(closed());
+    for (const { reject } of this.#requests.values()) reject(closed());
     for (const write of this.#writes.values()) {
       // The write may be stored all the same, so the caller does not have to handle this error.
       write.ignore();
@@ -176,14 +176,14 @@ export class Shoal extends Observable {
     return written.promise;
   };
 
-  #ask = (what, about, signal) =>
+  #request = (what, about, signal) =>
     new Promise((resolve, reject) => {
       if (this.isOver) throw closed();
       signal?.throwIfAborted();
-      const question = ++this.#numbers;
-      const message = { type: 'ask', question, what, about };
-      this.#questions.set(question, { message, resolve, reject });
-      signal?.addEventListener('abort', () => (this.#questions.delete(question), reject(signal.reason)));
+      const requestId = ++this.#numbers;
+      const message = { type: 'request', requestId, what, about };
+      this.#requests.set(requestId, { message, resolve, reject });
+      signal?.addEventListener('abort', () => (this.#requests.delete(requestId), reject(signal.reason)));
       this.#tabs.say(message);
     });
 
@@ -205,7 +205,7 @@ export class Shoal extends Observable {
     const isAll = type === 'state' && tab === this.#tabs.tab;
     if (type === 'led') {
       this.#isTold = false;
-      this.#mirror.askAgain();
+      this.#mirror.requestAgain();
     } else if (type === 'changes' || isAll) {
       this.#know(message.keyspaces);
       this.#mirror.change(message);
@@ -214,13 +214,13 @@ export class Shoal extends Observable {
       this.#tell(message.status);
       if (!isAll || this.#isTold) return;
       this.#isTold = true;
-      // The new leading tab does not know the open questions yet.
-      const asked = [...this.#questions.values()].map(({ message }) => message);
-      for (const message of [...asked, ...this.#wishes]) this.#tabs.say(message);
+      // The new leading tab does not know the requests in flight yet.
+      const inFlight = [...this.#requests.values()].map(({ message }) => message);
+      for (const message of [...inFlight, ...this.#wishes]) this.#tabs.say(message);
     } else if (type === 'dismissed') {
       this.close();
-    } else if (type === 'answered') {
-      this.#answered(message);
+    } else if (type === 'responded') {
+      this.#responded(message);
     } else if (type === 'refused') {
       this.#mirror.known(message.keyspace, message.name)?.refuse(new ShoalError(message.code, message.text));
     } else if (type === 'resolved') {
@@ -229,24 +229,24 @@ export class Shoal extends Observable {
     }
   }
 
-  #answered({ question, code, text, keyspaces }) {
-    const asked = this.#questions.get(question);
-    if (!asked) return;
+  #responded({ requestId, code, text, keyspaces }) {
+    const inFlight = this.#requests.get(requestId);
+    if (!inFlight) return;
     this.#know(keyspaces);
-    // Without a connection, a question waits for the next one. But a question for an object fails as soon as it is
+    // Without a connection, a request waits for the next one. But a request for an object fails as soon as it is
     // certain that no node can be reached.
-    const isInVain = () => asked.message.what === 'fetch' && this.#status.state === 'offline';
+    const isInVain = () => inFlight.message.what === 'fetch' && this.#status.state === 'offline';
     if (code === 'offline' && !isInVain()) {
       const isSure = this.until(() => this.#status.state === 'online' || isInVain());
-      return void isSure.then(() => this.#questions.has(question) && this.#tabs.say(asked.message), () => {});
+      return void isSure.then(() => this.#requests.has(requestId) && this.#tabs.say(inFlight.message), () => {});
     }
-    this.#questions.delete(question);
+    this.#requests.delete(requestId);
     // The keyspace was dropped. Look its name up again, because there may be a new one.
     if (code === 'keyspace_gone') {
-      const { what, about } = asked.message;
-      return void this.#ask('lookUp', [about[0]]).then(() => this.#ask(what, about)).then(asked.resolve, asked.reject);
+      const { what, about } = inFlight.message;
+      return void this.#request('lookUp', [about[0]]).then(() => this.#request(what, about)).then(inFlight.resolve, inFlight.reject);
     }
-    code ? asked.reject(new ShoalError(code === 'offline' ? 'not_available_offline' : code, text)) : asked.resolve(text);
+    code ? inFlight.reject(new ShoalError(code === 'offline' ? 'not_available_offline' : code, text)) : inFlight.resolve(text);
   }
 
   #know(keyspaces = []) {

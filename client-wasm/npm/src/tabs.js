@@ -4,7 +4,7 @@
 // is durable in the inbox before the leading tab hears of it. So it counts once, whichever tab leads then. A tab
 // that the browser freezes releases the lock. Source: docs/decisions/0025.
 
-const ANSWER_MS = 300;
+const RESPONSE_TIMEOUT_MS = 300;
 
 export class Tabs {
   #name;
@@ -68,7 +68,7 @@ export class Tabs {
     await this.#store.post({ write });
     this.say({ type: 'inbox' });
     // The leading tab usually reports the write soon. If no tab leads now, this ends the wait.
-    await new Promise((resolve) => setTimeout(resolve, ANSWER_MS));
+    await new Promise((resolve) => setTimeout(resolve, RESPONSE_TIMEOUT_MS));
     this.#hear({ type: 'resolved', id: write.id, outcome: 'posted' });
   }
 
@@ -151,7 +151,7 @@ export class Tabs {
   }
 
   #heard(message) {
-    const isForLeader = ['join', 'inbox', 'write', 'hold', 'discard', 'ask'].includes(message.type);
+    const isForLeader = ['join', 'inbox', 'write', 'hold', 'discard', 'request'].includes(message.type);
     if (isForLeader) return this.#leader?.receive(message);
     this.#hear(message);
   }

@@ -10,7 +10,7 @@ import init, { Sandbox } from './sandbox.js';
 import { Shoal } from './shoal.js';
 import { MemoryStore } from './store.js';
 
-// How long a client waits for a change before the node answers that there was none.
+// How long a client waits for a change before the node responds that there was none.
 const LAPSE_MS = 10_000;
 
 export async function sandbox({ replicas = 2, lww = [], wasm, module } = {}) {

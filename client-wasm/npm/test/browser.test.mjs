@@ -42,7 +42,7 @@ test('two devices that change every type at the same time, offline, become equal
   assert.equal(await cluster.run(['counter', 'get', 'app/list/count']), '4');
 });
 
-test('a browser without room in localStorage still stores writes in its database', async () => {
+test('a browser without free space in localStorage still stores writes in its database', async () => {
   const context = await device();
   await context.addInitScript(() => {
     Storage.prototype.setItem = () => { throw new DOMException('full', 'QuotaExceededError'); };
@@ -60,12 +60,12 @@ test('a browser without room in localStorage still stores writes in its database
   assert.deepEqual(await again.evaluate(() => [list.counter('full').value, shoal.outbox.rejected]), [3, []]);
 });
 
-test('a full browser reports that, and stores the writes as soon as it has room', async () => {
+test('a full browser reports that, and stores the writes as soon as it has free space', async () => {
   const context = await device();
   const browser = await context.newCDPSession(await context.newPage());
-  const room = (quotaSize) => browser.send('Storage.overrideQuotaForOrigin', { origin: cluster.url(0), quotaSize });
+  const setQuota = (quotaSize) => browser.send('Storage.overrideQuotaForOrigin', { origin: cluster.url(0), quotaSize });
   // Set the limit before anything is stored, because the browser caches the amount of free space.
-  await room(200_000);
+  await setQuota(200_000);
   const page = await tab(context, cluster.url(0));
   await page.evaluate(() => {
     globalThis.isKept = false;
@@ -74,7 +74,7 @@ test('a full browser reports that, and stores the writes as soon as it has room'
     list.register('room').put(large).then(() => (globalThis.isKept = true));
   });
   await until(page, () => [/^nothing can be kept/.test(shoal.status.problem), isKept, list.register('room').value.length], [true, false, 1_000_000]);
-  await room();
+  await setQuota();
   await until(page, () => [shoal.status.problem, isKept], [null, true]);
 });
 
@@ -206,10 +206,10 @@ test('a page opened without any node shows its stored data, accepts writes, and 
     counted: list.counter('offline').value,
     absent: list.register('never').value,
     elsewhere: app.collection('other').register('never').value === undefined,
-    asked: await app.collection('other').register('never').get().catch(({ code }) => code),
+    fetched: await app.collection('other').register('never').get().catch(({ code }) => code),
   }));
   const kept = { deep: [1, 'x', null] };
-  assert.deepEqual(seen, { kept, counted: 3, absent: null, elsewhere: true, asked: 'not_available_offline' });
+  assert.deepEqual(seen, { kept, counted: 3, absent: null, elsewhere: true, fetched: 'not_available_offline' });
   NODES.forEach(plug);
   await offline.evaluate(() => shoal.synced());
   assert.equal(await cluster.run(['counter', 'get', 'app/list/offline']), '3');
@@ -234,8 +234,8 @@ test('a logout while writes wait is refused, unless it is forced to delete them'
 test('the status shows whether the browser has promised to keep the data', async () => {
   const page = await tab(await device(), cluster.url(0));
   const told = await page.evaluate(async () => {
-    const answers = [false, true];
-    navigator.storage.persist = async () => answers.shift();
+    const responses = [false, true];
+    navigator.storage.persist = async () => responses.shift();
     const told = [shoal.status.persisted];
     for (let time = 0; time < 2; time += 1) told.push(await shoal.persist(), shoal.status.persisted);
     return told;

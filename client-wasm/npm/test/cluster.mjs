@@ -136,13 +136,13 @@ async function launch(directory, args, attempts = 3) {
 // node.
 export async function site() {
   const types = { js: 'text/javascript', wasm: 'application/wasm', html: 'text/html' };
-  const server = createSite(({ url }, answer) => {
+  const server = createSite(({ url }, response) => {
     const path = url.replace('/shoal/', '');
     try {
       const bytes = readFileSync(join(FILES, path));
-      answer.writeHead(200, { 'content-type': types[path.split('.').pop()] ?? 'text/plain' }).end(bytes);
+      response.writeHead(200, { 'content-type': types[path.split('.').pop()] ?? 'text/plain' }).end(bytes);
     } catch {
-      answer.writeHead(404).end();
+      response.writeHead(404).end();
     }
   });
   await new Promise((done) => server.listen(0, '127.0.0.1', done));

@@ -26,7 +26,7 @@ test('a stream of writes survives the death of the node it goes to, each counted
   assert.equal(await cluster.run(['counter', 'get', 'app/list/stream']), '300');
 });
 
-test('the client leaves a node that does not answer for another one', async () => {
+test('the client leaves a node that does not respond for another one', async () => {
   const page = await tab(await device(), cluster.url(0));
   const node = await page.evaluate(() => shoal.status.node);
   pull(node);
@@ -46,7 +46,7 @@ test('a page whose clock is ten minutes fast writes registers with the time of t
   assert.equal(await cluster.run(['get', 'app/list/clock']), '"fast"');
 });
 
-test('without an answer over WebTransport the client uses a WebSocket within 2 s, also when it changes the node', async () => {
+test('without a response over WebTransport the client uses a WebSocket within 2 s, also when it changes the node', async () => {
   const context = await device();
   await context.addInitScript(() => {
     const never = new Promise(() => {});
@@ -75,11 +75,11 @@ test('after a change of certificates the client asks the cluster for the new has
   const context = await device();
   let isOld = true;
   await context.route('**/shoal.json', async (route) => {
-    const answer = await route.fetch().catch(() => null);
-    if (!answer) return route.abort();
-    const cluster = await answer.json();
+    const response = await route.fetch().catch(() => null);
+    if (!response) return route.abort();
+    const cluster = await response.json();
     if (isOld) cluster.certificate_hashes = ['00'.repeat(32)];
-    await route.fulfill({ response: answer, json: cluster });
+    await route.fulfill({ response, json: cluster });
   });
   const page = await tab(context, cluster.url(0));
   assert.equal(await page.evaluate(() => shoal.status.transport), 'websocket');
@@ -91,30 +91,30 @@ test('after a change of certificates the client asks the cluster for the new has
 
 test('the client fetches a new token before the old one expires', async () => {
   const page = await tab(await device(), cluster.url(0));
-  const asked = await page.evaluate(async () => {
+  const calls = await page.evaluate(async () => {
     const { connect } = await import('/shoal/index.js');
-    let asked = 0;
+    let calls = 0;
     const token = async () => {
-      asked += 1;
-      const claims = btoa(JSON.stringify({ exp: Date.now() / 1000 + (asked === 1 ? 2 : 3600) }));
+      calls += 1;
+      const claims = btoa(JSON.stringify({ exp: Date.now() / 1000 + (calls === 1 ? 2 : 3600) }));
       return `head.${claims}.proof`;
     };
     const other = await connect({ account: 'token', token });
-    await other.until(() => asked === 2 && other.status.state === 'online');
+    await other.until(() => calls === 2 && other.status.state === 'online');
     other.close();
-    return asked;
+    return calls;
   });
-  assert.equal(asked, 2);
+  assert.equal(calls, 2);
 });
 
 // Changes the cluster's description on its way to the pages.
 async function retold(context, change) {
   await context.route('**/shoal.json', async (route) => {
-    const answer = await route.fetch().catch(() => null);
-    if (!answer) return route.abort();
-    const told = await answer.json();
+    const response = await route.fetch().catch(() => null);
+    if (!response) return route.abort();
+    const told = await response.json();
     change(told);
-    await route.fulfill({ response: answer, json: told });
+    await route.fulfill({ response, json: told });
   });
 }
 
@@ -133,7 +133,7 @@ test('a page that can reach only one node returns to it after its restart', asyn
   await restarted;
 });
 
-test('two nodes are dialled, and the one that answers first is kept', async () => {
+test('two nodes are dialled, and the one that responds first is kept', async () => {
   const context = await device();
   await context.addInitScript(() => {
     globalThis.sockets = [];
@@ -217,7 +217,7 @@ test('the client sends nothing to another cluster at the same address', async ()
   await restarted;
 });
 
-test('a question that is asked without a connection is answered over the next one', async () => {
+test('a request that is made without a connection is served over the next one', async () => {
   const page = await tab(await device(), cluster.url(0));
   await cluster.run(['put', 'app/elsewhere/key', '"there"']);
   const restarted = cluster.kill(await page.evaluate(() => shoal.status.node));

@@ -24,13 +24,13 @@ test('a key is created once, and replaced only by its version', async () => {
   await assert.rejects(shoal.versioned('app/names/ada').create(1), /consistent keyspace/);
 });
 
-test('concurrent updates and additions all count, also if answers are lost', async (t) => {
+test('concurrent updates and additions all count, also if responses are lost', async (t) => {
   const real = globalThis.fetch;
   let count = 0;
   t.mock.method(globalThis, 'fetch', async (...request) => {
-    const answer = await real(...request);
+    const response = await real(...request);
     if (++count % 4 === 0) throw new TypeError('lost');
-    return answer;
+    return response;
   });
 
   const [list, stock] = [shoal.versioned('core/lists/a'), shoal.versioned('core/stock/a')];

@@ -14,8 +14,8 @@ const context = await device();
 context.setDefaultTimeout(0);
 const writer = await cluster.run(['token', 'create', 'writer', '--grant', 'read:*', '--grant', 'write:*']);
 
-// Opens the console in a new tab and logs in. `answers` replace those of the node, by path.
-async function tab(t, route, { token = writer, answers = {} } = {}) {
+// Opens the console in a new tab and logs in. `responses` replace those of the node, by path.
+async function tab(t, route, { token = writer, responses = {} } = {}) {
   const page = await context.newPage();
   const errors = [];
   page.on('pageerror', (error) => errors.push(error)).on('dialog', (dialog) => dialog.accept());
@@ -23,8 +23,8 @@ async function tab(t, route, { token = writer, answers = {} } = {}) {
 
   await page.goto(`${cluster.url(0)}/console/#/${route}`);
   await page.fill('input[name=token]', token);
-  for (const [path, answer] of Object.entries(answers)) {
-    await page.route((url) => url.pathname === path, (asked) => asked.fulfill(answer(asked.request())));
+  for (const [path, respond] of Object.entries(responses)) {
+    await page.route((url) => url.pathname === path, (intercepted) => intercepted.fulfill(respond(intercepted.request())));
   }
   await press(page, 'Log in');
   await page.getByRole('button', { name: 'Log out' }).waitFor();
@@ -124,7 +124,7 @@ test('siblings that differ in thousands of fields are merged without a table', a
   assert.equal(await page.getByRole('radio').count(), 0);
 });
 
-test('indentation does not make a deeply nested value many times as long', async (t) => {
+test('indentation does not make a deeply nested value many times as large', async (t) => {
   const value = `${'['.repeat(100)}${Array(1000).fill('[1]')}${']'.repeat(100)}`;
   await cluster.run(['put', 'app/deep/row', value]);
   await cluster.run(['register', 'add-sibling', 'app/deep/row', `[${value}]`]);
@@ -187,7 +187,7 @@ test('the fields of a map are shown and changed by their types', async (t) => {
   assert.deepEqual(JSON.parse(await get('app/people/bob')), { json: { name: 'Robert' }, tags: ['new'], visits: 3 });
 });
 
-test('an edit keeps the content type and the expiry, and a long value is cut', async (t) => {
+test('an edit keeps the content type and the expiry, and a large value is cut', async (t) => {
   const headers = { 'shoal-context': 'none', 'content-type': 'text/csv' };
   await call('/v1/data/app/files/long?expires_in=100000', { method: 'PUT', headers, body: `${'a,b '.repeat(49)}a,b\n`.repeat(4000) });
   const page = await tab(t, 'data/app/files/long');
@@ -239,13 +239,13 @@ test('a key of a consistent keyspace is written with its version', async (t) => 
     sent.push(['if-match', 'if-none-match', 'shoal-context'].map((name) => request.headers()[name]));
     return { status: 412, json: { detail: 'refused' } };
   };
-  const answers = {
+  const responses = {
     '/v1/keyspaces': () => ({ json: [{ name: 'names', layout: 'key', conflict: 'refuse' }] }),
     '/v1/data/names/ada': key({ json: { key: 'ada', type: 'register', values: [{ json: 1 }], version: 7 } }),
     '/v1/data/names/bob': key({ status: 404, json: { code: 'not_found' } }),
   };
   for (const name of ['ada', 'bob']) {
-    const page = await tab(t, `data/names/${name}`, { answers });
+    const page = await tab(t, `data/names/${name}`, { responses });
     if (name === 'ada') await press(page, 'Edit');
     await save(page, '2');
     await sees(page, 'the key has changed since this page read it');
@@ -256,12 +256,12 @@ test('a key of a consistent keyspace is written with its version', async (t) => 
 test('collections are listed with their sizes, or by their keys if the node cannot list them', async (t) => {
   const path = '/v1/keyspaces/app/collections';
   const collections = [{ collection: 'events', keys: 1e6, bytes: 3e9 }, { collection: 'settings', keys: 1, bytes: 40 }];
-  const page = await tab(t, 'data/app', { answers: { [path]: () => ({ json: { collections, cursor: 'more', complete: true } }) } });
+  const page = await tab(t, 'data/app', { responses: { [path]: () => ({ json: { collections, cursor: 'more', complete: true } }) } });
   await sees(page, '1,000,000');
   await pictures(page, 'collections');
 
   await cluster.run(['put', 'app/older/key', '1']);
-  await follow(await tab(t, 'data/app?prefix=key', { answers: { [path]: () => ({ status: 404, json: {} }) } }), 'older');
+  await follow(await tab(t, 'data/app?prefix=key', { responses: { [path]: () => ({ status: 404, json: {} }) } }), 'older');
 });
 
 test('a cluster of 30 nodes fits the page, and one without a layout says what it waits for', async (t) => {
@@ -270,16 +270,16 @@ test('a cluster of 30 nodes fits the page, and one without a layout says what it
   const members = ids.map((id, at) => ({ ...status.members[0], ...id, state: at === 16 ? 'down' : 'alive', round_trip_us: 400 }));
   const traffic = (rate, ms) => ({ per_second: rate, median_ms: 1, p99_ms: ms });
   const sample = (_, at) => ({ at: at * 1e4, reads: traffic(9000 + 3000 * Math.sin(at / 20), 2), writes: traffic(at * 9, at % 90 > 80 ? 32 : 8), disk_used_bytes: 3e10 + at * 1e7, disk_free_bytes: 2e11 });
-  const answering = (all) => Object.fromEntries(Object.entries(all).map(([name, json]) => [`/v1/${name}`, () => ({ json })]));
+  const responding = (all) => Object.fromEntries(Object.entries(all).map(([name, json]) => [`/v1/${name}`, () => ({ json })]));
 
-  const large = answering({
+  const large = responding({
     status: { ...status, ...ids[0], members },
     members: ids.map((id, at) => ({ ...id, responded: at !== 16, members })),
     layouts: { ...layouts, nodes: ids.map((id) => ({ ...layouts.nodes[0], ...id })) },
     repair: ids.map((id, at) => ({ ...id, report: at === 16 ? null : { ...repair[0].report, pending_handoffs: [] } })),
     history: { now: 3.6e6, samples: Array.from({ length: 361 }, sample) },
   });
-  const page = await tab(t, '', { answers: large });
+  const page = await tab(t, '', { responses: large });
   await until(page, firstLine, 'node-17 is down.');
   await pictures(page, 'overview-30');
   await follow(page, 'Nodes');
@@ -287,8 +287,8 @@ test('a cluster of 30 nodes fits the page, and one without a layout says what it
   await pictures(page, 'nodes-30');
 
   const unformed = { ...status, layout: null, serving: false, not_serving_because: 'waiting for 2 more nodes', members: [] };
-  const none = answering({ status: unformed, members: [], layouts: { ...layouts, active: [], nodes: [] }, repair: [], history: { now: 0, samples: [] } });
-  const empty = await tab(t, '', { answers: none });
+  const none = responding({ status: unformed, members: [], layouts: { ...layouts, active: [], nodes: [] }, repair: [], history: { now: 0, samples: [] } });
+  const empty = await tab(t, '', { responses: none });
   await until(empty, firstLine, 'The cluster has not formed yet.');
   await pictures(empty, 'overview-0');
 });
@@ -319,17 +319,17 @@ test('a stopped node is named in the first line, with a link to the runbook', as
   await cluster.run(['cluster', 'leave', 'n3', '--stage']);
   await until(page, firstLine, 'A change of the nodes is staged.');
   await cluster.run(['dev', 'stop', 'n1']);
-  await until(page, firstLine, `127.0.0.1:${cluster.base} does not answer.`);
+  await until(page, firstLine, `127.0.0.1:${cluster.base} does not respond.`);
   await page.locator('#health').getByRole('link', { name: 'n2' }).waitFor();
 });
 
 async function call(path, { headers, ...request } = {}) {
-  const answer = await fetch(cluster.url(0) + path, { ...request, headers: { ...headers, authorization: `Bearer ${writer}` } });
-  assert.equal(answer.status, 200);
-  return answer.json();
+  const response = await fetch(cluster.url(0) + path, { ...request, headers: { ...headers, authorization: `Bearer ${writer}` } });
+  assert.equal(response.status, 200);
+  return response.json();
 }
 
 async function batch(operations) {
-  const answers = await call('/v1/batch', { method: 'POST', body: JSON.stringify(operations) });
-  assert.deepEqual(answers.filter(({ status }) => status !== 200), []);
+  const responses = await call('/v1/batch', { method: 'POST', body: JSON.stringify(operations) });
+  assert.deepEqual(responses.filter(({ status }) => status !== 200), []);
 }

@@ -69,10 +69,10 @@ const WRITERS = {
 
   async http(name) {
     const call = async (method, key, body, headers = {}) => {
-      const answer = await fetch(`${cluster.url(2)}/v1/data/app/${name}/${key}`, {
+      const response = await fetch(`${cluster.url(2)}/v1/data/app/${name}/${key}`, {
         method, body: JSON.stringify(body), headers: { 'content-type': 'application/json', ...headers },
       });
-      assert.equal(answer.status, 200, await answer.text());
+      assert.equal(response.status, 200, await response.text());
     };
     await call('PUT', 'note', WANTED.note, { 'shoal-context': 'none' });
     for (const by of [7, -2]) await call('POST', 'count', { counter_add: by });
@@ -113,8 +113,8 @@ const READERS = {
   },
 
   async http(name) {
-    const answer = await fetch(`${cluster.url(1)}/v1/data/app/${name}/`);
-    return everything((await answer.json()).rows);
+    const response = await fetch(`${cluster.url(1)}/v1/data/app/${name}/`);
+    return everything((await response.json()).rows);
   },
 };
 

@@ -1,4 +1,4 @@
-// The leading tab, with a stand-in for its engine and with a clock that the test moves.
+// The leading tab, with a stub for its engine and with a clock that the test moves.
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

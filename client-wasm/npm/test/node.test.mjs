@@ -16,9 +16,9 @@ test('a program in Node.js is a replica in memory', async () => {
   await list.counter('runs').add(2).acked;
   assert.equal(shoal.status.transport, 'websocket');
   assert.equal(await cluster.run(['counter', 'get', 'app/node/runs']), '2');
-  const long = 'more than one message of a WebSocket holds, '.repeat(5_000);
-  await list.register('long').put(long).acked;
-  assert.equal(await cluster.run(['get', 'app/node/long']), JSON.stringify(long));
+  const large = 'more than one message of a WebSocket holds, '.repeat(5_000);
+  await list.register('large').put(large).acked;
+  assert.equal(await cluster.run(['get', 'app/node/large']), JSON.stringify(large));
   assert.ok((await shoal.keyspaces()).some(({ name }) => name === 'app'));
   const { collections } = await shoal.collections('app', { prefix: 'no' });
   assert.deepEqual(collections.map(({ collection, keys }) => [collection, keys]), [['node', 2]]);

@@ -41,12 +41,12 @@ test('a second tab opens without any node, too', async () => {
     globalThis.BroadcastChannel = class extends BroadcastChannel {
       set onmessage(hear) {
         const late = [];
-        let isAnswered = false;
+        let hasResponse = false;
         super.onmessage = (event) => {
-          if (event.data.type === 'state' && !isAnswered) return late.push(event);
+          if (event.data.type === 'state' && !hasResponse) return late.push(event);
           hear(event);
-          isAnswered ||= event.data.type === 'answered';
-          if (isAnswered) late.splice(0).forEach(hear);
+          hasResponse ||= event.data.type === 'responded';
+          if (hasResponse) late.splice(0).forEach(hear);
         };
       }
     };
@@ -215,7 +215,7 @@ test('a tab receives only the collections that it asks for, with their bytes unc
   NODES.forEach(pull);
   await until(leader, () => shoal.status.state === 'online', false);
   const other = await tab(context, own.url, options);
-  // The browser keeps this collection, so the answer needs no node.
+  // The browser keeps this collection, so the response needs no node.
   assert.deepEqual(await other.evaluate(async () => [...(await app.collection('pictures').register('one').get())]), [0, 255]);
   const told = await other.evaluate(() => heard.map(({ name, rows }) => [name, rows.flat(2).some((part) => part instanceof Uint8Array)]));
   assert.deepEqual(told, [['list', false], ['pictures', true]]);
@@ -271,7 +271,7 @@ test('the next leading tab reports the acknowledgement of an earlier write', asy
   assert.equal(await cluster.run(['counter', 'get', 'app/list/heir']), '2');
 });
 
-test('a tab that is about to be frozen lets another one lead, which answers the open questions', async () => {
+test('a tab that is about to be frozen lets another one lead, which serves the requests in flight', async () => {
   const context = await device();
   await context.addInitScript(leadLate);
   const leader = await tab(context, cluster.url(0));

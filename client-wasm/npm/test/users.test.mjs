@@ -16,10 +16,10 @@ before(async () => {
   cluster = await Cluster.start('--auth', 'on');
   const key = new SigningKey(await cluster.run(['signing-key', 'create', 'shop', '--grant', 'write:app/user']));
   // Here the query names the user. A real backend uses its login session.
-  backend = createServer(({ url }, answer) => {
+  backend = createServer(({ url }, response) => {
     const user = new URL(url, 'http://localhost').searchParams.get('user');
-    answer.setHeader('access-control-allow-origin', '*');
-    answer.end(key.sign(user, [grant`write:app/user:${user}`], { lifetime: 3 }));
+    response.setHeader('access-control-allow-origin', '*');
+    response.end(key.sign(user, [grant`write:app/user:${user}`], { lifetime: 3 }));
   });
   await new Promise((done) => backend.listen(0, '127.0.0.1', done));
 });
@@ -38,7 +38,7 @@ async function login(user, node, context) {
   await page.goto(`${cluster.url(node)}/shoal/demo/blank.html`);
   await page.evaluate(async ([user, tokens]) => {
     const { connect } = await import('/shoal/index.js');
-    const token = () => fetch(`${tokens}/?user=${user}`).then((answer) => answer.text());
+    const token = () => fetch(`${tokens}/?user=${user}`).then((response) => response.text());
     globalThis.shoal = await connect({ token });
     globalThis.app = await shoal.keyspace('app');
     globalThis.mine = await app.collection(`user:${user}`).sync();

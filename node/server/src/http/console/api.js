@@ -1,14 +1,14 @@
 // Requests to the node that served this page (docs/formats/http.md). The node checks the rights of the token.
 
 const TOKEN = 'shoal-token';
-// Longer than the node's own deadline, so that its answer says what went wrong.
-const ANSWER_WITHIN_MS = 15000;
+// Longer than the node's own deadline, so that its response says what went wrong.
+const RESPONSE_TIMEOUT_MS = 15000;
 
 export const hasToken = () => sessionStorage.getItem(TOKEN) !== null;
 export const logIn = (token) => sessionStorage.setItem(TOKEN, token);
 export const logOut = () => sessionStorage.removeItem(TOKEN);
 
-// A request that failed. The status is 0 if the node did not answer.
+// A request that failed. The status is 0 if the node did not respond.
 export class Refusal extends Error {
   constructor(status, { code, detail }) {
     super(detail);
@@ -16,20 +16,20 @@ export class Refusal extends Error {
   }
 }
 
-// Returns the text of the answer.
-export async function send(path, { headers, withinMs = ANSWER_WITHIN_MS, ...request } = {}) {
+// Returns the text of the response.
+export async function send(path, { headers, withinMs = RESPONSE_TIMEOUT_MS, ...request } = {}) {
   const token = hasToken() ? { authorization: `Bearer ${sessionStorage.getItem(TOKEN)}` } : {};
-  let answer;
+  let response;
   try {
-    answer = await fetch(path, { ...request, headers: { ...token, ...headers }, signal: AbortSignal.timeout(withinMs) });
-    if (answer.ok) return await answer.text();
+    response = await fetch(path, { ...request, headers: { ...token, ...headers }, signal: AbortSignal.timeout(withinMs) });
+    if (response.ok) return await response.text();
   } catch {
-    throw new Refusal(0, { detail: `${location.host} does not answer` });
+    throw new Refusal(0, { detail: `${location.host} does not respond` });
   }
-  throw new Refusal(answer.status, await answer.json().catch(() => ({ detail: `the answer has status ${answer.status}` })));
+  throw new Refusal(response.status, await response.json().catch(() => ({ detail: `the response has status ${response.status}` })));
 }
 
-export const ask = async (path, options) => JSON.parse(await send(path, options));
+export const fetchJson = async (path, options) => JSON.parse(await send(path, options));
 
 // Returns `?a=1&b=2` for the parameters that have a value.
 export function query(parameters) {

@@ -1,7 +1,7 @@
 // The console: chooses the page by the fragment of the address, and asks for the state of the cluster every few
 // seconds. A page is a function that fills an element. It may return a function, which then gets each new state.
 
-import { ask, hasToken, logIn, logOut, send } from './api.js';
+import { fetchJson, hasToken, logIn, logOut, send } from './api.js';
 import { dataPage } from './data.js';
 import { link, make, problem, update } from './dom.js';
 import { findings, nodesOf } from './health.js';
@@ -10,7 +10,7 @@ import { overviewPage } from './overview.js';
 import { runbookPage } from './runbook.js';
 
 const EVERY_MS = 2000;
-// A node answers for itself at once, so a longer silence is worth telling.
+// A node responds for itself at once, so a longer silence is worth telling.
 const STATUS_WITHIN_MS = 5000;
 const PAGES = { '': overviewPage, nodes: nodesPage, data: dataPage, runbooks: runbookPage };
 
@@ -29,7 +29,7 @@ async function open() {
   for (const each of document.querySelectorAll('nav a')) each.ariaCurrent = each.hash === `#/${section}` ? 'page' : null;
   document.title = `${find('header [aria-current]').textContent} · Shoal`;
 
-  // Each page has its own element, so that a late answer for an earlier page is not shown.
+  // Each page has its own element, so that a late response for an earlier page is not shown.
   const page = make('div', { class: 'page' });
   find('main').replaceChildren(page);
   showState = undefined;
@@ -44,10 +44,10 @@ async function open() {
 
 // Asks for everything that the first line and the pages about the cluster need.
 async function survey() {
-  const status = await ask('/v1/status', { withinMs: STATUS_WITHIN_MS });
+  const status = await fetchJson('/v1/status', { withinMs: STATUS_WITHIN_MS });
   const state = { status, failures: [] };
-  const parts = isLimited ? {} : { views: ask('/v1/members'), layouts: ask('/v1/layouts'), repair: ask('/v1/repair'), history: ask('/v1/history'), metrics: send('/metrics') };
-  const collect = ([name, answer]) => answer.then((value) => (state[name] = value), (error) => state.failures.push(error));
+  const parts = isLimited ? {} : { views: fetchJson('/v1/members'), layouts: fetchJson('/v1/layouts'), repair: fetchJson('/v1/repair'), history: fetchJson('/v1/history'), metrics: send('/metrics') };
+  const collect = ([name, response]) => response.then((value) => (state[name] = value), (error) => state.failures.push(error));
   await Promise.all(Object.entries(parts).map(collect));
   isLimited ||= state.failures.some((error) => error.status === 403);
   return { ...state, isLimited, nodes: nodesOf(state), at: performance.now() };

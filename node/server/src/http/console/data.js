@@ -1,6 +1,6 @@
 // The pages that lead to a key: keyspaces, the collections of one, and keys. `parts` are the encoded parts of an address.
 
-import { address, ask, encoded, query, readable, send } from './api.js';
+import { address, encoded, fetchJson, query, readable, send } from './api.js';
 import { badge, button, bytes, card, counted, faint, form, input, link, make, number, problem, remark, row, short, table, update } from './dom.js';
 import { contents, member, parse } from './json.js';
 import { keyPage } from './key.js';
@@ -18,7 +18,7 @@ export async function dataPage(page, parts, parameters) {
   if (parts.length === 0) return keyspaces(page);
 
   // The list is open to every token, also to one for a single collection.
-  const keyspace = (await ask('/v1/keyspaces')).find(({ name }) => name === readable(parts[0]));
+  const keyspace = (await fetchJson('/v1/keyspaces')).find(({ name }) => name === readable(parts[0]));
   if (!keyspace) throw new Error(`the keyspace ${readable(parts[0])} does not exist, or the token has no grant for it`);
   const missing = (keyspace.layout === 'key' ? 2 : 3) - parts.length;
   const prefix = parameters.get('prefix') ?? '';
@@ -28,24 +28,24 @@ export async function dataPage(page, parts, parameters) {
 
 async function keyspaces(page) {
   // The sizes need the grant read:*.
-  const [all, held] = await Promise.all([ask('/v1/keyspaces'), ask('/v1/collections').catch(() => undefined)]);
+  const [all, held] = await Promise.all([fetchJson('/v1/keyspaces'), fetchJson('/v1/collections').catch(() => undefined)]);
   if (all.length === 0) {
     page.append(card(null, 'There is no keyspace yet. Create one with ', make('code', {}, 'shoal keyspace create app --conflict siblings'), '.'));
     return;
   }
   const cells = ({ name, n, conflict }) => {
-    const tally = held?.keyspaces.find(({ keyspace }) => keyspace === name);
-    const sizes = tally ? [number(tally.live), bytes(tally.bytes)] : [faint(held ? 'none counted yet' : '–'), faint('–')];
+    const counts = held?.keyspaces.find(({ keyspace }) => keyspace === name);
+    const sizes = counts ? [number(counts.live), bytes(counts.bytes)] : [faint(held ? 'none counted yet' : '–'), faint('–')];
     return [link(href([encoded(name)]), name), ...sizes, n, CONFLICTS[conflict] ?? conflict];
   };
   const heads = ['Keyspace', 'Keys on this node', 'Size on this node', 'Replicas', 'Concurrent writes'];
-  page.append(card(null, table(heads, all.map(cells), { id: 'keyspaces' }), remark('These figures lag behind the latest writes. Open a keyspace to see what it holds now.')));
+  page.append(card(null, table(heads, all.map(cells), { id: 'keyspaces' }), remark('These row counts lag behind the latest writes. Open a keyspace to see what it holds now.')));
 }
 
 async function collections(page, parts, prefix) {
   const cells = ({ collection, keys, bytes: size }) => [nameLink([...parts, encoded(collection)]), number(keys), bytes(size)];
   const fetchPage = async (parameters) => {
-    const found = await ask(`/v1/keyspaces/${parts[0]}/collections${query(parameters)}`);
+    const found = await fetchJson(`/v1/keyspaces/${parts[0]}/collections${query(parameters)}`);
     return { ...found, rows: found.collections.map(cells) };
   };
   const list = pagedList({ noun: 'collection', heads: ['Collection', 'Keys', 'Size'], parts, fetchPage });
@@ -112,7 +112,7 @@ function pagedList({ noun, opens = noun, heads, parts, fetchPage }) {
 
       const count = body.rows.length;
       const none = prefix ? `No ${noun} begins with “${prefix}”.` : `There are no ${noun}s here yet.`;
-      const doubt = !isComplete && make('span', { class: 'warn' }, 'Too few replicas have answered, so some may be missing.');
+      const doubt = !isComplete && make('span', { class: 'warn' }, 'Too few replicas have responded, so some may be missing.');
       found.hidden = count === 0;
       update(foot, cursor && button('Show more', () => more(cursor)), faint(count === 0 ? none : `${counted(count, noun)}${cursor ? ' so far' : ''}`), doubt);
       if (hadFocus) body.rows[before]?.querySelector('a').focus();

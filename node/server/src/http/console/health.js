@@ -17,11 +17,11 @@ export function nodesOf({ status, views, layouts, repair }) {
     const isDown = !isOwn && !['alive', 'suspect'].includes(member?.state);
     const holdsData = place ? place.partitions_before + place.partitions_after > 0 : member.in_layout;
     const url = member?.addresses[0] && `${location.protocol}//${member.addresses[0]}/console/`;
-    const answers = isReachable && view?.responded !== false;
-    return { id, name: member?.name || place?.name || id, member, place, view, report: repairing?.report, isOwn, isDown, answers, holdsData, url };
+    const responds = isReachable && view?.responded !== false;
+    return { id, name: member?.name || place?.name || id, member, place, view, report: repairing?.report, isOwn, isDown, responds, holdsData, url };
   };
   const ids = new Set([...status.members, ...placed].map(({ node }) => node));
-  return [...ids].map(describe).filter((node) => node.holdsData || node.answers).sort(byName);
+  return [...ids].map(describe).filter((node) => node.holdsData || node.responds).sort(byName);
 }
 
 // Returns what a person should know, the worst first. There is always one finding at least.
@@ -29,8 +29,8 @@ export function findings(cluster) {
   const found = [ofOwnNode, ofAbsence, ofLinks, ofRepair, ofMovement].flatMap((judge) => judge(cluster)).filter(Boolean);
   if (found.length > 0) return found.sort((one, other) => LEVELS.indexOf(one.level) - LEVELS.indexOf(other.level));
   if (cluster.isLimited) return [{ level: '', title: `${cluster.status.name} sees no fault.`, advice: 'To see more of the cluster, the token needs the grant read:*.' }];
-  const answering = cluster.nodes.length === 1 ? 'The only node answers' : `All ${cluster.nodes.length} nodes answer and reach each other`;
-  return [{ level: 'good', title: 'All is well.', advice: `${answering}, no handoffs are pending, and ${cluster.status.name} has no warnings.` }];
+  const responding = cluster.nodes.length === 1 ? 'The only node responds' : `All ${cluster.nodes.length} nodes respond and reach each other`;
+  return [{ level: 'good', title: 'All is well.', advice: `${responding}, no handoffs are pending, and ${cluster.status.name} has no warnings.` }];
 }
 
 // Returns "n1 is", "n1 and n2 are", or "7 nodes are".
@@ -55,10 +55,10 @@ function ofOwnNode({ status, failures, isLimited }) {
 }
 
 function ofAbsence({ nodes }) {
-  const absent = nodes.filter((node) => !node.answers);
+  const absent = nodes.filter((node) => !node.responds);
   if (absent.length === 0) return [];
   const isDown = absent.every((node) => node.isDown);
-  const title = isDown ? `${subject(absent, 'is', 'are')} down.` : `${subject(absent, 'does', 'do')} not answer.`;
+  const title = isDown ? `${subject(absent, 'is', 'are')} down.` : `${subject(absent, 'does', 'do')} not respond.`;
   const advice =
     absent.length === 1 && nodes.length >= 3
       ? 'Keys with three replicas can still be read and written. Start the node again, and it gets what it missed.'
@@ -67,9 +67,9 @@ function ofAbsence({ nodes }) {
 }
 
 function ofLinks({ nodes }) {
-  const answering = new Set(nodes.filter((node) => node.answers).map((node) => node.id));
-  const misses = (viewer) => (seen) => seen.node !== viewer.id && answering.has(seen.node) && !(seen.state === 'alive' && seen.linked);
-  const cut = nodes.filter((node) => node.answers && node.view?.members.some(misses(node)));
+  const responding = new Set(nodes.filter((node) => node.responds).map((node) => node.id));
+  const misses = (viewer) => (seen) => seen.node !== viewer.id && responding.has(seen.node) && !(seen.state === 'alive' && seen.linked);
+  const cut = nodes.filter((node) => node.responds && node.view?.members.some(misses(node)));
   const title = `${subject(cut, 'does', 'do')} not reach all other nodes.`;
   return [cut.length > 0 && { level: 'warn', title, advice: 'That is normal for some seconds after a start.', runbook: 'split-network' }];
 }
@@ -78,7 +78,7 @@ function ofRepair({ nodes }) {
   const damaged = nodes.filter((node) => node.report?.damaged_rows > 0);
   const rows = counted(total(damaged, (node) => node.report.damaged_rows), 'damaged row');
   const pending = nodes.flatMap((node) => node.report?.pending_handoffs ?? []).filter((one) => one.hints.keys + one.partitions.length > 0);
-  const behind = nodes.filter((node) => node.answers && (node.member.catching_up || pending.some(({ to }) => to === node.name)));
+  const behind = nodes.filter((node) => node.responds && (node.member.catching_up || pending.some(({ to }) => to === node.name)));
   return [
     damaged.length > 0 && { level: 'bad', title: `${subject(damaged, 'has', 'have')} ${rows}.`, advice: 'The other replicas restore them, but the disk may be failing.', runbook: 'damaged-disk' },
     behind.length > 0 && { level: 'warn', title: `${subject(behind, 'is', 'are')} catching up.`, advice: 'This ends by itself. Do not stop another node before that.' },

@@ -1,13 +1,13 @@
 // The page of one key: reads it, and sends each change together with what the page has shown. So a change never replaces
 // a write that the person has not seen.
 
-import { address, ask, query, readable, send } from './api.js';
+import { address, fetchJson, query, readable, send } from './api.js';
 import { button, card, make, problem, remark, sentence, short, update } from './dom.js';
 import { explanation } from './explain.js';
 import { contents, member, parse } from './json.js';
 import { creation, view } from './values.js';
 
-// A longer context does not fit into a header.
+// A larger context does not fit into a header.
 const HEADER_BYTES_MAX = 4096;
 // The operations that take something away, and so need the context.
 const REPLACING = ['put', 'delete', 'set_remove', 'flag'];
@@ -23,7 +23,7 @@ export async function keyPage(page, keyspace, parts) {
     value.replaceChildren(record ? present(record, key, short(parts.map(readable).join('/'), 200)) : card('This key does not exist', creation(key)));
     // The dots of a consistent key are ballots, which tell a person nothing.
     if (isConsistent) return;
-    ask(`/v1/explain/${place}`).then(
+    fetchJson(`/v1/explain/${place}`).then(
       (known) => update(origin, explanation(known)),
       (error) => update(origin, card('Where this comes from', remark(sentence(error.message)))),
     );

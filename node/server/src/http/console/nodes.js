@@ -17,7 +17,7 @@ export function nodesPage(page) {
     cards[0].hidden = cards[1].hidden = isLimited;
     const isWordy = nodes.length <= WORDY_COUNT_MAX;
     update(links, matrix(nodes, isWordy));
-    update(legend, 'Each row shows what one node says about the others', isWordy ? ', with the time of a round trip.' : ': ● reachable, ▲ in doubt, ✕ down, · no answer.');
+    update(legend, 'Each row shows what one node says about the others', isWordy ? ', with the time of a round trip.' : ': ● reachable, ▲ in doubt, ✕ down, · no response.');
     const heads = ['Node', 'Equal by anti-entropy', 'Oldest exchange', 'Pending handoffs to', 'Has received', 'Damaged rows'];
     update(repair, table(heads, nodes.map(repairRow)), remark('Anti-entropy finds the differences between replicas. Hinted handoff delivers the writes that another node has missed.'));
     update(space, tombstoneGc(status));
@@ -36,7 +36,7 @@ function matrix(nodes, isWordy) {
 
 // Returns the colour and the words for what one node says about another.
 function seen(viewer, subject) {
-  if (!viewer.view?.responded) return ['faint', 'no answer'];
+  if (!viewer.view?.responded) return ['faint', 'no response'];
   if (viewer === subject) return ['faint', 'itself'];
   const found = viewer.view.members.find(({ node }) => node === subject.id);
   if (!found) return ['warn', 'unknown'];
@@ -46,7 +46,7 @@ function seen(viewer, subject) {
 }
 
 function repairRow({ name, report }) {
-  if (!report) return [name, badge('no answer', 'bad'), ...Array.from({ length: 4 }, () => faint('?'))];
+  if (!report) return [name, badge('no response', 'bad'), ...Array.from({ length: 4 }, () => faint('?'))];
   const clean = report.anti_entropy.filter((one) => one.clean_s !== null);
   const pending = report.pending_handoffs.filter((one) => one.hints.keys + one.partitions.length > 0);
   const handoff = ({ to, hints }) => (hints.keys > 0 ? `${to} (${counted(hints.keys, 'hint')})` : to);

@@ -3,7 +3,7 @@
 import { chart } from './chart.js';
 import { badge, bytes, card, faint, link, make, number, remark, table, total, update } from './dom.js';
 
-const HEADS = ['Node', 'Health', 'Zone', 'Share of the data', 'Requests', 'Answers in'];
+const HEADS = ['Node', 'Health', 'Zone', 'Share of the data', 'Requests', 'Response time'];
 
 export function overviewPage(page) {
   const charts = [
@@ -39,7 +39,7 @@ export function overviewPage(page) {
 
     const now = metrics && { at, replicas: replicaTimes(metrics) };
     const all = total(nodes, (node) => node.place?.partitions_after ?? 0);
-    const absentFirst = nodes.toSorted((one, other) => one.answers - other.answers);
+    const absentFirst = nodes.toSorted((one, other) => one.responds - other.responds);
     const rows = absentFirst.map((node) => [name(node), health(node), node.place?.role?.zone ?? node.member?.zone, share(node, all), ...load(node, earlier, now)]);
     const legend = remark(`Requests are those that ${status.name} has sent to each replica in the last seconds.`);
     update(members, rows.length > 0 ? [table(HEADS, rows), legend] : faint('No node is known yet.'));
@@ -47,24 +47,24 @@ export function overviewPage(page) {
   };
 }
 
-const name = (node) => (node.isOwn ? [make('b', {}, node.name), faint(' this node')] : node.url && node.answers ? link(node.url, node.name) : node.name);
+const name = (node) => (node.isOwn ? [make('b', {}, node.name), faint(' this node')] : node.url && node.responds ? link(node.url, node.name) : node.name);
 
-function health({ answers, isDown, member, place, holdsData }) {
-  if (!answers) return isDown ? badge('down', 'bad') : badge('no answer', 'warn');
+function health({ responds, isDown, member, place, holdsData }) {
+  if (!responds) return isDown ? badge('down', 'bad') : badge('no response', 'warn');
   if (member.catching_up) return badge('catching up', 'warn');
   if (place?.role?.state === 'leaving') return holdsData ? badge('leaving', 'warn') : badge('has left');
   return holdsData ? badge('up', 'good') : badge('waits to join', 'warn');
 }
 
-function share({ place, answers, holdsData }, all) {
+function share({ place, responds, holdsData }, all) {
   if (!place || !holdsData) return faint(holdsData ? '–' : 'none');
   const { partitions_before: before, partitions_after: after, staged } = place;
   const percent = (count) => `${number((100 * count) / Math.max(1, all))} %`;
-  const bar = make('span', { class: `bar ${answers ? '' : 'absent'}` }, make('i', { style: `width: ${(100 * after) / Math.max(1, all)}%` }));
+  const bar = make('span', { class: `bar ${responds ? '' : 'absent'}` }, make('i', { style: `width: ${(100 * after) / Math.max(1, all)}%` }));
   return [bar, before === after ? percent(after) : `${percent(before)} → ${percent(after)}`, staged && faint(' staged')];
 }
 
-// Returns the rate of a replica's answers between two readings of the metrics, and their mean time.
+// Returns the rate of a replica's responses between two readings of the metrics, and their mean time.
 function load({ name }, earlier, now) {
   if (!earlier || !now || now.at === earlier.at) return [faint('–'), faint('–')];
   const added = (what) => Math.max(0, (now.replicas.get(`${what} ${name}`) ?? 0) - (earlier.replicas.get(`${what} ${name}`) ?? 0));

@@ -4,7 +4,7 @@
 import { badge, button, bytes, counted, faint, form, input, make, remark, short, table } from './dom.js';
 import { parse, pretty } from './json.js';
 
-// A longer value is cut until the person asks for all of it.
+// A larger value is cut until the person asks for all of it.
 const SHOWN_LENGTH_MAX = 20000;
 // Elements and fields are added to the page in portions of this size.
 const PORTION = 100;

@@ -32,13 +32,13 @@ class Shoal:
         data = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
         request = urllib.request.Request(self.url + path, data, headers, method=method)
         try:
-            answer = urllib.request.urlopen(request, timeout=30)
+            response = urllib.request.urlopen(request, timeout=30)
         except urllib.error.HTTPError as error:
-            answer = error
-        with answer:
-            text = answer.read()
-            is_json = "json" in answer.headers.get("Content-Type", "")
-            return answer.status, json.loads(text) if is_json else text, answer.headers.get("Shoal-Context")
+            response = error
+        with response:
+            text = response.read()
+            is_json = "json" in response.headers.get("Content-Type", "")
+            return response.status, json.loads(text) if is_json else text, response.headers.get("Shoal-Context")
 
     def events(self, path):
         """Yields each change of a collection as (event, document, id)."""
@@ -71,13 +71,13 @@ class Session:
     def until_done(self, *request, **named):
         while True:
             try:
-                status, answer, _ = random.choice(self.nodes).call(*request, **named)
+                status, response, _ = random.choice(self.nodes).call(*request, **named)
             except (OSError, http.client.HTTPException):
                 continue
             if status < 300:
-                return answer
+                return response
             if status < 500:
-                raise ValueError(answer)
+                raise ValueError(response)
 
 
 def expect(found, wanted):
@@ -85,18 +85,18 @@ def expect(found, wanted):
 
 
 class Described(Shoal):
-    """Checks every answer against the node's own description of its API."""
+    """Checks every response against the node's own description of its API."""
 
     def __init__(self, url, description):
         super().__init__(url)
         self.description = description
 
     def call(self, method, path, *rest, **named):
-        status, answer, context = super().call(method, path, *rest, **named)
+        status, response, context = super().call(method, path, *rest, **named)
         if path.startswith("/v1/"):
             content_type = "application/json" if status < 400 else "application/problem+json"
-            self.description.check(method, path, status, content_type, answer)
-        return status, answer, context
+            self.description.check(method, path, status, content_type, response)
+        return status, response, context
 
 
 def main():
@@ -168,7 +168,7 @@ def main():
         query = "cursor" in page and urllib.parse.urlencode({"limit": 1, "cursor": page["cursor"]})
     assert ("things", 4) in sizes and len(dict(sizes)) == len(sizes) > 1, sizes
 
-    # An answer from fewer replicas than the keyspace requires is marked as weak.
+    # A response from fewer replicas than the keyspace requires is marked as weak.
     expect(shoal.call("GET", "/v1/data/app/things/on?r=1")[1]["weak"], True)
     expect(shoal.call("GET", "/v1/data/app/things/nothing?r=1")[1]["weak"], True)
     expect("weak" in shoal.call("GET", "/v1/data/app/things/on")[1], False)
@@ -190,10 +190,10 @@ def main():
         {"counter_add": 1},
         {"at": "app/things/visits", "get": True, "counter_add": 1},
     ]
-    _, answers, _ = shoal.call("POST", "/v1/batch", operations)
-    expect([answer["status"] for answer in answers], [200, 409, 404, 200, 200, 400, 400])
-    expect(answers[4]["record"]["type"], "set")
-    again = [{"at": "app/people/eve", "put": "Milan", "context": answers[3]["context"]}]
+    _, responses, _ = shoal.call("POST", "/v1/batch", operations)
+    expect([response["status"] for response in responses], [200, 409, 404, 200, 200, 400, 400])
+    expect(responses[4]["record"]["type"], "set")
+    again = [{"at": "app/people/eve", "put": "Milan", "context": responses[3]["context"]}]
     expect(shoal.call("POST", "/v1/batch", again)[1][0]["status"], 200)
     expect(shoal.call("GET", "/v1/data/app/people/eve")[1]["values"], [{"json": "Milan"}])
     expect(shoal.call("POST", "/v1/batch", [operations[0]] * 1001)[0], 413)
@@ -247,7 +247,7 @@ def main():
     for limit, status in [(0, 400), (1, 200), (10_000, 200), (10_001, 413)]:
         expect((limit, shoal.call("GET", f"/v1/data/app/a/?limit={limit}")[0]), (limit, status))
 
-    # The answer to a wrong method lists the methods of the path.
+    # The response to a wrong method lists the methods of the path.
     for method, path, allowed in [
         ("PATCH", "/v1/data/app/a/", "GET,HEAD"),
         ("DELETE", "/v1/data/app/", "GET,HEAD"),
@@ -278,7 +278,7 @@ def main():
     hottest = shoal.call("GET", "/v1/collections")[1]["hottest"][0]
     assert hottest["keyspace"] == "app" and 0 < hottest["share"] <= 1, hottest
 
-    # Every described operation has answered by now, and takes exactly the described parameters.
+    # Every described operation has responded by now, and takes exactly the described parameters.
     for path in ["explain/app/people/eve", "status", "members", "layouts", "history", "repair", "openapi.json"]:
         expect(shoal.call("GET", f"/v1/{path}")[0], 200)
     expect(description.silent, set())

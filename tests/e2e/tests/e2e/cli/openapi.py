@@ -1,4 +1,4 @@
-"""Compares a node's answers with its own description of its API, and lists the described operations that were never used."""
+"""Compares a node's responses with its own description of its API, and lists the described operations that were never used."""
 
 import json
 import re
@@ -15,7 +15,7 @@ class Description:
             for method, operation in item.items()
             if method != "parameters"
         }
-        # The operations that have not answered successfully yet.
+        # The operations that have not responded successfully yet.
         self.silent = set(self.operations)
 
     def resolve(self, part):
@@ -27,8 +27,8 @@ class Description:
             part = found
         return part
 
-    def check(self, method, path, status, content_type, answer):
-        """Ends the program if the description does not allow this answer."""
+    def check(self, method, path, status, content_type, body):
+        """Ends the program if the description does not allow this response."""
         path = path.partition("?")[0]
         fits = [key for key in self.operations if key[0] == method.lower() and re.fullmatch(re.sub("{.+?}", "[^/]+", key[1]), path)]
         if not fits:
@@ -38,12 +38,12 @@ class Description:
         response = responses.get(str(status)) or (responses["default"] if status >= 400 else None)
         assert response, f"{method} {path}: status {status} is not described"
         schema = self.resolve(response)["content"][content_type]["schema"]
-        wrong = self.wrong(schema, answer)
-        assert not wrong, f"{method} {path}: {wrong} in {json.dumps(answer)}"
+        wrong = self.wrong(schema, body)
+        assert not wrong, f"{method} {path}: {wrong} in {json.dumps(body)}"
         if status < 400:
             self.silent.discard(fits[0])
 
-    def wrong(self, schema, value, at="the answer"):
+    def wrong(self, schema, value, at="the response"):
         """Returns how a value violates a schema; None if it is valid. Supports only the parts of JSON Schema that the description uses."""
         if schema is True:
             return None
