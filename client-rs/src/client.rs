@@ -75,7 +75,7 @@ impl Client {
     /// Returns the keyspace with this name. The client looks it up once, and again after it was dropped.
     ///
     /// # Errors
-    /// `unknown_keyspace`, or no node answered.
+    /// `unknown_keyspace`, or no node responded.
     pub async fn keyspace(&self, name: &str) -> Result<Keyspace, Error> {
         let info = self.engine.keyspace(&KeyspaceName::new(name)?).await?;
         Ok(Keyspace::new(self.clone(), info))

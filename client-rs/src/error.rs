@@ -1,6 +1,6 @@
 //! Errors of the client: one enum with stable codes.
 //!
-//! Shape: errors that a node answered (`Request`), and errors that this client found. `docs/errors.md` lists
+//! Shape: errors that a node returned (`Request`), and errors that this client found. `docs/errors.md` lists
 //! every code with its meaning, what the caller can do, and the exit code of the command line. A test keeps
 //! that list equal to this file.
 //! Invariant: `unknown` is never reported as success or as failure.
@@ -32,7 +32,7 @@ pub enum Error {
         /// Result of the last attempt.
         reason: String,
     },
-    /// No answer arrived before the deadline, and nothing was stored. Try again, or allow more time.
+    /// No response arrived before the deadline, and nothing was stored. Try again, or allow more time.
     #[error("no response before the deadline")]
     Timeout,
     /// No node could be reached, and nothing was sent. Check addresses and network, then try again.
@@ -41,7 +41,7 @@ pub enum Error {
         /// Result of the last attempt.
         reason: String,
     },
-    /// A node answered, but its certificate is not from the CA in the URL. Nothing was sent. Get a new URL
+    /// A node responded, but its certificate is not from the CA in the URL. Nothing was sent. Get a new URL
     /// with `shoal connect-info`.
     #[error("the node is not trusted: {reason}")]
     Untrusted {
@@ -74,7 +74,7 @@ pub enum Error {
         /// The reason.
         reason: String,
     },
-    /// A node's answer cannot be read by this client. A write may have been stored. Use the same version for
+    /// A node's response cannot be read by this client. A write may have been stored. Use the same version for
     /// client and nodes.
     #[error("cannot read the response of a node: {reason}")]
     Protocol {

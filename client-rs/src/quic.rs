@@ -2,7 +2,7 @@
 //!
 //! Shape: one endpoint for each address family, created at first use. Each connection attempt resolves the
 //! name again, tries all its addresses, each a little after the one before (RFC 8305 §5), and keeps the first
-//! that answers. One bidirectional stream per connection carries all messages (docs/design/wire.md#frames).
+//! that responds. One bidirectional stream per connection carries all messages (docs/design/wire.md#frames).
 //! Source of the transport settings: docs/design/wire.md#quic-settings.
 
 mod pin;
@@ -128,7 +128,7 @@ async fn refusal(to: SocketAddr) {
     let is_refused = async {
         let socket = UdpSocket::bind(any).await?;
         socket.connect(to).await?;
-        // This datagram is too short for a QUIC packet, so a node drops it.
+        // This datagram is too small for a QUIC packet, so a node drops it.
         socket.send(&[0]).await?;
         socket.recv(&mut [0]).await
     };

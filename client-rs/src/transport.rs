@@ -1,7 +1,7 @@
 //! Connections to nodes, independent of the transport protocol.
 //!
 //! Shape: `Dial` creates a byte stream, `Connection` sends many requests over it, `Pool` keeps connections to
-//! several nodes and knows which of them answer, `RouteTable` knows which nodes hold a key. QUIC is one
+//! several nodes and knows which of them respond, `RouteTable` knows which nodes hold a key. QUIC is one
 //! implementation of `Dial`; the tests have another.
 
 mod clock;

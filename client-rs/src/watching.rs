@@ -1,4 +1,4 @@
-//! Watching a key or a collection, without I/O: which request to send next, and what an answer means.
+//! Watching a key or a collection, without I/O: which request to send next, and what a response means.
 //!
 //! Shape: first a request for a cursor that marks the present; then, if wanted, the current content, page by
 //! page, and `CaughtUp`; then requests for changes, one after the other. Each request can go to any node and
@@ -93,7 +93,7 @@ impl Watching {
         }
     }
 
-    /// Handles the answer to `request`. Returns `None` if the answer is not usable (for example because rows
+    /// Handles the response to `request`. Returns `None` if the response is not usable (for example because rows
     /// may be missing); then repeat the request after a pause.
     pub fn answered(&mut self, response: ClientResponse) -> Option<Vec<WatchEvent>> {
         let mut events = Vec::new();

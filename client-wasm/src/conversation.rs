@@ -1,4 +1,4 @@
-//! The protocol of one connection to a node: turns received bytes into the node's answers, and requests into bytes.
+//! The protocol of one connection to a node: turns received bytes into the node's responses, and requests into bytes.
 //!
 //! Shape: frames as in the native client (`protocol::frame`), which may arrive in pieces. The host opens the
 //! connection, carries the bytes, and closes it after an error. No I/O.
@@ -20,7 +20,7 @@ use shoal_protocol::watch::Changes;
 pub enum Heard {
     /// The node accepts the connection. It may carry requests of this session.
     Welcome(Welcome),
-    /// A request was answered.
+    /// A request got its response.
     Answer { request: RequestId, answer: Result<ClientResponse, RequestError> },
     /// The node ends the connection for this reason.
     Goodbye(RequestError),
@@ -54,7 +54,7 @@ impl Conversation {
         frame(FrameKind::Hello, RequestId(0), |out| codec::encode_to(&hello, out))
     }
 
-    /// Returns the bytes of a request, which must be answered within `deadline_ms`.
+    /// Returns the bytes of a request, which must be served within `deadline_ms`.
     #[must_use]
     pub fn request(request: RequestId, body: BrowserRequest, deadline_ms: u32) -> Bytes {
         let call = Call { deadline_ms, request: body };
@@ -105,7 +105,7 @@ pub enum BrowserRequest {
     /// Read or write data.
     #[serde(rename = "D")]
     Data(DataRequest),
-    /// An empty batch, which only checks whether the node answers.
+    /// An empty batch, which only checks whether the node responds.
     #[serde(rename = "B")]
     Batch([(); 0]),
     /// About a keyspace.
@@ -119,7 +119,7 @@ pub enum KeyspaceQuery {
     Show { name: KeyspaceName },
 }
 
-/// The answers to these requests, with the names of `ClientResponse`. Decoding all its variants would take two
+/// The responses to these requests, with the names of `ClientResponse`. Decoding all its variants would take two
 /// thirds of the module.
 #[derive(Debug, Deserialize)]
 enum Reply {

@@ -72,7 +72,7 @@ pub struct WriteId(pub u64);
 /// One input of the replica.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// The application writes. Answered by `Effect::Resolved`.
+    /// The application writes. Response: `Effect::Resolved`.
     Write(LocalWrite),
     /// A node sent a keyspace's settings, which writes need. An older keyspace of the same name was dropped.
     Keyspace(KeyspaceInfo),
@@ -99,7 +99,7 @@ pub enum Input {
     SessionRefused,
     /// The connection ended.
     Disconnected,
-    /// A node answered a request.
+    /// A node responded to a request.
     Answered {
         /// The id in `Effect::Send`.
         request: RequestId,
@@ -124,19 +124,19 @@ pub enum Input {
 /// One task for the host. Effects must be performed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Write all records in one durable transaction. Answered by `Committed` or `CommitFailed`; until then
+    /// Write all records in one durable transaction. Response: `Committed` or `CommitFailed`; until then
     /// there is no other commit.
     Commit(Vec<StoredRecord>),
-    /// Store the witness outside of the database, in place of the last one, before the next effect. Answered by
+    /// Store the witness outside of the database, in place of the last one, before the next effect. Response:
     /// `NotKept` if that fails.
     Keep(Witness),
-    /// Send a request to the node. Answered by `Answered`, or by `Disconnected`.
+    /// Send a request to the node. Response: `Answered` or `Disconnected`.
     Send {
-        /// The answer comes with the same id.
+        /// The response comes with the same id.
         request: RequestId,
         body: DataRequest,
     },
-    /// Subscribe to a collection. Answered by `Told`, `CaughtUp` and `WatchEnded`.
+    /// Subscribe to a collection. Response: `Told`, `CaughtUp` and `WatchEnded`.
     Watch {
         collection: Collection,
         /// Where to continue; `None` asks for the whole collection.

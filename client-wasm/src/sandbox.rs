@@ -3,7 +3,7 @@
 //!
 //! Shape: `received` takes the bytes of a connection, and `take` returns the bytes to send on it; there can be
 //! any number of connections. A keyspace is created when a client first asks for it. Writes go through the
-//! checks of a real node: session, contexts and limits. A watch is answered at the next change of its
+//! checks of a real node: session, contexts and limits. A watch is served at the next change of its
 //! collection.
 //! Invariant: every acknowledged write was applied, and every client that watches its collection hears of it.
 
@@ -123,7 +123,7 @@ impl Sandbox {
         self.connections.get_mut(&connection).map(|open| open.out.split().freeze()).unwrap_or_default()
     }
 
-    /// Answers every open watch with "no changes", as a node does when the waiting time is over.
+    /// Responds to every open watch with "no changes", as a node does when the waiting time is over.
     pub fn lapse(&mut self) {
         for connection in self.connections.keys().copied().collect::<Vec<_>>() {
             let watches = self.connections.get_mut(&connection).map(|open| std::mem::take(&mut open.watches));
@@ -244,7 +244,7 @@ impl Sandbox {
         })
     }
 
-    /// Answers the watches that wait for a change that has now come.
+    /// Responds to the watches that wait for a change that has now come.
     fn answer_watches(&mut self) {
         for connection in self.connections.keys().copied().collect::<Vec<_>>() {
             let watches = self.connections.get_mut(&connection).map(|open| std::mem::take(&mut open.watches));

@@ -63,7 +63,7 @@ pub enum Action {
         write: WriteId,
         outcome: Outcome,
     },
-    /// A question of the host was answered, or failed.
+    /// A query of the host was served, or failed.
     Answered {
         /// The id that the host gave.
         question: Question,
@@ -71,10 +71,10 @@ pub enum Action {
     },
 }
 
-/// Id of a question, unique among those of all tabs.
+/// Id of a query, unique among those of all tabs.
 pub type Question = u64;
 
-/// The answer to a question.
+/// The result of a query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// The keyspace is known from now on, also without a connection.
@@ -83,7 +83,7 @@ pub enum Answer {
     Object(Place, Box<Reading>),
 }
 
-/// Why a question failed.
+/// Why a query failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QuestionError {
     /// There was no connection, or it ended. Ask again.
@@ -92,7 +92,7 @@ pub enum QuestionError {
     /// The node refused the request.
     #[error(transparent)]
     Refused(RequestError),
-    /// The node's answer does not fit the request.
+    /// The node's response does not fit the request.
     #[error("the node's response is invalid")]
     Senseless,
 }
@@ -238,7 +238,7 @@ impl Tab {
         self.handle(now, Input::Write(write), out);
     }
 
-    /// Sends an empty request, to see whether the node still answers.
+    /// Sends an empty request, to see whether the node still responds.
     pub fn ping(&mut self, out: &mut Vec<Action>) {
         self.ask(Asked::Ping, BrowserRequest::Batch([]), out);
     }
@@ -355,7 +355,7 @@ impl Tab {
             (Asked::Successor(id), Err(RequestError::UnknownKeyspace { .. })) => {
                 return self.handle(now, Input::Dropped(id), out);
             }
-            // Any answer will do for a ping. A failed look-up is repeated after the next `KeyspaceGone`.
+            // Any response will do for a ping. A failed look-up is repeated after the next `KeyspaceGone`.
             (Asked::Subscription(_) | Asked::Successor(_) | Asked::Ping, _) => return,
         };
 
@@ -393,7 +393,7 @@ impl Tab {
         }
     }
 
-    /// Handles the answer to the open request of a subscription.
+    /// Handles the response to the open request of a subscription.
     fn subscription_answered(
         &mut self,
         now: Now,
@@ -457,9 +457,9 @@ impl Tab {
 
 /// Set in the ids of requests that do not come from the replica.
 const QUESTION_BIT: u64 = 1 << 63;
-/// How long a node may take to answer a request. Guess.
+/// How long a node may take to respond to a request. Guess.
 const DEADLINE_MS: u32 = 5_000;
-/// How long a node waits for a change before it answers that there was none.
+/// How long a node waits for a change before it responds that there was none.
 const WAIT_MS: u32 = 20_000;
 /// Largest jump of the browser's clock after which a connection is kept, in ms. Nodes ignore as much.
 const CLOCK_STEP_MS_MAX: u64 = 5_000;

@@ -103,7 +103,7 @@ impl Engine {
         self.tab.next_deadline().map(|at| at.since(now().instant).as_secs_f64() * 1e3)
     }
 
-    /// Sends an empty request, to see whether the node still answers.
+    /// Sends an empty request, to see whether the node still responds.
     pub fn ping(&mut self) -> Array {
         self.act(|tab, _, out| tab.ping(out))
     }

@@ -5,7 +5,7 @@
 //! own) until it was sent `limit` times, the number from the papers. After that it is sent as often again,
 //! but only in packets that leave anyway.
 //! Reason for the second half: with 8 copies to random members of 50, one member in 3,000 gets none of the
-//! copies, and would have to wait until lists are compared. Source: SWIM §4.1; memberlist `queue.go`.
+//! copies, and would have to wait until the next push-pull. Source: SWIM §4.1; memberlist `queue.go`.
 //! Invariants: an entry is sent at most `2 * limit` times, unless newer news of the same member arrives;
 //! there are never more entries than members.
 
@@ -46,7 +46,7 @@ pub(crate) enum Fit {
     Sent,
     /// The entry does not fit, or is of no use to this receiver.
     Skipped,
-    /// The packet has no room for any further entry.
+    /// The packet has no space for any further entry.
     Full,
 }
 

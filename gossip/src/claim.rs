@@ -16,7 +16,7 @@ pub(crate) struct Claim {
     pub(crate) node: NodeId,
     pub(crate) state: Liveness,
     pub(crate) version: Version,
-    /// The member that got no answer from the suspect; set exactly for suspects.
+    /// The member that got no response from the suspect; set exactly for suspects.
     pub(crate) suspected_by: Option<NodeId>,
 }
 

@@ -12,7 +12,7 @@ pub struct GossipConfig {
     pub probe_period: Duration,
     /// Time to wait for an ack before other members are asked to probe. Shorter than `probe_period`.
     pub probe_timeout: Duration,
-    /// Number of members asked to probe a member that did not answer (SWIM's k).
+    /// Number of members asked to probe a member that did not respond (SWIM's k).
     pub indirect_count: usize,
     /// Factor (SWIM's lambda) in the number of times an update gets packets of its own: `retransmit *
     /// ceil(log10(members + 1))`. After that the update is sent as often again in packets that leave anyway.
@@ -21,11 +21,11 @@ pub struct GossipConfig {
     pub suspicion: SuspicionConfig,
     /// Sends packets that carry only news. `None`: news travels only on probes.
     pub ticks: Option<GossipTicks>,
-    /// Time between two comparisons of the member list with a random alive member; longer above 32 members.
-    /// memberlist exchanges whole states every 30 s; a comparison takes only 35 bytes, so it can run more
+    /// Time between two push-pulls of the member list with a random alive member; longer above 32 members.
+    /// memberlist exchanges whole states every 30 s; a push-pull takes only 35 bytes, so it can run more
     /// often.
     pub push_pull_period: Duration,
-    /// Average time between two comparisons with a random member that is down; each wait varies by half.
+    /// Average time between two push-pulls with a random member that is down; each wait varies by half.
     pub down_retry_period: Duration,
     /// The parts of Lifeguard in use.
     pub lifeguard: Lifeguard,
@@ -55,7 +55,7 @@ pub struct Lifeguard {
     /// A node that doubts its own health probes more slowly and waits longer (LHA-Probe).
     pub health: bool,
     /// A member that was asked to probe sends a nack shortly before the timeout when the target has not
-    /// answered. The nack proves that the asked member itself is reachable.
+    /// responded. The nack proves that the asked member itself is reachable.
     pub nack: bool,
     /// A suspicion starts with the longest timeout, and each independent confirmation shortens it
     /// (LHA-Suspicion).

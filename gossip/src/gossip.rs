@@ -1,8 +1,8 @@
 //! Membership protocol of one node.
 //!
 //! Shape: `handle` takes one input and appends outputs; only `Tick` makes time-dependent work run. `hearing`
-//! applies claims to the member list, `probing` detects members that do not answer, `exchanging` compares
-//! whole lists and fetches descriptions, `leaving` announces a departure.
+//! applies claims to the member list, `probing` detects members that do not respond, `exchanging` compares
+//! whole lists and fetches descriptions, `leaving` announces that this node leaves.
 //! Invariants: an event sends at most one packet to each destination; every wait has a deadline; no input,
 //! however malformed, can make the list use unbounded memory.
 
@@ -161,7 +161,7 @@ impl Gossip {
         self.roster.liveness(node)
     }
 
-    /// Returns the smoothed time that a member takes to answer a probe; `None` before its first answer.
+    /// Returns the smoothed time that a member takes to respond to a probe; `None` before its first response.
     #[must_use]
     pub fn round_trip(&self, node: NodeId) -> Option<Duration> {
         self.roster.find(node)?.round_trip
@@ -321,5 +321,5 @@ impl Gossip {
     }
 }
 
-/// Longest description that travels in a datagram, in bytes. A member that needs a longer one asks for it.
+/// Largest description that travels in a datagram, in bytes. A member that needs a larger one asks for it.
 const INLINE_BYTES_MAX: u16 = 512;

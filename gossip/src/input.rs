@@ -29,7 +29,7 @@ pub enum Input {
     Met(Member),
     /// A connection to this member was lost. The member is probed at once; nothing else changes.
     Lost(NodeId),
-    /// The longest datagram that the path to a member takes; 1,100 bytes are assumed before this input.
+    /// The largest datagram that the path to a member takes; 1,100 bytes are assumed before this input.
     PacketSize { to: NodeId, bytes: usize },
     /// The description of this node changed: lease ends, layouts or addresses. Its id never changes.
     Describe(Member),

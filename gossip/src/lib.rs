@@ -4,7 +4,7 @@
 //! other members sent, and sends the outputs. Any packet may be lost; every sender is authenticated.
 //! Sources: SWIM (Das, Gupta, Motivala, DSN 2002); Lifeguard (Dadgar, Phillips, Currey, arXiv 1707.00788).
 //! Invariants: a member is forgotten only when the node says that it was removed; liveness is this node's own belief
-//! and never changes a layout (docs/design/membership.md); gossip carries data of other rooms and never reads it.
+//! and never changes a layout (docs/design/membership.md); gossip carries data of other modules and never reads it.
 
 mod broadcasts;
 mod claim;

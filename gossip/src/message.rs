@@ -30,14 +30,14 @@ pub(crate) struct Message {
 /// Kind of a message, with its fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Body {
-    /// The receiver answers at once with an `Ack` of the same number.
+    /// The receiver responds at once with an `Ack` of the same number.
     Ping { sequence: u32 },
-    /// The probed member answered.
+    /// The probed member responded.
     Ack { sequence: u32 },
-    /// The probed member has not answered yet, but the member asked to probe it is reachable.
+    /// The probed member has not responded yet, but the member asked to probe it is reachable.
     Nack { sequence: u32 },
-    /// The receiver pings `target`. It sends `Ack` when the target answers, or `Nack` when it has not
-    /// answered by 80 % of the timeout.
+    /// The receiver pings `target`. It sends `Ack` when the target responds, or `Nack` when it has not
+    /// responded by 80 % of the timeout.
     PingRequest { sequence: u32, target: NodeId },
     /// Carries only news.
     News,
@@ -156,7 +156,7 @@ impl Draft {
         fits
     }
 
-    /// Returns whether not even the shortest claim fits.
+    /// Returns whether not even the smallest claim fits.
     pub(crate) fn is_full(&self) -> bool {
         self.bytes.len() + CLAIM_BYTES_MIN > self.bytes_max
     }
@@ -255,13 +255,13 @@ fn read_version(reader: &mut Reader<'_>) -> Result<Version, Malformed> {
 const VERSION: u8 = 1;
 /// Bit 7 of a claim's state: a description follows.
 const DESCRIBED: u8 = 0x80;
-/// Shortest claim: id, state, and a version with an incarnation of one byte.
+/// Smallest claim: id, state, and a version with an incarnation of one byte.
 const CLAIM_BYTES_MIN: usize = 8 + 1 + 1 + 8 + 8;
-/// Longest message, in bytes. Claims about the largest possible number of members take 45 KB.
+/// Largest message, in bytes. Claims about the largest possible number of members take 45 KB.
 pub(crate) const BYTES_MAX: usize = 64 * 1024;
 /// Most descriptions requested in one message.
 pub(crate) const WANT_COUNT_MAX: usize = 256;
-/// Highest accepted incarnation. The space above it leaves room for all refutations that a member can make.
+/// Highest accepted incarnation. The space above it leaves space for all refutations that a member can make.
 pub(crate) const INCARNATION_MAX: u64 = 1 << 62;
 
 #[cfg(test)]

@@ -8,12 +8,12 @@ use shoal_protocol::id::NodeId;
 /// What the host must send, or what the node must know.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Send this datagram. It may be lost; the list does not wait for an answer.
+    /// Send this datagram. It may be lost; the list does not wait for a response.
     Packet {
         to: NodeId,
         bytes: Bytes,
     },
-    /// Send this message on a stream of its own. It may be lost too; the list does not wait for an answer.
+    /// Send this message on a stream of its own. It may be lost too; the list does not wait for a response.
     Message {
         to: NodeId,
         bytes: Bytes,

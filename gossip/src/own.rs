@@ -1,8 +1,8 @@
-//! This node's claim about itself, and its answers to other members' claims about it.
+//! This node's claim about itself, and its responses to other members' claims about it.
 //!
 //! Shape: the incarnation starts at 0 in every process and is not stored. If another member claims something
-//! wrong about this node, the node answers with a higher incarnation. A claim with another boot nonce is left
-//! over from an earlier process of this node. The answer to it is higher by `LIFE`, so that no other claim of
+//! wrong about this node, the node responds with a higher incarnation. A claim with another boot nonce is left
+//! over from an earlier process of this node. The response to it is higher by `LIFE`, so that no other claim of
 //! that process can exceed it. If a claim with that nonce still does, it is not left over: another live
 //! process uses this node's id.
 //! Invariants: the incarnation never falls; each description has its own incarnation.

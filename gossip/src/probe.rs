@@ -1,8 +1,8 @@
-//! Probes: which member to probe next, and the probes under way for this node and for others.
+//! Probes: which member to probe next, and the probes in flight for this node and for others.
 //!
 //! Source: SWIM §4.1, §4.3 (round robin in random order: every member is probed once in so many periods); Lifeguard
 //! §IV-A (nacks). Invariants: a new member joins the round at a random place; one probe per target at a time; only the
-//! target and the members asked to help can answer a probe; at most `RELAYS_COUNT_MAX` probes for others.
+//! target and the members asked to help can respond to a probe; at most `RELAYS_COUNT_MAX` probes for others.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -28,9 +28,9 @@ pub(crate) struct Record {
     pub(crate) is_outdated: bool,
     /// The member sent a packet or was met, so it is not just another member's invention.
     has_spoken: bool,
-    /// Longest datagram that the path to the member takes.
+    /// Largest datagram that the path to the member takes.
     packet_bytes: usize,
-    /// Smoothed time to answer a probe; `None` before the first answer.
+    /// Smoothed time to respond to a probe; `None` before the first response.
     pub(crate) round_trip: Option<Duration>,
     /// The shortest of the recent round trips. It rises slowly, so that a busy member does not seem far.
     shortest_trip: Option<Duration>,
@@ -131,7 +131,7 @@ impl Roster {
     }
 
     /// Returns, when the list is full, a member that is down or left and never sent anything. It can make
-    /// room for a real one.
+    /// way for a real one.
     pub(crate) fn idle(&self) -> Option<NodeId> {
         let is_full = self.records.len() >= MEMBERS_COUNT_MAX;
         let mut idle = self.iter().filter(|record| is_full && !record.has_spoken && !record.claim.state.is_live());
@@ -145,7 +145,7 @@ impl Roster {
         }
     }
 
-    /// Records the time that a member took to answer a probe, smoothed as in RFC 6298 §2.
+    /// Records the time that a member took to respond to a probe, smoothed as in RFC 6298 §2.
     pub(crate) fn answered(&mut self, node: NodeId, after: Duration) {
         let Some(record) = self.records.get_mut(&node) else { return };
         record.round_trip = Some(record.round_trip.map_or(after, |known| (known * 7 + after) / 8));
@@ -180,7 +180,7 @@ impl Roster {
     }
 
     /// Returns a fingerprint of all claims, `own` included: equal lists have equal summaries. A missing
-    /// description changes the summary, so that a comparison brings it.
+    /// description changes the summary, so that a push-pull brings it.
     pub(crate) fn summary(&self, own: &Claim) -> u64 {
         let mut hash = blake3::Hasher::new();
         let mut add = |claim: &Claim, is_described: bool| {
@@ -203,7 +203,7 @@ impl Roster {
 pub(crate) const MEMBERS_COUNT_MAX: usize = 1024;
 /// Payload of a QUIC datagram at an MTU of 1,200 bytes, with a reserve.
 const PACKET_BYTES_DEFAULT: usize = 1100;
-/// Room for a ping with a few claims.
+/// Space for a ping with a few claims.
 const PACKET_BYTES_MIN: usize = 256;
 
 /// By how much the shortest round trip can rise with one probe, in addition to a quarter of itself.

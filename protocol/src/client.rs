@@ -1,6 +1,6 @@
-//! Requests of clients and answers of nodes.
+//! Requests of clients and responses of nodes.
 //!
-//! Requests and responses are different types; the doc of each request names its answer. Every data request
+//! Requests and responses are different types; the doc of each request names its response. Every data request
 //! has the `Place` of its object, with the keyspace's id. So an operation bound for a dropped keyspace cannot
 //! reach a new keyspace of the same name. Deltas and objects travel as canonical bytes.
 //! Source: docs/design/requests.md.
@@ -35,7 +35,7 @@ pub use request::{AccessRequest, BatchItem, ClientRequest, ClusterRequest, DataR
 pub(crate) use subject::brings_content;
 pub use subject::{Subject, check_batch, check_contexts, decode_seen};
 
-/// The first frame of a client. The answer is `Welcome`, or a `RequestError` frame and the end of the
+/// The first frame of a client. The response is `Welcome`, or a `RequestError` frame and the end of the
 /// connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientHello {
@@ -52,14 +52,14 @@ pub struct ClientHello {
     pub features: Features,
 }
 
-/// The first answer of a node.
+/// The first response of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Welcome {
     /// The protocol version of this connection.
     pub version: u16,
     /// The cluster.
     pub cluster: ClusterId,
-    /// The answering node.
+    /// The responding node.
     pub node: NodeId,
     /// Session of this connection: the presented one or a new one. Only this session may write here.
     pub session: SessionGrant,
@@ -94,10 +94,10 @@ pub struct ClientCall {
 pub struct Get {
     /// The object.
     pub place: Place,
-    /// Replies to wait for; `None` for the keyspace's setting. The answer is marked `weak` if this is less than
+    /// Replies to wait for; `None` for the keyspace's setting. The response is marked `weak` if this is less than
     /// that setting.
     pub r: Option<u8>,
-    /// Context that the answer must include, for consistent reads after writes.
+    /// Context that the response must include, for consistent reads after writes.
     pub min_ctx: Option<EncodedContext>,
 }
 
@@ -137,7 +137,7 @@ pub struct Operate {
 }
 
 /// An operation without a session, from a client that keeps a copy of the object. Such a client has seen parts of
-/// several answers, so no single sealed context says what the operation may remove.
+/// several responses, so no single sealed context says what the operation may remove.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OperateOnCopy {
     /// The object.
@@ -190,7 +190,7 @@ pub enum ScanScope {
     Partition(u16),
 }
 
-/// An answer of a node.
+/// A response of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClientResponse {
     /// The merged object; vacant if there is none.
@@ -201,7 +201,7 @@ pub enum ClientResponse {
     Page(Page),
     /// Changes of a watched place.
     Changes(Changes),
-    /// One answer for each request, in the same order.
+    /// One response for each request, in the same order.
     Batch(Vec<Result<ClientResponse, RequestError>>),
     /// One keyspace.
     Keyspace(KeyspaceInfo),
@@ -213,7 +213,7 @@ pub enum ClientResponse {
     Status(Box<Status>),
     /// One view for each known member, in id order.
     MemberViews(Vec<MemberView>),
-    /// Layouts and the progress of transitions.
+    /// Layouts and the progress of rebalancing.
     Layouts(Layouts),
     /// One report for each known member, in id order.
     Repair(Vec<RepairView>),
@@ -226,7 +226,7 @@ pub enum ClientResponse {
 }
 
 impl ClientResponse {
-    /// Returns the horizon at which the objects in this answer were read; see `Got`.
+    /// Returns the horizon at which the objects in this response were read; see `Got`.
     #[must_use]
     pub const fn horizon(&self) -> Day {
         let (Self::Got(Got { horizon, .. })
@@ -239,7 +239,7 @@ impl ClientResponse {
     }
 }
 
-/// The answer to `Get`.
+/// The response to `Get`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Got {
     /// Canonical bytes of the merged object.
@@ -255,7 +255,7 @@ pub struct Got {
     pub horizon: Day,
 }
 
-/// The answer to `Write`, `Operate` and `OperateOnCopy`.
+/// The response to `Write`, `Operate` and `OperateOnCopy`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Written {
     /// Number of nodes that have stored the write durably.
@@ -269,7 +269,7 @@ pub struct Written {
     pub weak: bool,
     /// The latest date of the values in the delta.
     pub hlc: Hlc,
-    /// Canonical bytes of the delta, in the answer to `OperateOnCopy`; otherwise empty.
+    /// Canonical bytes of the delta, in the response to `OperateOnCopy`; otherwise empty.
     #[serde(default)]
     pub delta: Bytes,
     /// Whether the write was made without a session, for example because its key is crowded. It then counts more than
@@ -278,16 +278,16 @@ pub struct Written {
     pub at_least_once: bool,
 }
 
-/// The answer to `Scan`.
+/// The response to `Scan`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page {
     /// Rows with content, in scan order.
     pub rows: Vec<Row>,
     /// Cursor of the next page; `None` at the end.
     pub cursor: Option<Bytes>,
-    /// False if fewer than `r` replicas answered: rows may be missing. Also false if a row is too long for a page.
+    /// False if fewer than `r` replicas responded: rows may be missing. Also false if a row is too large for a page.
     pub complete: bool,
-    /// Collection and key of a row that is too long for a page, if no other row is missing.
+    /// Collection and key of a row that is too large for a page, if no other row is missing.
     #[serde(default)]
     pub left_out: Option<(Bytes, Bytes)>,
     /// As in `Got`, for each row.
@@ -322,7 +322,7 @@ pub enum KeyspaceLayout {
 pub enum QuorumMode {
     /// Only primaries. Reads from r > n - w replicas include the write.
     Strict,
-    /// Also fallbacks, if a primary does not answer in time; the answer has their number. Reads may miss such
+    /// Also fallbacks, if a primary does not respond in time; the response has their number. Reads may miss such
     /// a write until the fallbacks have handed it over.
     Sloppy,
 }
@@ -398,7 +398,7 @@ pub struct KeyspaceInfo {
     pub spec: KeyspaceSpec,
 }
 
-/// The holders of every partition of a class.
+/// The holders of every partition of a replication class.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Routes {
     /// The view that the routes were computed from.
@@ -428,7 +428,7 @@ pub struct NodeEndpoint {
 /// The status of one node, and its view of the others.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
-    /// The answering node.
+    /// The responding node.
     pub node: NodeId,
     /// Its name.
     pub name: String,
@@ -448,7 +448,7 @@ pub struct Status {
     pub warnings: Vec<String>,
     /// Named values: queue lengths, rows in memory, bytes, counts.
     pub figures: Vec<(String, u64)>,
-    /// How far deleted data is forgotten.
+    /// How far deleted data is purged.
     #[serde(default)]
     pub forgetting: ForgettingReport,
 }
@@ -460,7 +460,7 @@ pub struct MemberStatus {
     pub endpoint: NodeEndpoint,
     /// State of the member according to gossip (SWIM §4.2).
     pub liveness: Liveness,
-    /// Whether the answering node has a connection to the member.
+    /// Whether the responding node has a connection to the member.
     pub linked: bool,
     /// Software version, if known.
     pub version: String,
@@ -473,13 +473,13 @@ pub struct MemberStatus {
     pub catching_up: bool,
     /// Whether the member says that it is going to leave.
     pub presence: Presence,
-    /// Smoothed time that the member takes to answer probes of the answering node, in µs; `None` before the
-    /// first answer.
+    /// Smoothed time that the member takes to respond to probes of the responding node, in µs; `None` before the
+    /// first response.
     pub round_trip_us: Option<u32>,
 }
 
 impl MemberStatus {
-    /// Returns whether the answering node would send it a request now.
+    /// Returns whether the responding node would send it a request now.
     #[must_use]
     pub const fn is_reachable(&self) -> bool {
         self.linked && matches!(self.liveness, Liveness::Alive | Liveness::Suspect)
@@ -493,7 +493,7 @@ pub struct MemberView {
     pub node: NodeId,
     /// Its name.
     pub name: String,
-    /// The node's view, itself included; `None` if it did not answer in time.
+    /// The node's view, itself included; `None` if it did not respond in time.
     pub members: Option<Vec<MemberStatus>>,
 }
 

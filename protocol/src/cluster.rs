@@ -26,7 +26,7 @@ pub enum LayoutChange {
     Remove {
         /// The node.
         node: NodeId,
-        /// Remove it even if acknowledged writes may be lost. Then the transition does not wait for nodes
+        /// Remove it even if acknowledged writes may be lost. Then the rebalancing does not wait for nodes
         /// that cannot be reached.
         accept_data_loss: bool,
     },
@@ -43,18 +43,19 @@ pub struct RoleChange {
     pub leaving: Option<bool>,
 }
 
-/// The layouts, as the answering node knows them.
+/// The layouts, as the responding node knows them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layouts {
-    /// The active layouts, the target first. There are several during a transition.
+    /// The active layouts, the target first. There are several during a rebalancing.
     pub active: Vec<LayoutId>,
     /// Every node in the target or staged, in id order.
     pub nodes: Vec<LayoutNode>,
-    /// Data that a commit of the staged changes would move, or that the current transition moves, by class.
+    /// Data that a commit of the staged changes would move, or that the current rebalancing moves, by replication
+    /// class.
     pub moves: Vec<ClassMoves>,
     /// What the older layouts wait for.
     pub waits: Vec<LayoutWait>,
-    /// Partitions that the answering node still has to pull, and the total of this transition.
+    /// Partitions that the responding node still has to pull, and the total of this rebalancing.
     pub pulls: (u64, u64),
     /// Nodes that gave up their data and still hand over hints. They must not be stopped yet.
     pub parting: Vec<NodeId>,
@@ -71,7 +72,7 @@ pub struct LayoutNode {
     pub role: Option<NodeRole>,
     /// The staged role.
     pub staged: Option<NodeRole>,
-    /// Number of partitions of all classes that the node holds under the oldest active layout, and number
+    /// Number of partitions of all replication classes that the node holds under the oldest active layout, and number
     /// after a commit of all staged changes.
     pub partitions: (u32, u32),
     /// Size of these partitions in bytes, if requested.
@@ -81,10 +82,10 @@ pub struct LayoutNode {
     pub unusable: u32,
 }
 
-/// Data movement in one class.
+/// Data movement in one replication class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClassMoves {
-    /// The class.
+    /// The replication class.
     pub class: Class,
     /// Copies of partitions that move to another node.
     pub partitions: u32,

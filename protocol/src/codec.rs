@@ -90,13 +90,14 @@ pub fn decode_from_stranger<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Code
     decoder::decode(bytes, ITEMS_COUNT_MAX)
 }
 
-/// Decodes a message that takes little time. Returns `None` if it is very long, has many values, or is invalid.
+/// Decodes a message that takes little time. Returns `None` if it is very large, has many values, or is invalid.
 #[must_use]
 pub fn decode_if_simple<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     if bytes.len() > SIMPLE_BYTES_MAX { None } else { decoder::decode(bytes, SIMPLE_ITEMS_COUNT_MAX).ok() }
 }
 
-/// Longest simple message, in bytes. A write of the largest value fits. Parsing a grant of this length takes milliseconds.
+/// Largest simple message, in bytes. A write of the largest value fits. Parsing a grant of this length takes
+/// milliseconds.
 const SIMPLE_BYTES_MAX: usize = 2 << 20;
 /// Most values in a simple message: those of a batch with a few dozen items.
 const SIMPLE_ITEMS_COUNT_MAX: usize = 512;
@@ -173,7 +174,7 @@ mod tests {
             if is_cut {
                 bytes.truncate(at);
             }
-            // The library does not skip surplus fields.
+            // The library does not skip extra fields.
             if let (Ok(read), Ok(expected)) = (decode::<Shape>(&bytes), rmp_serde::from_slice::<Shape>(&bytes)) {
                 prop_assert_eq!(encode(&expected), encode(&read));
             }

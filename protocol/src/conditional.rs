@@ -1,7 +1,7 @@
 //! Conditional writes: the requests for the keys of a *consistent* keyspace, and the votes that decide them.
 //!
 //! Shape: a client sends a `Proposal` to any node, which passes it to the key's *proposer*. The proposer asks the replicas to
-//! vote (`VoteAsk`), and answers with an `Outcome`. What a replica stores is `object::Versioned`.
+//! vote (`VoteAsk`), and responds with an `Outcome`. What a replica stores is `object::Versioned`.
 //! Source: docs/design/conditional-writes.md; Rystsov (2018), "CASPaxos: Replicated State Machines without logs".
 //! Invariant: a `Ticket` gets one outcome, however often and through whichever nodes its write is sent.
 
@@ -72,7 +72,7 @@ pub enum Change {
         /// The value is deleted if the lease was not renewed for this long.
         lease_ms: u32,
     },
-    /// Begin the time of a lease anew.
+    /// Restart the time of a lease.
     Renew {
         /// The lease's fencing token.
         fence: Version,
@@ -172,15 +172,15 @@ pub enum Unmet {
 #[serde(transparent)]
 pub struct Version(pub u64);
 
-/// The identity of a write. A key remembers the outcome of the latest write of each lane for a while.
+/// The identity of a write. A key remembers the outcome of the latest write of each sequence slot for a while.
 ///
 /// A wrong clock costs a round trip, never correctness. Source: Liskov, Shrira and Wroclawski (1991), "Efficient
 /// at-most-once messages based on synchronized clocks".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ticket {
-    /// A random number. A lane has one open write for each key at most.
+    /// A random number. A slot has one open write for each key at most.
     pub lane: u64,
-    /// Greater than that of the lane's earlier writes to the key.
+    /// Greater than that of the slot's earlier writes to the key.
     pub stamp: Stamp,
 }
 
@@ -189,12 +189,12 @@ pub struct Ticket {
 #[serde(transparent)]
 pub struct Stamp(pub u64);
 
-/// A question to one replica of a key.
+/// A request to one replica of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VoteAsk {
     /// Change nothing, and show the object if it is newer than `have`.
     Read {
-        /// The ballot of the state that the asker has.
+        /// The ballot of the state that the requester has.
         have: Ballot,
     },
     /// Promise to accept no ballot of an earlier epoch, and show the object as for `Read`.
@@ -211,14 +211,14 @@ pub enum VoteAsk {
     },
 }
 
-/// A replica's answer to a `VoteAsk`. Everything in it is synced.
+/// A replica's response to a `VoteAsk`. Everything in it is synced.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vote {
     /// Whether the replica has done what was asked.
     pub is_granted: bool,
     /// The state of the replica after the request.
     pub standing: Standing,
-    /// Canonical bytes of its object, if the asker lacks it.
+    /// Canonical bytes of its object, if the requester lacks it.
     pub object: Option<Bytes>,
 }
 
@@ -278,7 +278,7 @@ impl ConditionalWrite {
         self.change.check()
     }
 
-    /// Returns a hash that tells this write from another one with the same ticket.
+    /// Returns a hash that tells this write from another one with the same idempotency key.
     #[must_use]
     pub fn digest(&self) -> u32 {
         let [a, b, c, d, ..] = *blake3::hash(&codec::encode(&(&self.change, self.fence))).as_bytes();
@@ -312,8 +312,8 @@ impl Change {
     /// Checks what needs no stored data.
     ///
     /// # Errors
-    /// `Limit`: the value is too long or too deep. `BadRequest`: it expires, the lease is too short or too long, or the
-    /// bounds contradict each other.
+    /// `Limit`: the value is too large or too deep. `BadRequest`: it expires, the lease is too short or too long, or
+    /// the bounds contradict each other.
     pub fn check(&self) -> Result<(), RequestError> {
         let limit = |limit: &str, actual: usize, max: usize| {
             Err(RequestError::Limit { limit: limit.into(), actual: actual as u64, max: max as u64 })
@@ -429,7 +429,7 @@ pub fn proposer_patience(farthest: Distance) -> Duration {
     Duration::from_millis(200) + 4 * farthest.round_trip()
 }
 
-/// Longest value in a consistent keyspace, in bytes. Every write, also a refused one, sends the value to all replicas.
+/// Largest value in a consistent keyspace, in bytes. Every write, also a refused one, sends the value to all replicas.
 pub const VERSIONED_BYTES_MAX: usize = 64 << 10;
 /// The greatest version at which a key begins: the year 2223, and 10^15 below 2^53.
 const FIRST_VERSION_MAX: u64 = 8_000_000_000_000_000;

@@ -73,14 +73,14 @@ pub enum RequestError {
     /// The delta is based on events that neither its contexts nor the session prove. Nothing changed.
     #[error("the operation covers events that its contexts do not prove")]
     ForgedContext,
-    /// All replicas answered, and events in the context are missing: data was lost. `object` is the best
+    /// All replicas responded, and events in the context are missing: data was lost. `object` is the best
     /// remaining state.
     #[error("the replicas have lost events that are in the context")]
     ContextLost {
         /// Canonical bytes of the best remaining state.
         object: Bytes,
     },
-    /// The replicas that answered in time do not have all events of the context yet. `object` is the newest
+    /// The replicas that responded in time do not have all events of the context yet. `object` is the newest
     /// known state. Read again later.
     #[error("the replicas are not up to date with the given context")]
     Stale {
@@ -134,12 +134,12 @@ pub enum RequestError {
         /// Number needed.
         needed: u8,
     },
-    /// Too few replicas answered, or for a read too few with complete data. Also returned if too few nodes
-    /// answered to change a layout or to prove that a keyspace does not exist. Nothing was stored. Try again
+    /// Too few replicas responded, or for a read too few with complete data. Also returned if too few nodes
+    /// responded to change a layout or to prove that a keyspace does not exist. Nothing was stored. Try again
     /// later.
     #[error("unavailable: {replied} of {needed} replicas responded")]
     Unavailable {
-        /// Number of answers.
+        /// Number of responses.
         replied: u8,
         /// Number needed.
         needed: u8,
@@ -167,7 +167,7 @@ pub enum RequestError {
     /// The disks are almost full. Writes are refused; reads and deletes still work. Nothing changed.
     #[error("the disk is full")]
     DiskFull,
-    /// Too few replicas answered for this sloppy write, and the nodes that could keep it for them have
+    /// Too few replicas responded for this sloppy write, and the nodes that could keep it for them have
     /// reached their limit of hints. Nothing changed. Try again later.
     #[error("too few replicas can be reached, and the fallback nodes have no capacity for more hints")]
     HintsFull,
@@ -193,24 +193,25 @@ pub enum RequestError {
         /// The node's name.
         name: String,
     },
-    /// The key has no room for another session, or for another gap of this one. Nothing changed. Send the operation again
-    /// without a session. Only a `Write` with `can_fall_back` gets this answer.
+    /// The key has no capacity for another session, or for another gap of this one. Nothing changed. Send the operation
+    /// again without a session. Only a `Write` with `can_fall_back` gets this response.
     #[error("the key is crowded; write without a session")]
     Crowded,
-    /// The key cannot tell whether the write with this ticket was made: the stamp is too old or too far ahead. This attempt
-    /// changed nothing. If there was no other attempt, send the write again with the given ticket.
+    /// The key cannot tell whether the write with this idempotency key was made: the stamp is too old or too far ahead.
+    /// This attempt changed nothing. If there was no other attempt, send the write again with the given idempotency
+    /// key.
     #[error("the idempotency key is refused, because its stamp is too old or too far ahead")]
     TicketRefused {
-        /// A ticket in a new lane. In the old lane, an earlier write may have had this stamp.
+        /// An idempotency key in a new sequence slot. In the old slot, an earlier write may have had this stamp.
         ticket: Ticket,
     },
 }
 
-/// Decodes a node's answer to a client. If the answer has a variant that only newer versions know, the outcome
+/// Decodes a node's response to a client. If the response has a variant that only newer versions know, the outcome
 /// of the request is unknown.
 ///
 /// # Errors
-/// The bytes are not an answer.
+/// The bytes are not a response.
 pub fn decode_answer<T: DeserializeOwned>(body: &[u8]) -> Result<Result<T, RequestError>, CodecError> {
     match codec::decode(body) {
         Err(error) if error.is_unknown_variant() => Ok(Err(RequestError::Unknown { acked: 0, needed: 1 })),
@@ -241,7 +242,7 @@ impl From<AdmitError> for RequestError {
 }
 
 impl RequestError {
-    /// Returns whether a request or its answer did not fit into a frame.
+    /// Returns whether a request or its response did not fit into a frame.
     #[must_use]
     pub fn is_frame_limit(&self) -> bool {
         matches!(self, Self::Limit { limit, .. } if limit == "frame")
@@ -324,7 +325,7 @@ impl RequestError {
     }
 }
 
-/// Converts a number of nodes to the `u8` in which errors and answers report it.
+/// Converts a number of nodes to the `u8` in which errors and responses report it.
 #[must_use]
 pub fn saturating_u8(count: usize) -> u8 {
     u8::try_from(count).unwrap_or(u8::MAX)

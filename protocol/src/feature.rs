@@ -14,7 +14,7 @@ pub struct Features(pub u64);
 impl Features {
     /// The node knows `KeyspaceSpec::ttl_max_s`.
     pub const EXPIRING_KEYSPACES: Self = Self(1);
-    /// The node or client knows contexts with a floor, and the node takes part in forgetting.
+    /// The node or client knows contexts with a floor, and the node takes part in tombstone GC.
     pub const FORGETTING: Self = Self(2);
     /// The node or client knows `Conflict::Refuse` and conditional writes.
     pub const CONSISTENT_KEYSPACES: Self = Self(4);

@@ -1,9 +1,9 @@
 //! Frames: they let many messages share one long-lived stream.
 //!
 //! Shape: `u32 length | u8 kind | u64 request id | body`, integers big-endian; `length` counts what follows
-//! it (9 + body). Frames of many requests interleave; the request id pairs an answer with its question.
+//! it (9 + body). Frames of many requests interleave; the request id pairs a response with its request.
 //! Source: docs/design/wire.md#frames.
-//! Limits: the reader refuses a frame that is too long after reading only its header.
+//! Limits: the reader refuses a frame that is too large after reading only its header.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -59,7 +59,7 @@ pub struct Frame {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FrameError {
-    /// The frame is longer than the reader allows.
+    /// The frame is larger than the reader allows.
     #[error("the frame has {bytes} bytes; the limit is {bytes_max}")]
     TooLong {
         /// Its length.
@@ -67,7 +67,7 @@ pub enum FrameError {
         /// The limit.
         bytes_max: u32,
     },
-    /// The frame is too short for kind and request id.
+    /// The frame is too small for kind and request id.
     #[error("the frame has {bytes} bytes, less than its header")]
     TooShort {
         /// Its length.
@@ -85,13 +85,13 @@ pub enum FrameError {
 #[derive(Debug)]
 pub struct FrameReader {
     buffered: BytesMut,
-    /// Whether `buffered` still has the memory of a long frame.
+    /// Whether `buffered` still has the memory of a large frame.
     is_oversized: bool,
     bytes_max: u32,
 }
 
 impl FrameReader {
-    /// Creates a reader that refuses frames longer than `bytes_max`.
+    /// Creates a reader that refuses frames larger than `bytes_max`.
     #[must_use]
     pub fn new(bytes_max: u32) -> Self {
         Self { buffered: BytesMut::new(), is_oversized: false, bytes_max }
@@ -141,7 +141,7 @@ impl FrameReader {
         Ok(Some(Frame { kind, request, body: frame }))
     }
 
-    /// Gives up the memory of long frames before the reader waits. An idle connection would keep it for ever.
+    /// Gives up the memory of large frames before the reader waits. An idle connection would keep it for ever.
     fn shrink(&mut self) {
         if std::mem::take(&mut self.is_oversized) {
             self.buffered = BytesMut::from(&self.buffered[..]);
@@ -170,15 +170,15 @@ const KEPT_BYTES_MAX: usize = 16 << 10;
 /// Code for closing a connection normally. The goodbye frame has the reason.
 pub const CLOSE_DONE: u32 = 0;
 /// Code for closing a connection because the other end does not read its data. A goodbye would not reach it,
-/// so the text of the close has the limit. The outcome of unanswered requests is unknown; connect again.
+/// so the text of the close has the limit. The outcome of in-flight requests is unknown; connect again.
 pub const CLOSE_SLOW_READER: u32 = 1;
-/// Longest frame that a node accepts from a client, in bytes: enough for an object of the largest size and
+/// Largest frame that a node accepts from a client, in bytes: enough for an object of the largest size and
 /// half a batch.
 pub const CLIENT_FRAME_BYTES_MAX: u32 = 16 << 20;
-/// Longest frame between nodes, and from node to client, bytes: objects may overshoot their limit
+/// Largest frame between nodes, and from node to client, bytes: objects may overshoot their limit
 /// (docs/design/data-model.md#limits).
 pub const PEER_FRAME_BYTES_MAX: u32 = 64 << 20;
-/// Longest object in a page of a scan, in bytes. The rest of the frame is for the rows before it.
+/// Largest object in a page of a scan, in bytes. The rest of the frame is for the rows before it.
 pub const PAGE_OBJECT_BYTES_MAX: u32 = PEER_FRAME_BYTES_MAX - (8 << 20);
 
 #[cfg(test)]

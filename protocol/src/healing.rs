@@ -1,9 +1,9 @@
 //! Reports for operators: the state of repair and data movement, and the state of one key on every node.
 //!
-//! Shape: the node that gets the request asks all others and returns their answers side by side.
+//! Shape: the node that gets the request asks all others and returns their responses side by side.
 //! Units: ages in whole seconds, by the clock of the reporting node. Keys and bytes are counted since the
 //! start of its process, unless noted otherwise.
-//! Invariant: a node that did not answer is listed without a report, not left out.
+//! Invariant: a node that did not respond is listed without a report, not left out.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -21,12 +21,12 @@ pub struct Amount {
     pub bytes: u64,
 }
 
-/// How far a cluster has forgotten, as one node sees it (docs/design/tombstone-gc.md).
+/// The progress of tombstone GC, as one node sees it (docs/design/tombstone-gc.md).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForgettingReport {
-    /// The cluster's day; `Day::NONE` until all members have run a version that forgets for a day.
+    /// The cluster's day; `Day::NONE` until all members have run a version with tombstone GC for a day.
     pub today: Day,
-    /// The actors that ended by this day are forgotten.
+    /// The actors that ended by this day are purged.
     pub horizon: Day,
     /// The members that the next horizon waits for.
     pub awaited: Vec<AwaitedMember>,
@@ -54,14 +54,14 @@ pub struct RepairView {
     pub node: NodeId,
     /// Its name.
     pub name: String,
-    /// Its report; `None` if it did not answer in time.
+    /// Its report; `None` if it did not respond in time.
     pub report: Option<RepairReport>,
 }
 
 /// A node's report on repair.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepairReport {
-    /// Comparisons of its partitions, one for each other holder.
+    /// Anti-entropy exchanges of its partitions, one for each other holder.
     pub compared: Vec<Compared>,
     /// Writes that it will deliver to other nodes, one entry for each of them.
     pub owed: Vec<Owed>,
@@ -76,7 +76,7 @@ pub struct RepairReport {
     pub damaged_rows: u64,
 }
 
-/// The comparison of a partition with another holder.
+/// The anti-entropy exchange of a partition with another holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compared {
     /// The partition.
@@ -111,7 +111,7 @@ pub enum RepairCause {
     ReadRepair,
     /// The write was missed and delivered later, from the sender's data or from a hint.
     Handoff,
-    /// A comparison of hash trees found that the data was missing.
+    /// A Merkle diff found that the data was missing.
     Exchange,
     /// All or almost all of the partition was missing and was transferred as a whole.
     Transfer,
@@ -119,7 +119,7 @@ pub enum RepairCause {
     Heal,
 }
 
-/// Progress of taking over partitions, since the start of the transition.
+/// Progress of taking over partitions, since the start of the rebalancing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pulls {
     /// Partitions still to be pulled, each counted once for every source.
@@ -141,7 +141,7 @@ pub struct Explanation {
     pub replicas: Vec<ReplicaView>,
     /// Writes of the key that are kept for a holder.
     pub hints: Vec<HintView>,
-    /// Stores known to the answering node, with the names of their nodes, to tell which node minted a dot.
+    /// Stores known to the responding node, with the names of their nodes, to tell which node minted a dot.
     pub stores: Vec<(Actor, String)>,
 }
 

@@ -62,7 +62,7 @@ hex_u64! {
     ViewId
 }
 hex_u64! {
-    /// Fingerprint of a node's whole system state, including keyspaces. Equal states have equal ids.
+    /// Fingerprint of a node's whole cluster metadata, including keyspaces. Equal states have equal ids.
     SystemId
 }
 
@@ -128,7 +128,7 @@ impl Actor {
     }
 
     /// Returns the last day on which writes of this actor are accepted. The actors of version 0.1.0's stores name no day,
-    /// and have ended before the cluster forgets anything.
+    /// and have ended before the cluster purges anything.
     #[must_use]
     pub fn last_day(self) -> Day {
         let day = if self.is_session() {
@@ -180,7 +180,7 @@ impl fmt::Debug for Actor {
     }
 }
 
-/// Log sequence number: the number of a record in the log of one cell. It always grows, and skips some
+/// Log sequence number: the number of a record in the write-ahead log of one cell. It always grows, and skips some
 /// numbers at each start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -222,10 +222,10 @@ impl fmt::Display for Class {
     }
 }
 
-/// One part of a class's hash space. `index` is in `0..PARTITIONS_COUNT`.
+/// One part of a replication class's hash space. `index` is in `0..PARTITIONS_COUNT`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Partition {
-    /// The class.
+    /// The replication class.
     pub class: Class,
     /// Number of the part.
     pub index: u16,

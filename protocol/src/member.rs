@@ -65,9 +65,9 @@ pub struct StoreLease {
 /// State of a member as another node sees it (SWIM §4.2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Liveness {
-    /// The member answers.
+    /// The member responds.
     Alive,
-    /// The member did not answer, and can still refute the suspicion.
+    /// The member did not respond, and can still refute the suspicion.
     Suspect,
     /// The member did not refute in time. It stays a member, and other nodes keep trying it.
     Down,

@@ -269,7 +269,7 @@ impl Object {
         removed
     }
 
-    /// Returns a small stand-in for the merge of this object and `delta`: the weight of its body is that of
+    /// Returns a small substitute for the merge of this object and `delta`: the weight of its body is that of
     /// the merged object, but it has little more content than the merge changes. Its context has only the actors that
     /// `delta` names. This avoids copying the whole object first.
     fn outline_with(&self, delta: &Self) -> Self {

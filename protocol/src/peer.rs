@@ -1,9 +1,9 @@
 //! Requests between nodes.
 //!
 //! Every request travels in a `PeerCall` with its deadline and the sender's view. The doc of every request
-//! names its answer, and what the receiver must have done before. A node uses the same requests for its own
+//! names its response, and what the receiver must have done before. A node uses the same requests for its own
 //! replica.
-//! Invariant: an answer never shows or confirms anything that is not synced at the answering replica
+//! Invariant: a response never shows or confirms anything that is not synced at the responding replica
 //! (docs/design/storage.md#the-visible-object).
 
 use std::time::Duration;
@@ -56,7 +56,7 @@ pub struct PeerCall {
     /// repair, which is served whatever the views (docs/design/layouts.md#views).
     pub view: Option<ViewId>,
     /// The sender's horizon, in a request of repair; otherwise `Day::NONE`. A receiver with another horizon refuses the
-    /// request: if only one side has forgotten a tombstone, deleted values could come back
+    /// request: if only one side has purged a tombstone, deleted values could come back
     /// (docs/design/tombstone-gc.md#the-horizon).
     pub horizon: Day,
     /// The request.
@@ -81,16 +81,16 @@ pub enum PeerRequest {
     /// A request for the receiver's replica of a partition.
     #[serde(rename = "R")]
     Replica(ReplicaRequest),
-    /// A request that compares replicas. Answer: `Repair`.
+    /// An anti-entropy request. Response: `Repair`.
     Repair(RepairAsk),
-    /// A request that the receiver answers without its replicas.
+    /// A request that the receiver serves without its replicas.
     Node(NodeRequest),
 }
 
 /// A request for the data of one partition. Requests that are frequent have names of one letter on the wire.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaRequest {
-    /// Join a delta or a whole object into the stored one. The receiver accepts any valid delta. Answer:
+    /// Join a delta or a whole object into the stored one. The receiver accepts any valid delta. Response:
     /// `Applied`, once it is synced.
     #[serde(rename = "A")]
     Apply {
@@ -101,7 +101,7 @@ pub enum ReplicaRequest {
         /// Reason for the request.
         cause: ApplyCause,
     },
-    /// Read one object. Answer: `Same` if its digest is `have`, otherwise `State` or `TooLong`. Only synced data is
+    /// Read one object. Response: `Same` if its digest is `have`, otherwise `State` or `TooLong`. Only synced data is
     /// returned.
     #[serde(rename = "G")]
     Get {
@@ -109,14 +109,14 @@ pub enum ReplicaRequest {
         place: Place,
         /// Digest of the sender's own version.
         have: Option<Digest>,
-        /// The longest object that the sender has room for; `None` for any.
+        /// The largest object that the sender has capacity for; `None` for any.
         #[serde(default)]
         bytes_max: Option<u32>,
     },
-    /// Read rows of one partition in order. Answer: `Rows`. Only synced data is returned, including vacant
+    /// Read rows of one partition in order. Response: `Rows`. Only synced data is returned, including vacant
     /// objects.
     Scan(PeerScan),
-    /// Check a session's delta (type and limits), then apply it. Answer: `Admitted` as soon as the check has
+    /// Check a session's delta (type and limits), then apply it. Response: `Admitted` as soon as the check has
     /// passed, then `Applied` once it is synced; or `Refused`. It can be repeated at any replica.
     Admit {
         /// The object.
@@ -128,7 +128,7 @@ pub enum ReplicaRequest {
         #[serde(default)]
         visitor: Option<Actor>,
     },
-    /// Mint an operation under the receiver's store incarnation. Answer: `Minted` once it is synced, or
+    /// Mint an operation under the receiver's store incarnation. Response: `Minted` once it is synced, or
     /// `Refused`. It must not be repeated, so only the node's own coordinator sends it.
     Mint {
         /// The object.
@@ -143,7 +143,7 @@ pub enum ReplicaRequest {
         #[serde(default)]
         dated_after: Hlc,
     },
-    /// Bind an operation, and apply nothing. Answer: `Bound` or `Refused`. If no answer comes, another replica
+    /// Bind an operation, and apply nothing. Response: `Bound` or `Refused`. If no response comes, another replica
     /// may be asked to bind it.
     Bind {
         /// The object's key.
@@ -158,9 +158,9 @@ pub enum ReplicaRequest {
         #[serde(default)]
         dated_after: Hlc,
     },
-    /// A request for a watch. Answer: `Watch`.
+    /// A request for a watch. Response: `Watch`.
     Watch(WatchAsk),
-    /// Keep a write for a primary that cannot be reached, and deliver it later. Answer: `Applied`, once it is
+    /// Keep a write for a primary that cannot be reached, and deliver it later. Response: `Applied`, once it is
     /// synced. The receiver does not need to hold the partition.
     Hold {
         /// The primary.
@@ -170,7 +170,7 @@ pub enum ReplicaRequest {
         /// Canonical bytes.
         delta: Bytes,
     },
-    /// Return the writes that the receiver keeps for a primary and one object, as stored by `Hold`. Answer:
+    /// Return the writes that the receiver keeps for a primary and one object, as stored by `Hold`. Response:
     /// `State`, with a vacant object without context if there are none.
     Held {
         /// The primary.
@@ -178,16 +178,16 @@ pub enum ReplicaRequest {
         /// The object.
         place: Place,
     },
-    /// Decide a read or write of a consistent keyspace, by asking the replicas to vote. Answer: `Current` for a read,
+    /// Decide a read or write of a consistent keyspace, by asking the replicas to vote. Response: `Current` for a read,
     /// `Decided` for a write. A refusal other than `unknown` means that this request has changed nothing.
     #[serde(rename = "P")]
     Propose(Proposal),
-    /// Vote on the state of a key of a consistent keyspace. Answer: `Voted`.
+    /// Vote on the state of a key of a consistent keyspace. Response: `Voted`.
     #[serde(rename = "V")]
     Vote {
         /// The key.
         place: Place,
-        /// The question.
+        /// The request.
         ask: VoteAsk,
     },
 }
@@ -264,7 +264,7 @@ impl ReplicaRequest {
         }
     }
 
-    /// Returns the partition, if the keyspace has this class. A scan names its partition itself.
+    /// Returns the partition, if the keyspace has this replication class. A scan names its partition itself.
     #[must_use]
     pub fn partition(&self, class: Class) -> Partition {
         match self {
@@ -286,9 +286,9 @@ impl ReplicaRequest {
 /// A request for what a node knows or does, beside its data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeRequest {
-    /// Compare the sender's durable system state with the receiver's. Answer: `Same` or `System`.
+    /// Compare the sender's durable cluster metadata with the receiver's. Response: `Same` or `System`.
     CompareSystem {
-        /// Fingerprint of the sender's durable system state.
+        /// Fingerprint of the sender's durable cluster metadata.
         fingerprint: SystemId,
         /// Time of the sender's clock.
         wall: WallTime,
@@ -299,14 +299,14 @@ pub enum NodeRequest {
         #[serde(default)]
         synced: Option<SyncedStores>,
     },
-    /// Join this system state (canonical bytes). Answer: `System`, with the result once it is durable.
+    /// Join this cluster metadata (canonical bytes). Response: `System`, with the result once it is durable.
     JoinSystem {
-        /// The sender's system state.
+        /// The sender's cluster metadata.
         state: Bytes,
     },
-    /// Asks whether the sender may mint dots up to the ends of these leases. Answer: `Leases`, with the latest
+    /// Asks whether the sender may mint dots up to the ends of these leases. Response: `Leases`, with the latest
     /// lease that the receiver has seen of each store. The receiver first stores the leases in the request durably,
-    /// so a later process with a copy of the same directory gets them as the answer
+    /// so a later process with a copy of the same directory gets them as the response
     /// (docs/design/data-model.md#actors).
     ConfirmLeases {
         /// The sender's stores, with the ends of their leases.
@@ -321,7 +321,7 @@ pub enum NodeRequest {
         /// acknowledgement with a higher lsn, the directory is an older copy.
         held: Vec<Lsn>,
     },
-    /// Deliver missed writes to a primary. Answer: `Owed`, before anything is durable.
+    /// Deliver pending handoffs to a primary. Response: `Owed`, before anything is durable.
     Owe {
         /// The primary.
         target: NodeId,
@@ -331,15 +331,16 @@ pub enum NodeRequest {
         /// receiver compares the partition with the primary.
         after: Option<Lsn>,
     },
-    /// Return the receiver's view of all members. Answer: `Members`.
+    /// Return the receiver's view of all members. Response: `Members`.
     Members,
-    /// Return the receiver's report on repair. Answer: `Report`.
+    /// Return the receiver's report on repair. Response: `Report`.
     Report,
     /// Drain the receiver: it must hand over its hints, and refuse client requests until it is restarted.
-    /// Answer: `Members`.
+    /// Response: `Members`.
     Drain,
-    /// Read a row of a consistent keyspace for a store that has lost rows of its partition. Answer: as for `Get`. The receiver
-    /// refuses with `NotSynced` until it has noted the loss durably. Its later votes then make the sender's earlier ones void.
+    /// Read a row of a consistent keyspace for a store that has lost rows of its partition. Response: as for `Get`. The
+    /// receiver refuses with `NotSynced` until it has noted the loss durably. Its later votes then make the sender's
+    /// earlier ones void.
     Refill {
         /// The key.
         place: Place,
@@ -357,7 +358,7 @@ pub enum ApplyCause {
     ReadRepair,
     /// The replica missed the write, and another node delivers it.
     Handoff,
-    /// A comparison of hash trees found that this replica was behind.
+    /// A Merkle diff found that this replica was behind.
     Exchange,
     /// No replica will apply the delta that this one has bound under these dots. It frees the author, and stores
     /// nothing.
@@ -385,12 +386,12 @@ pub struct PeerScan {
     pub bytes_max: u32,
 }
 
-/// An answer of a node.
+/// A response of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PeerResponse {
     /// The delta is stored durably.
     Applied(Applied),
-    /// The receiver's object or system state is the same.
+    /// The receiver's object or cluster metadata is the same.
     Same,
     /// The receiver's object.
     State {
@@ -415,16 +416,16 @@ pub enum PeerResponse {
         /// The acknowledgement of this replica.
         applied: Applied,
     },
-    /// The operation is bound. It takes effect when the asker has the delta applied, which can be repeated at
+    /// The operation is bound. It takes effect when the requester has the delta applied, which can be repeated at
     /// every replica.
     Bound {
         /// Canonical bytes of the delta.
         delta: Bytes,
-        /// The actor of the delta. The answering replica uses this actor for no other operation on the object
+        /// The actor of the delta. The responding replica uses this actor for no other operation on the object
         /// before it has the delta's dot, or is told `ApplyCause::Unused`.
         author: Actor,
     },
-    /// The joined, durable system state of the receiver.
+    /// The joined, durable cluster metadata of the receiver.
     System {
         /// Canonical bytes.
         state: Bytes,
@@ -436,18 +437,18 @@ pub enum PeerResponse {
     },
     /// The receiver's view of all members, itself included.
     Members(Vec<MemberStatus>),
-    /// The receiver will deliver the missed writes.
+    /// The receiver will deliver the pending handoffs.
     Owed,
     /// The receiver's report on repair.
     Report(Box<RepairReport>),
-    /// Answer to a request that compares replicas.
+    /// Response to an anti-entropy request.
     Repair(RepairAnswer),
-    /// Answer to a request for a watch.
+    /// Response to a request for a watch.
     Watch(WatchAnswer),
     /// The request was refused, and nothing was done.
     Refused(Refusal),
-    /// The object is longer than the request's `bytes_max`, or the next row of a scan is too long for a page. No other
-    /// request gets this answer.
+    /// The object is larger than the request's `bytes_max`, or the next row of a scan is too large for a page. No other
+    /// request gets this response.
     TooLong {
         /// The object's key.
         key: Bytes,
@@ -459,9 +460,9 @@ pub enum PeerResponse {
     },
     /// The receiver's vote.
     Voted(Box<Voted>),
-    /// The state of a key of a consistent keyspace, at a moment between the request and this answer.
+    /// The state of a key of a consistent keyspace, at a moment between the request and this response.
     Current {
-        /// Canonical bytes, without receipts.
+        /// Canonical bytes, without stored results.
         object: Bytes,
     },
     /// The outcome of a conditional write. A majority has stored it.
@@ -469,13 +470,13 @@ pub enum PeerResponse {
 }
 
 impl PeerResponse {
-    /// Returns whether the answer tells the content of stored objects.
+    /// Returns whether the response tells the content of stored objects.
     #[must_use]
     pub const fn shows_objects(&self) -> bool {
         matches!(self, Self::State { .. } | Self::Same | Self::Rows { .. } | Self::Watch(WatchAnswer::Shown { .. }))
     }
 
-    /// Returns the bytes of the stored objects that the answer shows.
+    /// Returns the bytes of the stored objects that the response shows.
     #[must_use]
     pub fn shown_bytes(&self) -> usize {
         if let Self::State { object, .. } | Self::Current { object } | Self::Watch(WatchAnswer::Shown { object, .. }) =
@@ -505,14 +506,14 @@ pub struct LeaseSeen {
 /// stores.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Applied {
-    /// Store of the answering replica that has the data.
+    /// Store of the responding replica that has the data.
     pub store: StoreGeneration,
     /// Number of that store on its node.
     pub cell: u8,
     /// Position in the store's change feed: the delta is there at this lsn or later.
     pub lsn: Lsn,
     /// The newest store generation that this replica knows of each other holder of the partition, at the time of the
-    /// answer. A missing holder still has its first store.
+    /// response. A missing holder still has its first store.
     pub known: Vec<(NodeId, StoreGeneration)>,
 }
 
@@ -533,11 +534,11 @@ pub struct SyncedStores {
 /// (docs/design/data-model.md#actors).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct StoreGeneration {
-    /// Number of stores that the node announced after the one in its first layout, as the system state counts
+    /// Number of stores that the node announced after the one in its first layout, as the cluster metadata counts
     /// them.
     pub generation: u64,
-    /// The store's incarnation. It orders two stores that were announced independently, as in the system
-    /// state.
+    /// The store's incarnation. It orders two stores that were announced independently, as in the cluster
+    /// metadata.
     pub incarnation: Actor,
     /// How often the store lost all or a part of the partition, or gave it up, and got it back.
     pub refill: RefillCount,
@@ -554,7 +555,7 @@ impl StoreGeneration {
 /// Why a replica refused a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
-    /// The replica knows a layout that the sender does not. The sender should exchange system states and try
+    /// The replica knows a layout that the sender does not. The sender should exchange cluster metadata and try
     /// again.
     #[error("the sender's view is outdated")]
     UnknownView,

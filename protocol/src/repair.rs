@@ -1,4 +1,4 @@
-//! Requests between nodes that compare replicas, to make them equal.
+//! Anti-entropy: requests between nodes that compare replicas, to make them equal.
 //!
 //! The rows of a partition are divided into `BUCKETS_COUNT` buckets. These are the leaves of a
 //! Merkle tree with levels of 1, 16, 256 and 1,024 nodes. A node first requests the roots, then the children
@@ -17,13 +17,13 @@ use crate::object::Digest;
 /// A request that compares the rows of two replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RepairAsk {
-    /// Return the roots of these partitions' trees, over everything synced when the request arrived. Answer:
+    /// Return the roots of these partitions' trees, over everything synced when the request arrived. Response:
     /// `Roots`.
     Roots {
         /// At most `ROOTS_MAX`.
         partitions: Vec<Partition>,
     },
-    /// Return the hashes of the children of some tree nodes of one level. Answer: `Nodes`.
+    /// Return the hashes of the children of some tree nodes of one level. Response: `Nodes`.
     Nodes {
         /// The partition.
         partition: Partition,
@@ -32,7 +32,7 @@ pub enum RepairAsk {
         /// The tree nodes in ascending order; at most `NODES_MAX`.
         nodes: Vec<u16>,
     },
-    /// Return keys and digests of the rows in these buckets. Answer: `Keys`.
+    /// Return keys and digests of the rows in these buckets. Response: `Keys`.
     Keys {
         /// The partition.
         partition: Partition,
@@ -41,11 +41,11 @@ pub enum RepairAsk {
         /// Return only rows that may have changed since the receiver's tree had this root, if it remembers
         /// when that was. All others were equal on both sides then.
         since: Option<u64>,
-        /// Whether the answer may end inside a bucket. Versions up to 0.2.0 list whole buckets in any case.
+        /// Whether the response may end inside a bucket. Versions up to 0.2.0 list whole buckets in any case.
         #[serde(default)]
         paging: KeyPaging,
     },
-    /// Return the sizes of the receiver's partitions, for everything synced when the request arrived. Answer:
+    /// Return the sizes of the receiver's partitions, for everything synced when the request arrived. Response:
     /// `Sizes`.
     Sizes,
 }
@@ -53,12 +53,12 @@ pub enum RepairAsk {
 /// How the keys of one bucket are listed. A client can choose keys so that millions of them are in the same bucket.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyPaging {
-    /// The answer has whole buckets, however long they are.
+    /// The response has whole buckets, however large they are.
     #[default]
     WholeBuckets,
-    /// The answer may end inside a bucket.
+    /// The response may end inside a bucket.
     FirstPage,
-    /// The same, and the answer begins after this row. The request names one bucket.
+    /// The same, and the response begins after this row. The request names one bucket.
     After(Box<Place>),
 }
 
@@ -74,7 +74,7 @@ impl RepairAsk {
     }
 }
 
-/// The answer to a `RepairAsk`, unless it is refused.
+/// The response to a `RepairAsk`, unless it is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RepairAnswer {
     /// Roots in the order of the request; `None` if the receiver does not hold the partition, or is still
@@ -86,7 +86,7 @@ pub enum RepairAnswer {
     Keys {
         /// Place and digest of each row.
         keys: Vec<(Place, Digest)>,
-        /// The last bucket in this answer. Later ones did not fit and must be requested again.
+        /// The last bucket in this response. Later ones did not fit and must be requested again.
         through: u16,
         /// The last row that is listed, if further rows of the bucket `through` did not fit.
         #[serde(default)]
@@ -119,7 +119,7 @@ pub fn bucket_of(place: &Place) -> u16 {
 
 /// Number of leaves of a partition's tree.
 pub const BUCKETS_COUNT: u16 = 1_024;
-/// Most roots in one request: all partitions of a class.
+/// Most roots in one request: all partitions of a replication class.
 pub const ROOTS_MAX: usize = 256;
 /// Most tree nodes in one request: a whole level.
 pub const NODES_MAX: usize = 256;

@@ -5,8 +5,8 @@
 //! run. A search first finds the run and then searches in it. An insertion moves the entries of one run, and
 //! the list of runs if that run is full. So large maps cost about as much as a `BTreeMap`. The code of
 //! `BTreeMap` is repeated for every pair of types, and made up a third of the browser's module.
-//! Invariants: every run except the first has an entry. Clients choose the order of keys, so no order may make short
-//! runs: only a removal leaves a run before the last one less than half full. Short runs are not merged, but free their
+//! Invariants: every run except the first has an entry. Clients choose the order of keys, so no order may make small
+//! runs: only a removal leaves a run before the last one less than half full. Small runs are not merged, but free their
 //! spare capacity.
 //! Tests can count the entries that are looked at (`steps`): objects consist of these maps, so this is the work on an
 //! object.

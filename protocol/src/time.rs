@@ -84,12 +84,13 @@ impl Day {
     }
 }
 
-/// The days that a node knows from the system state. Both are `Day::NONE` until the cluster has begun to forget.
+/// The days that a node knows from the cluster metadata. Both are `Day::NONE` until the cluster has begun to purge
+/// tombstones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Calendar {
     /// The latest day that has begun.
     pub today: Day,
-    /// Replicas may have forgotten the actors that ended by this day.
+    /// Replicas may have purged the actors that ended by this day.
     pub horizon: Day,
 }
 

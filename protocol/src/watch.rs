@@ -1,8 +1,8 @@
 //! Watches of a key, a collection or a partition: requests of clients, and the requests between nodes that they cause.
 //!
-//! Shape: every request gets one answer. A client asks for changes after a cursor. The answer comes as soon
+//! Shape: every request gets one response. A client asks for changes after a cursor. The response comes as soon
 //! as there is one, or without changes at the deadline; it contains the cursor for the next request. So no
-//! node keeps state between two requests, any node can answer the next one, and a slow client gets the newest
+//! node keeps state between two requests, any node can respond to the next one, and a slow client gets the newest
 //! state of each key instead of a queue.
 //! Source: docs/design/requests.md#watches; Garage's K2V `PollRange`. See docs/decisions/0022.
 
@@ -14,12 +14,12 @@ use crate::client::Row;
 use crate::id::{Actor, Class, Lsn, Partition};
 use crate::time::Day;
 
-/// Returns the changes of a place after a cursor. Answer: `Changes`.
+/// Returns the changes of a place after a cursor. Response: `Changes`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watch {
     /// A key, or its whole collection if the key is empty.
     pub place: Place,
-    /// The cursor. `None` requests a cursor for the present, which is answered at once.
+    /// The cursor. `None` requests a cursor for the present, which is served at once.
     pub cursor: Option<Bytes>,
     /// Watch all keys of the keyspace in this partition; `place` then has neither collection nor key. An older node
     /// skips this field, and refuses such a place.
@@ -27,14 +27,14 @@ pub struct Watch {
     pub partition: Option<u16>,
 }
 
-/// The answer to `Watch`.
+/// The response to `Watch`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Changes {
     /// The newest state of each changed key; vacant if it was deleted. Empty if nothing changed before the
     /// deadline.
     pub rows: Vec<Row>,
     /// Cursor for the next request. `None`: the old cursor cannot be used any more, because its replicas are
-    /// gone or have forgotten the changes after it. Request a new cursor, and then read the current content.
+    /// gone or have dropped the changes after it. Request a new cursor, and then read the current content.
     pub cursor: Option<Bytes>,
     /// As in `Got`, for each row.
     #[serde(default, skip_serializing_if = "Day::is_none")]
@@ -44,12 +44,12 @@ pub struct Changes {
 /// A request of a node to a replica, for a watch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WatchAsk {
-    /// Return the keys of a place that changed after a mark. Answer: `Changed`, as soon as there are any, or
+    /// Return the keys of a place that changed after a mark. Response: `Changed`, as soon as there are any, or
     /// without keys after a while.
     Changes {
         /// A key, or its whole collection if the key is empty.
         place: Place,
-        /// The mark. With `None`, or with the mark of another store, the answer is `Changed` at once, with
+        /// The mark. With `None`, or with the mark of another store, the response is `Changed` at once, with
         /// the current mark.
         after: Option<Mark>,
         /// Milliseconds to wait for a change.
@@ -72,21 +72,21 @@ pub enum WatchAsk {
         /// As in `Changes`.
         ticket: u64,
     },
-    /// Stop waiting for changes. Neither this request nor the cancelled one gets an answer.
+    /// Stop waiting for changes. Neither this request nor the cancelled one gets a response.
     Cancel {
         /// The watched place.
         place: Place,
-        /// The ticket of the `Changes` request.
+        /// The id of the `Changes` request.
         ticket: u64,
         /// The partition, if the request was `PartitionChanges`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         partition: Option<u16>,
     },
-    /// Return an object and the position of its last change. Answer: `Shown`, or `PeerResponse::TooLong`.
+    /// Return an object and the position of its last change. Response: `Shown`, or `PeerResponse::TooLong`.
     Show {
         /// The object.
         place: Place,
-        /// The longest object that the sender has room for; `None` for any.
+        /// The largest object that the sender has capacity for; `None` for any.
         #[serde(default)]
         bytes_max: Option<u32>,
     },
@@ -104,7 +104,7 @@ impl WatchAsk {
         }
     }
 
-    /// Returns the partition, if the keyspace has this class.
+    /// Returns the partition, if the keyspace has this replication class.
     #[must_use]
     pub fn partition(&self, class: Class) -> Partition {
         match self {
@@ -117,14 +117,14 @@ impl WatchAsk {
         }
     }
 
-    /// Returns whether the replica answers only after a change, or after a while.
+    /// Returns whether the replica responds only after a change, or after a while.
     #[must_use]
     pub const fn waits_for_changes(&self) -> bool {
         matches!(self, Self::Changes { .. } | Self::PartitionChanges { .. })
     }
 }
 
-/// The answer to a `WatchAsk`, unless it is refused.
+/// The response to a `WatchAsk`, unless it is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WatchAnswer {
     /// All changes between two marks, synced at the replica.

@@ -24,7 +24,7 @@ impl Client {
     /// Creates a keyspace.
     ///
     /// # Errors
-    /// `keyspace_exists`, `bad_request`, `unknown` (then call `show_keyspace`), or no node answered.
+    /// `keyspace_exists`, `bad_request`, `unknown` (then call `show_keyspace`), or no node responded.
     pub async fn create_keyspace(&self, name: &str, spec: KeyspaceSpec) -> Result<KeyspaceInfo, Error> {
         let name = KeyspaceName::new(name)?;
         self.administer(ClientRequest::Keyspace(KeyspaceRequest::Create { name, spec }), Repeat::CountsAgain).await
@@ -33,7 +33,7 @@ impl Client {
     /// Returns the current settings of a keyspace.
     ///
     /// # Errors
-    /// `unknown_keyspace`, or no node answered.
+    /// `unknown_keyspace`, or no node responded.
     pub async fn show_keyspace(&self, name: &str) -> Result<KeyspaceInfo, Error> {
         let name = KeyspaceName::new(name)?;
         self.administer(ClientRequest::Keyspace(KeyspaceRequest::Show { name }), Repeat::Reads).await
@@ -42,7 +42,7 @@ impl Client {
     /// Returns all keyspaces, sorted by name.
     ///
     /// # Errors
-    /// No node answered.
+    /// No node responded.
     pub async fn list_keyspaces(&self) -> Result<Vec<KeyspaceInfo>, Error> {
         let answer = self.engine.question(ClientRequest::Keyspace(KeyspaceRequest::List), Repeat::Reads).await?;
         if let ClientResponse::Keyspaces(keyspaces) = answer { Ok(keyspaces) } else { Err(not_a("list of keyspaces")) }
@@ -51,7 +51,7 @@ impl Client {
     /// Changes the settings of a keyspace that can be changed.
     ///
     /// # Errors
-    /// `unknown_keyspace`, `unknown`, or no node answered.
+    /// `unknown_keyspace`, `unknown`, or no node responded.
     pub async fn set_keyspace(&self, name: &str, change: KeyspaceChange) -> Result<KeyspaceInfo, Error> {
         let name = KeyspaceName::new(name)?;
         self.administer(ClientRequest::Keyspace(KeyspaceRequest::Set { name, change }), Repeat::CountsOnce).await
@@ -61,16 +61,16 @@ impl Client {
     /// starts empty.
     ///
     /// # Errors
-    /// `unknown_keyspace`, `unknown`, or no node answered.
+    /// `unknown_keyspace`, `unknown`, or no node responded.
     pub async fn drop_keyspace(&self, name: &str) -> Result<KeyspaceInfo, Error> {
         let name = KeyspaceName::new(name)?;
         self.administer(ClientRequest::Keyspace(KeyspaceRequest::Drop { name }), Repeat::CountsAgain).await
     }
 
-    /// Returns the nodes that hold each partition of a class of keyspaces.
+    /// Returns the nodes that hold each partition of a replication class of keyspaces.
     ///
     /// # Errors
-    /// No node answered.
+    /// No node responded.
     pub async fn routes(&self, class: Class) -> Result<Arc<Routes>, Error> {
         self.engine.fetch_routes(class).await
     }
@@ -78,7 +78,7 @@ impl Client {
     /// Returns the status of the cluster as one node sees it.
     ///
     /// # Errors
-    /// No node answered.
+    /// No node responded.
     pub async fn status(&self) -> Result<Status, Error> {
         let answer = self.engine.question(ClientRequest::Cluster(ClusterRequest::Status), Repeat::Reads).await?;
         if let ClientResponse::Status(status) = answer { Ok(*status) } else { Err(not_a("status")) }
@@ -87,16 +87,16 @@ impl Client {
     /// Returns each node's view of all members. A node that cannot be reached is listed without a view.
     ///
     /// # Errors
-    /// No node answered.
+    /// No node responded.
     pub async fn member_views(&self) -> Result<Vec<MemberView>, Error> {
         let answer = self.engine.question(ClientRequest::Cluster(ClusterRequest::MemberViews), Repeat::Reads).await?;
         if let ClientResponse::MemberViews(views) = answer { Ok(views) } else { Err(not_a("list of member views")) }
     }
 
-    /// Returns the layouts, the staged changes and the progress of transitions, as one node knows them.
+    /// Returns the layouts, the staged changes and the progress of rebalancing, as one node knows them.
     ///
     /// # Errors
-    /// No node answered.
+    /// No node responded.
     pub async fn layouts(&self) -> Result<Layouts, Error> {
         layouts(self.engine.question(ClientRequest::Cluster(ClusterRequest::Layouts), Repeat::Reads).await?)
     }
@@ -105,7 +105,7 @@ impl Client {
     /// partitions, so do not call this every second.
     ///
     /// # Errors
-    /// No node answered.
+    /// No node responded.
     pub async fn layouts_weighed(&self) -> Result<Layouts, Error> {
         layouts(self.engine.question(ClientRequest::Cluster(ClusterRequest::WeighLayouts), Repeat::Reads).await?)
     }
@@ -113,7 +113,7 @@ impl Client {
     /// Returns the state of repair on every node. A node that cannot be reached is listed without a report.
     ///
     /// # Errors
-    /// No node answered.
+    /// No node responded.
     pub async fn repair(&self) -> Result<Vec<RepairView>, Error> {
         let answer = self.engine.question(ClientRequest::Cluster(ClusterRequest::Repair), Repeat::Reads).await?;
         if let ClientResponse::Repair(views) = answer { Ok(views) } else { Err(not_a("report on repair")) }
@@ -122,7 +122,7 @@ impl Client {
     /// Returns the state of a key on every replica, and the hints kept for replicas.
     ///
     /// # Errors
-    /// `unknown_keyspace`, `keyspace_gone`, `config` (the address does not fit the keyspace), or no node answered.
+    /// `unknown_keyspace`, `keyspace_gone`, `config` (the address does not fit the keyspace), or no node responded.
     pub async fn explain(&self, address: &Address) -> Result<Explanation, Error> {
         let place = self.key(address).await?.place;
         let answer =
@@ -134,7 +134,7 @@ impl Client {
     /// `layouts`.
     ///
     /// # Errors
-    /// `layout_refused`, `bad_request`, `unknown` (then call `layouts`), or no node answered.
+    /// `layout_refused`, `bad_request`, `unknown` (then call `layouts`), or no node responded.
     pub async fn change_layout(&self, change: LayoutChange) -> Result<Layouts, Error> {
         layouts(
             self.engine
@@ -144,11 +144,11 @@ impl Client {
     }
 
     /// Drains a node: it hands over the hints that it keeps for others, and refuses client requests until it
-    /// is restarted. Repeat the call until `members` in the answer shows the node as `Parted`; then it can be
+    /// is restarted. Repeat the call until `members` in the response shows the node as `Parted`; then it can be
     /// stopped.
     ///
     /// # Errors
-    /// No node answered that can reach the drained node.
+    /// No node responded that can reach the drained node.
     pub async fn drain(&self, node: NodeId) -> Result<Status, Error> {
         let answer =
             self.engine.question(ClientRequest::Cluster(ClusterRequest::Drain { node }), Repeat::Reads).await?;
@@ -159,7 +159,7 @@ impl Client {
     /// be read again. `expires_at`: `None` for never.
     ///
     /// # Errors
-    /// `bad_request`, `limit`, `unknown` (then create another one), or no node answered.
+    /// `bad_request`, `limit`, `unknown` (then create another one), or no node responded.
     pub async fn create_token(
         &self,
         name: &str,
@@ -179,7 +179,7 @@ impl Client {
     /// has stored it.
     ///
     /// # Errors
-    /// `bad_request`, `limit`, `unknown`, or no node answered.
+    /// `bad_request`, `limit`, `unknown`, or no node responded.
     pub async fn register(&self, credential: Credential) -> Result<(), Error> {
         let answer =
             self.engine.question(ClientRequest::Access(AccessRequest::Add(credential)), Repeat::CountsOnce).await?;
@@ -189,7 +189,7 @@ impl Client {
     /// Returns all valid credentials with their grants.
     ///
     /// # Errors
-    /// No node answered.
+    /// No node responded.
     pub async fn credentials(&self) -> Result<Vec<Credential>, Error> {
         credentials(self.engine.question(ClientRequest::Access(AccessRequest::List), Repeat::Reads).await?)
     }
@@ -198,7 +198,7 @@ impl Client {
     /// of it later.
     ///
     /// # Errors
-    /// `unknown_credential`, `unknown`, or no node answered.
+    /// `unknown_credential`, `unknown`, or no node responded.
     pub async fn revoke(&self, id: CredentialId) -> Result<(), Error> {
         let answer =
             self.engine.question(ClientRequest::Access(AccessRequest::Revoke { id }), Repeat::CountsOnce).await?;
@@ -228,7 +228,7 @@ impl Engine {
         locked(&self.keyspaces).remove(name);
     }
 
-    /// Returns the class of a keyspace that was looked up before.
+    /// Returns the replication class of a keyspace that was looked up before.
     pub(super) fn class_of(&self, keyspace: KeyspaceId) -> Option<Class> {
         locked(&self.keyspaces).values().find(|info| info.id == keyspace).map(|info| info.spec.class)
     }

@@ -110,7 +110,7 @@ impl Batch {
         Ok(verdicts.into_iter().map(|verdict| verdict.unwrap_or_else(lost)).collect())
     }
 
-    /// Reads as many keys as fit into one answer. Returns the rest.
+    /// Reads as many keys as fit into one response. Returns the rest.
     async fn read_some(&mut self, some: &[usize], verdicts: &mut Verdicts) -> Result<Vec<usize>, Error> {
         let deadline = self.client.engine.deadline(self.deadline);
         let session = self.client.engine.session(deadline).await?;
@@ -244,7 +244,7 @@ impl Batch {
         Ok(later.to_vec())
     }
 
-    /// Sends a batch and returns one answer for each request, also after an error.
+    /// Sends a batch and returns one response for each request, also after an error.
     async fn ask(
         &self,
         session: &Arc<SharedSession>,
@@ -285,12 +285,12 @@ impl Item {
     }
 }
 
-/// Returns whether a read was refused only because the answer to its batch was full.
+/// Returns whether a read was refused only because the response to its batch was full.
 fn is_for_another_answer(error: &Error) -> bool {
     matches!(error, Error::Request(RequestError::Limit { limit, .. }) if limit == "batch_response")
 }
 
-/// Returns the answers in the response to a batch.
+/// Returns the results in the response to a batch.
 fn answers(response: ClientResponse, count: usize) -> Result<Vec<Result<ClientResponse, Error>>, Error> {
     let ClientResponse::Batch(answers) = response else { return Err(not_a("batch")) };
     if answers.len() != count {
@@ -299,8 +299,8 @@ fn answers(response: ClientResponse, count: usize) -> Result<Vec<Result<ClientRe
     Ok(answers.into_iter().map(|answer| answer.map_err(Error::Request)).collect())
 }
 
-/// Closes a bound operation with the answer from its batch. A refusal is not final if another attempt of the batch may
-/// have been stored.
+/// Closes a bound operation with the response from its batch. A refusal is not final if another attempt of the batch
+/// may have been stored.
 fn close(open: &mut OpenGuard, answer: Result<ClientResponse, Error>, has_rival: bool) -> Result<BatchAnswer, Error> {
     let error = match answer.and_then(written) {
         Ok(written) => {

@@ -1,4 +1,4 @@
-//! The engine: it carries a request from its first attempt to its answer, and keeps the session that all
+//! The engine: it carries a request from its first attempt to its response, and keeps the session that all
 //! requests share.
 //!
 //! `retry` decides and `transport` sends; the engine adds timers and locks. No lock is held across an await.
@@ -71,7 +71,7 @@ pub(super) struct Ask {
 /// Set once an attempt may have reached its node.
 pub(super) type Left = Arc<AtomicBool>;
 
-/// The answer to one attempt of a request.
+/// The response to one attempt of a request.
 pub(super) struct Reply<T> {
     pub(super) answer: T,
     /// Whether another attempt may have been stored.
@@ -167,7 +167,7 @@ impl Engine {
         locked(&self.session).take()?.suspend()
     }
 
-    /// Sends a request over connections of `grant`'s session until there is an answer or no further attempt
+    /// Sends a request over connections of `grant`'s session until there is a response or no further attempt
     /// can help.
     pub(super) async fn ask(&self, grant: SessionGrant, ask: Ask) -> Result<ClientResponse, Failure> {
         self.reply_to(grant, ask).await.map(|reply| reply.answer)
@@ -288,7 +288,7 @@ impl Engine {
         attempts.ended(now, end, &mut *rng);
     }
 
-    /// Notes that the nodes of all open attempts have not answered yet.
+    /// Notes that the nodes of all open attempts have not responded yet.
     fn note_silence(&self, open: &[(Arc<Target>, Left)], now: Instant) {
         for (target, left) in open {
             let mut rng = locked(&self.rng);
@@ -306,7 +306,7 @@ impl Engine {
     }
 
     /// Returns the time limit for the node. It is a little shorter than the remaining time, so that the
-    /// node's answer still arrives in time.
+    /// node's response still arrives in time.
     pub(super) fn deadline_ms(&self, deadline: Instant) -> u32 {
         let left = deadline.since(self.clock.instant());
         let left = left.saturating_sub((left / 10).min(ANSWER_TRAVELS));
@@ -329,5 +329,5 @@ async fn first_of<F: Future>(futures: &mut Vec<Pin<Box<F>>>) -> F::Output {
     .await
 }
 
-/// Time reserved for the way of the answer.
+/// Time reserved for the way of the response.
 const ANSWER_TRAVELS: Duration = Duration::from_millis(100);

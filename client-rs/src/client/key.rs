@@ -114,7 +114,7 @@ impl Key {
     /// See docs/errors.md; `unknown` contains the bound operation.
     pub async fn delete(&self) -> Result<Written, Error> {
         match self.read().await {
-            // An object that is too long to be read must not stay for ever.
+            // An object that is too large to be read must not stay for ever.
             Err(Error::Request(error)) if error.is_frame_limit() => self.client.engine.delete_unread(self).await,
             read => read?.operate(Operation::Delete).await,
         }
@@ -134,7 +134,7 @@ impl Key {
     /// Returns the nodes that hold the key, in order of preference.
     ///
     /// # Errors
-    /// No node answered.
+    /// No node responded.
     pub async fn locate(&self) -> Result<Vec<NodeEndpoint>, Error> {
         let class = self.info.spec.class;
         let routes = self.client.routes(class).await?;
@@ -195,7 +195,7 @@ macro_rules! request_options {
             self.changed(|options| options.w = Some(w))
         }
 
-        /// Allows fallback nodes to store writes for replicas that do not answer in time, whatever the
+        /// Allows fallback nodes to store writes for replicas that do not respond in time, whatever the
         /// keyspace's setting. The result has the number of fallbacks used. Until they have handed the write
         /// over, a read may miss it, even with r + w > n.
         #[must_use]

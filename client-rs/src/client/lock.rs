@@ -70,7 +70,7 @@ impl Lock {
         let mut asked_at = Instant::now();
         let fence = self.key.apply(Change::Acquire { value: self.holder.clone(), lease_ms }).await?.version;
 
-        // A slow answer has used up much of the lease.
+        // A slow response has used up much of the lease.
         if asked_at.elapsed() > length / 2 {
             asked_at = Instant::now();
             self.key.apply(Change::Renew { fence }).await?;

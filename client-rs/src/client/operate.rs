@@ -237,17 +237,17 @@ pub(super) fn version_in(info: &KeyspaceInfo, object: &Object) -> (Option<Versio
     state.map(|state| (state.version(), state.ledger.lease)).unwrap_or_default()
 }
 
-/// Creates the error for an answer of the wrong kind.
+/// Creates the error for a response of the wrong kind.
 pub(super) fn not_a(wanted: &str) -> Error {
     Error::Protocol { reason: format!("unexpected response: expected a {wanted}") }
 }
 
-/// Returns the answer to a write.
+/// Returns the response to a write.
 pub(super) fn written(response: ClientResponse) -> Result<Written, Error> {
     if let ClientResponse::Written(written) = response { Ok(written) } else { Err(not_a("acknowledgement")) }
 }
 
-/// Returns the answer to a write without a session.
+/// Returns the response to a write without a session.
 pub(super) fn minted(response: ClientResponse) -> Result<Written, Error> {
     Ok(Written { at_least_once: true, ..written(response)? })
 }

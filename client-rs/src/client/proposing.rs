@@ -1,9 +1,9 @@
 //! Sends reads and writes of consistent keyspaces to the proposer of their key.
 //!
 //! Shape: the request goes to the first replica in the order that all nodes use. If that one is silent, the next one is asked as
-//! well. All attempts of a write have one ticket, so the write counts once.
+//! well. All attempts of a write have one idempotency key, so the write counts once.
 //! Source: docs/design/conditional-writes.md#tickets.
-//! Invariant: a write gets a new ticket only if no attempt with the old one can have been applied.
+//! Invariant: a write gets a new idempotency key only if no attempt with the old one can have been applied.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,15 +24,16 @@ use crate::error::Error;
 use crate::retry::Repeat;
 use crate::transport::{Target, locked};
 
-/// The lanes of one client. Writes to a key that follow each other use the same lane, so the key needs only one receipt for them.
+/// The sequence slots of one client. Writes to a key that follow each other use the same sequence slot, so the key
+/// needs only one stored result for them.
 #[derive(Debug)]
 pub(super) struct Lanes {
     first: u64,
-    /// The latest stamp, and for each key with open writes which of its lanes are taken.
+    /// The latest stamp, and for each key with open writes which of its slots are taken.
     state: Mutex<(Stamp, BTreeMap<Place, Vec<bool>>)>,
 }
 
-/// A lane of one key, until the write ends.
+/// A sequence slot of one key, until the write ends.
 struct TakenLane<'a> {
     lanes: &'a Lanes,
     place: &'a Place,
@@ -96,7 +97,7 @@ impl Engine {
         }
     }
 
-    /// Sends a read or a write until there is an answer.
+    /// Sends a read or a write until there is a response.
     pub(super) async fn propose(
         self: &Arc<Self>,
         key: &Key,

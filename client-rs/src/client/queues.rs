@@ -4,8 +4,8 @@
 //! has the `Turn` of a key is sent, and the others wait. An addition takes the waiting additions to its counter along as
 //! *riders*: they are sent as one, and all get its verdict.
 //! Source: docs/design/requests.md#busy-counters.
-//! Invariants: a key has a queue exactly while its turn exists. No addition passes an operation that is not an addition.
-//! A rider gets its verdict before its own deadline.
+//! Invariants: a key has a queue exactly while its permit exists. No addition passes an operation that is not an
+//! addition. A rider gets its verdict before its own deadline.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -79,7 +79,8 @@ impl CounterQueues {
         ended.unwrap_or_else(|_| Called::Ended(Err(stopped())))
     }
 
-    /// Adds the operation to the queue of its key, and returns its ticket; `None` if it has the turn at once.
+    /// Adds the operation to the queue of its key, and returns its sequence number; `None` if it has the permit at
+    /// once.
     fn enter(&self, intent: &Intent<'_>, deadline: Instant) -> Option<(u64, oneshot::Receiver<Called>)> {
         let Queues { by_place, last_ticket } = &mut *locked(&self.0);
         let Some(queue) = by_place.get_mut(intent.place) else {
@@ -135,7 +136,7 @@ impl Drop for Turn {
             return;
         };
         drop(queues);
-        // If its caller has left in the meantime, this turn is dropped, too.
+        // If its caller has left in the meantime, this permit is dropped, too.
         let _gone = next.call.send(Called::Turn(Self { queues: self.queues.clone(), place: self.place.clone() }));
     }
 }

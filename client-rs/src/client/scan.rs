@@ -122,9 +122,9 @@ pub struct Page {
     pub rows: Vec<Row>,
     /// Position for the next page; `None` at the end.
     pub cursor: Option<Cursor>,
-    /// False if fewer than `r` replicas answered: rows may be missing. Also false if a row is too long for a page.
+    /// False if fewer than `r` replicas responded: rows may be missing. Also false if a row is too large for a page.
     pub complete: bool,
-    /// Collection and key of a row that is too long for a page, if no other row is missing.
+    /// Collection and key of a row that is too large for a page, if no other row is missing.
     pub left_out: Option<(Bytes, Bytes)>,
 }
 
@@ -133,7 +133,7 @@ pub struct Page {
 pub struct Count {
     /// Number of rows with content.
     pub rows: u64,
-    /// False if fewer than `r` replicas answered: rows may be missing.
+    /// False if fewer than `r` replicas responded: rows may be missing.
     pub complete: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Tests of the client with a cluster in memory and a paused clock: nodes that do not answer, refuse, or
+//! Tests of the client with a cluster in memory and a paused clock: nodes that do not respond, refuse, or
 //! disappear.
 
 mod fake;

@@ -146,7 +146,7 @@ impl Watch {
         if self.ready.is_empty() && !self.has_ended { self.source.cursor() } else { self.before.clone() }
     }
 
-    /// Polls for the events of the next answer; there may be none.
+    /// Polls for the events of the next response; there may be none.
     fn poll_events(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<WatchEvent>, Error>> {
         match &mut self.source {
             WatchSource::Keyspace(watching) => watching.poll_events(cx),
@@ -204,7 +204,7 @@ impl Stream for Watch {
     }
 }
 
-/// Sends requests until there is a usable answer.
+/// Sends requests until there is a usable response.
 async fn next_events(
     client: Client,
     info: Arc<KeyspaceInfo>,
@@ -326,6 +326,6 @@ impl FromStr for WatchCursor {
 
 /// The cursor of a keyspace begins with this.
 const OF_KEYSPACE: &str = "k";
-/// Longest time that a node waits for a change before it answers that there was none. It bounds the time
+/// Longest time that a node waits for a change before it responds that there was none. It bounds the time
 /// until a failed node is noticed.
 const WAIT: Duration = Duration::from_secs(20);

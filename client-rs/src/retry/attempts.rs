@@ -1,7 +1,7 @@
 //! The attempts of one request.
 //!
 //! Shape: the caller calls `step`, starts the attempt that it asks for, reports the result with `ended`, and
-//! calls `step` again. If an attempt gets no answer and the request can safely be sent twice, a second
+//! calls `step` again. If an attempt gets no response and the request can safely be sent twice, a second
 //! attempt runs beside it (a hedge). Every node is tried once before the first pause.
 //! Invariants: no attempt starts after the deadline. A refusal is returned only if no other attempt can have
 //! been stored; otherwise the result is "may have happened". A request that could count twice is not repeated
@@ -31,9 +31,9 @@ pub enum Repeat {
 pub enum End {
     /// The request was not sent, because there was no connection.
     NotSent,
-    /// The request was sent, but the connection ended before the answer.
+    /// The request was sent, but the connection ended before the response.
     Lost,
-    /// A node answered with an error.
+    /// A node responded with an error.
     Answered(RequestError),
 }
 
@@ -53,14 +53,14 @@ pub enum Step {
 pub struct GiveUp {
     /// Whether some replica may have stored the request. Always false for reads.
     pub may_have_happened: bool,
-    /// The most useful error answer; `None` if no node answered.
+    /// The most useful error response; `None` if no node responded.
     pub answer: Option<RequestError>,
     /// Whether any attempt was sent.
     pub sent: bool,
 }
 
 impl GiveUp {
-    /// Returns whether the key had no room for the session.
+    /// Returns whether the key had no capacity for the session.
     #[must_use]
     pub const fn is_crowded(&self) -> bool {
         matches!(self.answer, Some(RequestError::Crowded))
@@ -124,7 +124,7 @@ impl Attempts {
         Self { may_have_happened: true, ..self }
     }
 
-    /// Disables hedging, for a request that may be answered late on purpose.
+    /// Disables hedging, for a request that may be served late on purpose.
     #[must_use]
     pub fn one_by_one(self) -> Self {
         Self { hedge_after: Duration::MAX, ..self }
@@ -136,7 +136,7 @@ impl Attempts {
         Self { hedge_after: self.hedge_after.min(time), ..self }
     }
 
-    /// Sets whether all running attempts wait for nodes that answer no other request either.
+    /// Sets whether all running attempts wait for nodes that respond to no other request either.
     pub const fn note_avoided(&mut self, is_avoided: bool) {
         self.is_avoided = is_avoided;
     }
@@ -211,7 +211,7 @@ impl Attempts {
         };
     }
 
-    /// Keeps the most useful answer: a final error is preferred to a retryable one.
+    /// Keeps the most useful response: a final error is preferred to a retryable one.
     fn note(&mut self, error: RequestError) {
         // The node already waited until its deadline before it reported a stale read, so do not retry.
         let comes_back = error.is_retryable() && !matches!(error, RequestError::Stale { .. });
@@ -268,7 +268,7 @@ impl Attempts {
 const HEDGE_PART: u32 = 5;
 /// The next node is tried beside one whose connection is not there after this. Source: RFC 8305 §5.
 const CONNECTING_AFTER: Duration = Duration::from_millis(250);
-/// Most attempts of one request that wait for an answer at the same time.
+/// Most attempts of one request that wait for a response at the same time.
 const LEFT_MAX: u32 = 3;
 
 #[cfg(test)]

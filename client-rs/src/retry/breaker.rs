@@ -37,12 +37,12 @@ impl Breaker {
         self.open_until
     }
 
-    /// Notes that the node answered.
+    /// Notes that the node responded.
     pub fn succeeded(&mut self) {
         *self = Self::default();
     }
 
-    /// Notes that the node did not answer a request.
+    /// Notes that the node did not respond to a request.
     pub fn failed(&mut self, now: Instant, rng: &mut impl Rng) {
         self.failures = self.failures.saturating_add(1);
         if self.failures >= FAILURES_MAX {
@@ -57,7 +57,7 @@ impl Breaker {
     }
 }
 
-/// Unanswered requests in a row after which a connected node is not used for a while.
+/// Consecutive requests without a response after which a connected node is not used for a while.
 const FAILURES_MAX: u32 = 3;
 
 #[cfg(test)]

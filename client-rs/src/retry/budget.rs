@@ -1,6 +1,6 @@
 //! Retry budget: retries may add a tenth of the requests as load, plus a small reserve.
 //!
-//! Units: thousandths of a retry. Repeating work that a live node refused or did not answer costs one retry.
+//! Units: thousandths of a retry. Repeating work that a live node refused or did not respond to costs one retry.
 //! Trying another node after a lost connection, or after a node that could not serve, costs nothing, because
 //! the first node does no work any more.
 

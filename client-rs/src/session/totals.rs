@@ -1,6 +1,6 @@
 //! The running totals of the session, by key and path of the counter.
 //!
-//! Invariant: a total is never forgotten during the session; without room for another one, the session is
+//! Invariant: a total is never forgotten during the session; without capacity for another one, the session is
 //! over. So a missing path means that the session never added to it.
 
 use shoal_protocol::address::Place;
@@ -15,7 +15,7 @@ impl TotalsTable {
         self.0.get(&(place.clone(), path.clone())).copied().unwrap_or_default()
     }
 
-    /// Returns whether there is room for this counter's total.
+    /// Returns whether there is capacity for this counter's total.
     pub(super) fn has_room(&self, place: &Place, path: &Path) -> bool {
         self.0.len() < COUNTERS_MAX || self.0.contains_key(&(place.clone(), path.clone()))
     }

@@ -1,10 +1,10 @@
 //! One connection: many requests over one long-lived stream.
 //!
 //! Shape: callers append frames to one buffer and wake the writer, which sends everything gathered in one
-//! write. The reader passes each answer to the caller with its request id. Limits: callers wait while there
-//! are `IN_FLIGHT_KIB_MAX` of unanswered requests; a frame that is too long for every node is refused before
+//! write. The reader passes each response to the caller with its request id. Limits: callers wait while there
+//! are `IN_FLIGHT_KIB_MAX` of in-flight requests; a frame that is too large for every node is refused before
 //! it is sent.
-//! Invariant: if a request was put into the buffer and has no answer when the connection ends, it is reported
+//! Invariant: if a request was put into the buffer and has no response when the connection ends, it is reported
 //! as `Lost`, never as `NotSent`.
 
 use std::collections::BTreeMap;
@@ -138,12 +138,12 @@ impl Connection {
         Distance::of(self.path.shortest_trip())
     }
 
-    /// Returns the number of unanswered requests.
+    /// Returns the number of in-flight requests.
     pub(crate) fn in_flight_count(&self) -> usize {
         locked(&self.shared.state).waiting.len()
     }
 
-    /// Sends `call` and waits for the answer. Sets `left` once the request may reach the node.
+    /// Sends `call` and waits for the response. Sets `left` once the request may reach the node.
     pub(crate) async fn call(&self, call: &ClientCall, left: &AtomicBool) -> Result<ClientResponse, End> {
         let mut body = BytesMut::with_capacity(USUAL_REQUEST_BYTES);
         codec::encode_to(call, &mut body);
@@ -190,7 +190,7 @@ impl Shared {
         Some(Ticket { shared: self, request, answer })
     }
 
-    /// Passes an answer to the caller that waits for it.
+    /// Passes a response to the caller that waits for it.
     fn answer(&self, frame: &Frame) -> Result<(), String> {
         let answer: Answer = decode_answer(&frame.body).map_err(|error| error.to_string())?;
         // If the caller has given up, there is no receiver any more.
@@ -291,11 +291,11 @@ async fn next_frame(
     }
 }
 
-/// Most KiB of unanswered requests on a connection. Both the client and the node keep them in memory.
+/// Most KiB of in-flight requests on a connection. Both the client and the node keep them in memory.
 const IN_FLIGHT_KIB_MAX: usize = 64 << 10;
 /// KiB counted for the smallest request, so that at most 16,384 are in flight.
 const REQUEST_KIB_MIN: u32 = 4;
-/// Most requests are shorter, so their buffer need not grow.
+/// Most requests are smaller, so their buffer need not grow.
 const USUAL_REQUEST_BYTES: usize = 512;
 /// Length of a frame's header without the length field.
 const FRAME_HEADER_BYTES: usize = 9;

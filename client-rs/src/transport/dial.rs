@@ -28,10 +28,10 @@ impl NetworkPath for Duration {
 /// Why there is no stream. Nothing was sent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DialError {
-    /// No node answers at the address.
+    /// No node responds at the address.
     #[error("{address}: {reason}")]
     Unreachable { address: String, reason: String },
-    /// A server answers, but it does not belong to the cluster.
+    /// A server responds, but it does not belong to the cluster.
     #[error("{address}: {reason}")]
     Untrusted { address: String, reason: String },
 }

@@ -52,14 +52,14 @@ pub(crate) struct Pool {
     /// Set by every welcome.
     clock: Clock,
     nodes: Mutex<BTreeMap<String, Node>>,
-    /// Error of the latest connection attempt, reported if no node answers at all.
+    /// Error of the latest connection attempt, reported if no node responds at all.
     failure: Mutex<Option<DialError>>,
 }
 
 #[derive(Default)]
 struct Node {
     breaker: Breaker,
-    /// Id of the node that answered at this address.
+    /// Id of the node that responded at this address.
     id: Option<NodeId>,
     /// As the latest connection has measured it. A node counts as near until then, so that it is tried.
     distance: Distance,
@@ -149,12 +149,12 @@ impl Pool {
         }
     }
 
-    /// Returns the id of the node that answered at `address`, if any.
+    /// Returns the id of the node that responded at `address`, if any.
     pub(crate) fn id_at(&self, address: &str) -> Option<NodeId> {
         locked(&self.nodes).get(address).and_then(|node| node.id)
     }
 
-    /// Returns the distance of the node, and the number of unanswered requests to it on connections of `actor`.
+    /// Returns the distance of the node, and the number of in-flight requests to it on connections of `actor`.
     pub(crate) fn cost(&self, target: &Target, actor: Actor) -> (Distance, usize) {
         let mut nodes = locked(&self.nodes);
         let Some(node) = nodes.get_mut(target.name()) else { return (Distance::NEAR, 0) };
@@ -166,7 +166,7 @@ impl Pool {
         (node.distance, connection.in_flight_count())
     }
 
-    /// Returns whether the node has lately answered no request at all.
+    /// Returns whether the node has lately responded to no request at all.
     pub(crate) fn is_avoided(&self, target: &Target) -> bool {
         locked(&self.nodes).get(target.name()).is_some_and(|node| node.breaker.open_until().is_some())
     }
@@ -206,7 +206,7 @@ impl Pool {
         targets.get(at).cloned()
     }
 
-    /// Notes that the node answered.
+    /// Notes that the node responded.
     pub(crate) fn answered(&self, target: &Target) {
         if let Some(node) = locked(&self.nodes).get_mut(target.name()) {
             node.breaker.succeeded();
@@ -226,7 +226,7 @@ impl Pool {
         }
     }
 
-    /// Notes that the node did not answer in time.
+    /// Notes that the node did not respond in time.
     pub(crate) fn silent(&self, target: &Target, now: Instant, rng: &mut ChaCha8Rng) {
         locked(&self.nodes).entry(target.name().into()).or_default().breaker.failed(now, rng);
     }
@@ -300,6 +300,6 @@ enum Failed {
     NoStream(DialError),
 }
 
-/// Time limit for one address, from resolving the name to the welcome. A working node answers within a few
+/// Time limit for one address, from resolving the name to the welcome. A working node responds within a few
 /// round trips.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,4 +1,4 @@
-//! Routes: which nodes hold a key. They are the preference lists of each class, as a node reported them.
+//! Routes: which nodes hold a key. They are the preference lists of each replication class, as a node reported them.
 //!
 //! A route is only a hint: any node can handle any request, and a replica just saves one hop. So old routes
 //! are acceptable. They are requested again in the background after `FRESH_FOR`, or when one of their nodes
@@ -14,7 +14,7 @@ use shoal_protocol::time::Instant;
 
 use super::{Pool, Target, locked};
 
-/// The routes of all classes in use.
+/// The routes of all replication classes in use.
 #[derive(Debug)]
 pub(crate) struct RouteTable {
     /// The configured addresses, used until routes are known.
@@ -52,7 +52,7 @@ impl RouteTable {
     /// Stores the routes that a node reported.
     pub(crate) fn learn(&self, class: Class, routes: Arc<Routes>, pool: &Pool, now: Instant) {
         let seeds = || self.seeds.iter().flat_map(|seed| &seed.addresses);
-        // An address where a node has answered before certainly works from here, so it comes first.
+        // An address where a node has responded before certainly works from here, so it comes first.
         let proven: Vec<(Option<NodeId>, &String)> = seeds().map(|seed| (pool.id_at(seed), seed)).collect();
         let target_of = |node: &NodeEndpoint| {
             let own = proven.iter().filter(|(id, _)| *id == Some(node.node)).map(|(_, seed)| *seed);

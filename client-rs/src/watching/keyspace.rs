@@ -31,7 +31,7 @@ pub struct KeyspaceWatching<E> {
     unasked: BTreeSet<u16>,
     /// The partitions whose last request has failed.
     failing: BTreeSet<u16>,
-    /// The partitions whose last answer had no events.
+    /// The partitions whose last response had no events.
     quiet: BTreeSet<u16>,
     /// Open requests of partitions that do not follow their changes yet.
     preparing_count: usize,
@@ -39,7 +39,7 @@ pub struct KeyspaceWatching<E> {
 
 /// The outcome of a request: `None` after an error that may pass.
 pub type Answered<E> = Result<Option<ClientResponse>, E>;
-/// A request that is under way.
+/// A request that is in flight.
 pub type PartitionAnswer<'a, E> = BoxFuture<'a, Answered<E>>;
 
 /// A request to be sent to any node.
@@ -93,7 +93,7 @@ impl KeyspacePosition {
         request
     }
 
-    /// Handles the answer for one partition; see `Watching::answered`.
+    /// Handles the response for one partition; see `Watching::answered`.
     fn answered(&mut self, index: u16, response: ClientResponse) -> Option<Vec<WatchEvent>> {
         let mut watching = self.watching(index);
         let mut events = watching.answered(response)?;
@@ -138,13 +138,13 @@ impl<E: 'static> KeyspaceWatching<E> {
     pub async fn begin(&mut self) -> Result<(), E> {
         while self.position.stages.contains(&Stage::Beginning { wants_rows: false }) {
             self.ask(|stage| *stage == Stage::Beginning { wants_rows: false });
-            // The answer to a request for a cursor has no events.
+            // The response to a request for a cursor has no events.
             poll_fn(|cx| self.poll_answer(cx)).await?;
         }
         Ok(())
     }
 
-    /// Polls for the events of the next answer; there may be none.
+    /// Polls for the events of the next response; there may be none.
     pub fn poll_events(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<WatchEvent>, E>> {
         self.ask(|_| true);
         self.poll_answer(cx)
@@ -161,7 +161,8 @@ impl<E: 'static> KeyspaceWatching<E> {
             }
             self.preparing_count += usize::from(is_preparing);
 
-            // If a node has no room for all partitions, the quiet ones leave their places to the refused ones for a while.
+            // If a node has no capacity for all partitions, the quiet ones leave their places to the refused ones for a
+            // while.
             let yields = !is_preparing && self.quiet.contains(&index) && !self.failing.is_empty();
             let pause = (yields || self.failing.contains(&index)).then_some(PAUSE);
             let answer = (self.send)(PartitionQuestion { index, request: self.position.request(index), pause });
@@ -235,7 +236,7 @@ mod tests {
         })
     }
 
-    /// Returns the events of at most `polls_max` answers.
+    /// Returns the events of at most `polls_max` responses.
     fn events(watching: &mut KeyspaceWatching<()>, polls_max: usize) -> Vec<WatchEvent> {
         let mut cx = Context::from_waker(Waker::noop());
         let polls = (0..polls_max).map(|_| watching.poll_events(&mut cx));

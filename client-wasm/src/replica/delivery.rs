@@ -97,7 +97,7 @@ impl Delivery {
         Some((request, id))
     }
 
-    /// Returns the entry of an answered request; `None` if the request was forgotten meanwhile.
+    /// Returns the entry of a completed request; `None` if the request was forgotten meanwhile.
     pub(super) fn landed(&mut self, request: RequestId) -> Option<EntryId> {
         let at = self.flying.iter().position(|(flying, _)| *flying == request)?;
         Some(self.flying.swap_remove(at).1)
@@ -123,7 +123,7 @@ impl Delivery {
         self.crowded_out.contains(&id)
     }
 
-    /// Returns whether a node may have admitted the entry.
+    /// Returns whether a node may have accepted the entry.
     pub(super) fn may_have_happened(&self, id: EntryId) -> bool {
         self.doubted.contains(&id) || self.is_flying(id)
     }

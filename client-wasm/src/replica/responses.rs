@@ -1,4 +1,4 @@
-//! The replica's reactions to a node: to the connection, to answers, and to subscriptions.
+//! The replica's reactions to a node: to the connection, to responses, and to subscriptions.
 
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ impl Replica {
         self.journal.note(Record::Identity);
     }
 
-    /// Handles the answer to a write.
+    /// Handles the response to a write.
     pub(super) fn answered(
         &mut self,
         now: Now,

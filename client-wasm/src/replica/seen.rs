@@ -59,7 +59,7 @@ impl Seen {
 pub(super) struct Proofs(Vec<(Context, EncodedContext)>);
 
 impl Proofs {
-    /// Adds the proof `sealed` for `context`. If there is no room, it is dropped. Then the operation replaces less,
+    /// Adds the proof `sealed` for `context`. If there is no capacity, it is dropped. Then the operation replaces less,
     /// and no value is lost.
     pub(super) fn add(&mut self, context: &Context, sealed: &EncodedContext) {
         if self.0.iter().any(|(known, _)| known.covers_all(context)) {
@@ -87,5 +87,5 @@ impl Proofs {
     }
 }
 
-/// Most proofs of one place: one from each replica that answered, and one from each acknowledgement since. Guess.
+/// Most proofs of one place: one from each replica that responded, and one from each acknowledgement since. Guess.
 const PROOFS_MAX: usize = 16;

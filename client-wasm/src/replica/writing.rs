@@ -44,7 +44,7 @@ impl Replica {
         let entry =
             Entry { place, operation, hlc, seen, acked: Seen::default(), stage: Stage::Waiting, writes: vec![id] };
         let preview = self.outbox.preview(&entry).map_err(invalid)?;
-        // If the key has no room for this session, the write falls back.
+        // If the key has no capacity for this session, the write falls back.
         let limits = Limits { session_actors_max: usize::MAX, ..Limits::default() };
         admit(&shown, &preview, &limits, now.wall).map_err(WriteError::Refused)?;
         self.outbox.push(entry)

@@ -39,7 +39,7 @@ impl WebSandbox {
         self.0.take(connection).into()
     }
 
-    /// Answers every open watch with "no changes".
+    /// Responds to every open watch with "no changes".
     pub fn lapse(&mut self) {
         self.0.lapse();
     }

@@ -105,7 +105,7 @@ impl Rig {
         self.act(|tab, out| tab.received(now(), &bytes, out));
     }
 
-    /// Answers the oldest question, and returns it.
+    /// Responds to the oldest request, and returns it.
     fn answer(&mut self, response: ClientResponse) -> ClientRequest {
         self.answer_with(Ok(response))
     }
@@ -237,7 +237,7 @@ fn a_write_replaces_the_values_that_its_writer_fetched_from_a_collection_that_is
     }
 }
 
-/// Returns a tab that holds a collection with one row and has sent one write, after the node has answered both that
+/// Returns a tab that holds a collection with one row and has sent one write, after the node has responded to both that
 /// the keyspace is gone.
 fn dropped() -> Rig {
     let mut rig = Rig::new();
@@ -353,7 +353,7 @@ fn a_value_whose_removal_the_cluster_has_forgotten_leaves_the_copy() {
     rig.act(|tab, out| tab.handle(now(), Input::Hold(collection()), out));
     rig.list(vec![row("a", 1)]);
 
-    // The key was deleted, forgotten, and written again by an actor that never saw the first value.
+    // The key was deleted, purged, and written again by an actor that never saw the first value.
     let mint = Mint { dot: Dot { actor: Actor::session(20_000, 9), n: 1 }, prev: 0, hlc: Hlc(2), total: None };
     let again = bind(&Operation::AddSibling { value: Value::json("2") }, &mint, &Object::default()).unwrap();
     let rows = vec![Row { object: again.encode(), ..row("a", 2) }];

@@ -210,7 +210,7 @@ impl Gossip {
         }
     }
 
-    /// Suspects a member that did not answer this node's probe.
+    /// Suspects a member that did not respond to this node's probe.
     pub(super) fn suspect(&mut self, now: Instant, node: NodeId, out: &mut Vec<Output>) {
         if let Some(record) = self.roster.find(node).filter(|record| record.claim.state.is_live()) {
             let claim = Claim::suspect(node, record.claim.version, self.own.node());

@@ -1,8 +1,8 @@
-//! Announcement of a departure: a few rounds of packets, each to as many members as an update is sent to.
+//! Announcement that this node leaves: a few rounds of packets, each to as many members as an update is sent to.
 //!
 //! Shape: every packet begins with the sender's own claim, here `Left`, so a packet without news is enough.
-//! Invariants: a leaving node sends no probes and refutes nothing, but still answers; it does not wait for
-//! answers.
+//! Invariants: a leaving node sends no probes and refutes nothing, but still responds; it does not wait for
+//! responses.
 
 use std::time::Duration;
 

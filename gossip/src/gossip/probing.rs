@@ -49,7 +49,7 @@ impl Gossip {
         self.send(target, &Body::Ping { sequence }, out);
     }
 
-    /// Handles timeouts: sends nacks for relayed probes, asks other members to help with unanswered ones, and
+    /// Handles timeouts: sends nacks for relayed probes, asks other members to help with those that get no ack, and
     /// suspects targets that no prober reached.
     pub(super) fn end_probes(&mut self, now: Instant, out: &mut Vec<Output>) {
         for relay in self.probes.due_nacks(now) {

@@ -1,10 +1,10 @@
-//! Comparison of whole member lists, and requests for missing descriptions.
+//! Push-pull of whole member lists, and requests for missing descriptions.
 //!
 //! Shape: `Compare` carries a summary. If the receiver's list has another one, it sends `Claims`, and gets an
 //! `Answer` with the claims that win over its own. `Want` asks for missing descriptions and `Described`
-//! brings them. So equal lists cost one short message, however long they are.
+//! brings them. So equal lists cost one small message, however long they are.
 //! Source: memberlist's push-pull. Invariants: what is asked for is asked for once per probe timeout; a message is
-//! never longer than its limit.
+//! never larger than its limit.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -46,7 +46,7 @@ impl Wanted {
 
 impl Gossip {
     /// Adds a member that was met on a connection, which is how a node joins. The incarnation is unknown at
-    /// first: only the member itself has it, and comparing lists brings it.
+    /// first: only the member itself has it, and a push-pull brings it.
     pub(super) fn met(&mut self, now: Instant, member: Member, out: &mut Vec<Output>) {
         let node = member.node;
         if node == self.own.node() {
@@ -105,7 +105,7 @@ impl Gossip {
         }
     }
 
-    /// Answers a whole list with the claims that win over the other side's, or have a different version. It
+    /// Responds to a whole list with the claims that win over the other side's, or have a different version. It
     /// also sends the members that are alive here and down there: the other side then probes them, and may
     /// find that they are alive.
     pub(super) fn answer(&self, from: NodeId, theirs: &[Claim], out: &mut Vec<Output>) {
@@ -165,7 +165,7 @@ fn message(to: NodeId, draft: Draft, out: &mut Vec<Output>) {
     out.push(Output::Message { to, bytes: draft.finish() });
 }
 
-/// Returns the factor by which comparisons become rarer in clusters above 32 members: one more for each
+/// Returns the factor by which push-pulls become rarer in clusters above 32 members: one more for each
 /// doubling (memberlist's `pushPullScale`).
 fn push_pull_scale(members_count: usize) -> u32 {
     if members_count <= 32 { 1 } else { (members_count as f64 / 32.0).log2().ceil() as u32 + 1 }

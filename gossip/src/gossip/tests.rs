@@ -189,7 +189,7 @@ fn told_first(config: &GossipConfig, state: Liveness, incarnation: u64) -> Optio
     let by = (state == Liveness::Suspect).then_some(NodeId(2));
     let claim = Claim { node: NodeId(1), state, version: version(1, 5), suspected_by: by };
     handle(&mut list, Instant(0), news(2, &[(claim, None)]));
-    // Drop all news, so that the answer has only claims that must be sent.
+    // Drop all news, so that the response has only claims that must be sent.
     list.broadcasts = Broadcasts::default();
     let bytes = said(Liveness::Alive, 1, incarnation, &Body::Ping { sequence: 9 }, &[]);
     let out = handle(&mut list, Instant(1), Input::Packet { from: NodeId(1), bytes });

@@ -63,7 +63,7 @@ impl Fault {
         }
         let recovered_after = network.now().since(fault_end);
 
-        // The last news may still be under way.
+        // The last news may still be in flight.
         network.run_for(SETTLE);
         network.take_history();
         network.run_for(WATCH);

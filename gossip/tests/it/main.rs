@@ -21,5 +21,5 @@ fn cluster(config: &GossipConfig, count: usize, seed: u64) -> Network<Gossip> {
 }
 
 /// Longest time until all members have found each other after a fault: the longest wait until a down member
-/// is tried, and the same again for comparisons of lists to bring what single updates missed.
+/// is tried, and the same again for push-pulls to bring what single updates missed.
 const RECOVERY_BOUND: Duration = Duration::from_secs(90);

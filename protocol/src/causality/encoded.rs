@@ -73,7 +73,7 @@ impl EncodedContext {
     }
 
     /// Returns true if the content is the context of an object, by comparing bytes. `object` must be bytes that `Object::decode`
-    /// accepts. The result can be false for an object with counters, or with values of forgotten actors.
+    /// accepts. The result can be false for an object with counters, or with values of purged actors.
     #[must_use]
     pub fn is_of(&self, object: &[u8]) -> bool {
         // Both begin with the length of an array, and the object has its version before that.

@@ -1,4 +1,4 @@
-//! Answers for clients of version 0.1.0, which cannot read an object whose context has a floor.
+//! Responses for clients of version 0.1.0, which cannot read an object whose context has a floor.
 //!
 //! Source: docs/design/tombstone-gc.md#clients.
 
@@ -9,7 +9,7 @@ use crate::error::RequestError;
 use crate::object::Object;
 use crate::watch::Changes;
 
-/// Returns the first object in an answer that a client cannot read if it lacks `Features::FORGETTING`.
+/// Returns the first object in a response that a client cannot read if it lacks `Features::FORGETTING`.
 pub fn object_with_floor(answer: &mut Result<ClientResponse, RequestError>) -> Option<&mut Bytes> {
     let has_floor = |object: &&mut Bytes| Object::has_floor_in(object);
     match answer {

@@ -1,6 +1,6 @@
 //! The requests of clients, in groups. Each part of a node takes the group that it serves.
 //!
-//! The doc of each request names its answer, a `ClientResponse`. Requests for single objects are frequent, so
+//! The doc of each request names its response, a `ClientResponse`. Requests for single objects are frequent, so
 //! their names have one letter on the wire.
 
 use serde::{Deserialize, Serialize};
@@ -19,7 +19,7 @@ pub enum ClientRequest {
     /// Read or write data.
     #[serde(rename = "D")]
     Data(DataRequest),
-    /// Up to `BATCH_COUNT_MAX` independent requests, without atomicity. Answer: `Batch`, in the same order.
+    /// Up to `BATCH_COUNT_MAX` independent requests, without atomicity. Response: `Batch`, in the same order.
     #[serde(rename = "B")]
     Batch(Vec<BatchItem>),
     /// Manage keyspaces.
@@ -33,30 +33,30 @@ pub enum ClientRequest {
 /// A request to read or write data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DataRequest {
-    /// Read one object. Answer: `Got`.
+    /// Read one object. Response: `Got`.
     #[serde(rename = "G")]
     Get(Get),
     /// Apply a delta that was bound by this connection's session. It can be repeated at any node and counts
-    /// once. Answer: `Written`.
+    /// once. Response: `Written`.
     #[serde(rename = "W")]
     Write(Write),
-    /// Apply an operation that a replica must mint; it may count more than once if repeated. Answer:
+    /// Apply an operation that a replica must mint; it may count more than once if repeated. Response:
     /// `Written`.
     #[serde(rename = "O")]
     Operate(Operate),
-    /// Read a page of a collection or of one partition of a keyspace. Answer: `Page`.
+    /// Read a page of a collection or of one partition of a keyspace. Response: `Page`.
     Scan(Scan),
-    /// Wait for changes of a collection or a key. Answer: `Changes`, as soon as there are any.
+    /// Wait for changes of a collection or a key. Response: `Changes`, as soon as there are any.
     Watch(Watch),
-    /// Like `Operate`. Answer: `Written`, with the delta, which the client merges into its copy.
+    /// Like `Operate`. Response: `Written`, with the delta, which the client merges into its copy.
     OperateOnCopy(OperateOnCopy),
-    /// Read or write a key of a consistent keyspace. A write can be repeated at any node and counts once. Answer: `Got` for a
-    /// read, `Decided` for a write.
+    /// Read or write a key of a consistent keyspace. A write can be repeated at any node and counts once. Response:
+    /// `Got` for a read, `Decided` for a write.
     #[serde(rename = "P")]
     Propose(Proposal),
 }
 
-/// A request that may stand in a batch. It has the same answer as the `DataRequest` of this name.
+/// A request that may stand in a batch. It has the same response as the `DataRequest` of this name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BatchItem {
     /// Read one object.
@@ -83,28 +83,28 @@ impl From<BatchItem> for DataRequest {
 /// A request about keyspaces.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyspaceRequest {
-    /// Create a keyspace. Answer: `Keyspace`.
+    /// Create a keyspace. Response: `Keyspace`.
     Create {
         /// Its name.
         name: KeyspaceName,
         /// Its settings.
         spec: KeyspaceSpec,
     },
-    /// Look a keyspace up by name. Answer: `Keyspace`.
+    /// Look a keyspace up by name. Response: `Keyspace`.
     Show {
         /// Its name.
         name: KeyspaceName,
     },
-    /// List all keyspaces. Answer: `Keyspaces`.
+    /// List all keyspaces. Response: `Keyspaces`.
     List,
-    /// Change the settings of a keyspace that can be changed. Answer: `Keyspace`.
+    /// Change the settings of a keyspace that can be changed. Response: `Keyspace`.
     Set {
         /// Its name.
         name: KeyspaceName,
         /// The change.
         change: KeyspaceChange,
     },
-    /// Drop a keyspace by name. Answer: `Keyspace`, with its last settings.
+    /// Drop a keyspace by name. Response: `Keyspace`, with its last settings.
     Drop {
         /// Its name.
         name: KeyspaceName,
@@ -114,33 +114,33 @@ pub enum KeyspaceRequest {
 /// A request about the nodes and the distribution of data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClusterRequest {
-    /// Return the holders of every partition of a class. Answer: `Routes`.
+    /// Return the holders of every partition of a replication class. Response: `Routes`.
     Routes {
-        /// The class.
+        /// The replication class.
         class: Class,
     },
-    /// Return the node's status and its view of the other nodes. Answer: `Status`.
+    /// Return the node's status and its view of the other nodes. Response: `Status`.
     Status,
-    /// Return every node's view of all members, as far as nodes answer before the deadline. Answer:
+    /// Return every node's view of all members, as far as nodes respond before the deadline. Response:
     /// `MemberViews`.
     MemberViews,
-    /// Change the layout. Answer: `Layouts`, once a majority has stored the change.
+    /// Change the layout. Response: `Layouts`, once a majority has stored the change.
     ChangeLayout(LayoutChange),
-    /// Return the layouts, staged changes and the progress of transitions. Answer: `Layouts`.
+    /// Return the layouts, staged changes and the progress of rebalancing. Response: `Layouts`.
     Layouts,
-    /// Like `Layouts`, with sizes in bytes. Every node is asked for the sizes of its partitions. Answer:
+    /// Like `Layouts`, with sizes in bytes. Every node is asked for the sizes of its partitions. Response:
     /// `Layouts`.
     WeighLayouts,
-    /// Return the state of repair on every node, as far as nodes answer before the deadline. Answer:
+    /// Return the state of repair on every node, as far as nodes respond before the deadline. Response:
     /// `Repair`.
     Repair,
-    /// Return the state of a key on every replica, and the hints for it. Answer: `Explained`.
+    /// Return the state of a key on every replica, and the hints for it. Response: `Explained`.
     Explain {
         /// The key.
         place: Place,
     },
     /// Drain a node: it hands over the hints that it keeps for others, and refuses client requests until it
-    /// is restarted. Answer: `Status`. Repeat until `Status` shows the node as `Parted`; then it can be
+    /// is restarted. Response: `Status`. Repeat until `Status` shows the node as `Parted`; then it can be
     /// stopped.
     Drain {
         /// The node.
@@ -151,11 +151,11 @@ pub enum ClusterRequest {
 /// A request about credentials.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccessRequest {
-    /// Register a credential. Answer: `Credentials`, once a majority has stored it.
+    /// Register a credential. Response: `Credentials`, once a majority has stored it.
     Add(Credential),
-    /// List all valid credentials. Answer: `Credentials`.
+    /// List all valid credentials. Response: `Credentials`.
     List,
-    /// Revoke a credential for good. Answer: `Credentials`, once a majority has stored that.
+    /// Revoke a credential for good. Response: `Credentials`, once a majority has stored that.
     Revoke {
         /// The credential's id.
         id: CredentialId,

@@ -168,7 +168,7 @@ const CONTEXTS_COUNT_MAX: usize = 64;
 const CONTEXTS_BYTES_MAX: usize = 1 << 20;
 /// Most bytes of a context that no node has sealed: twice as many as the largest ones have.
 const SEEN_BYTES_MAX: usize = 128 << 10;
-/// A longer delta takes space, even if it only removes content. The largest contexts have 57 KB.
+/// A larger delta takes space, even if it only removes content. The largest contexts have 57 KB.
 const REMOVAL_BYTES_MAX: usize = 64 << 10;
 
 /// Checks the number of items in a batch.

@@ -4,9 +4,9 @@
 //! order. An enum is the name of its variant, or a map from that name to the content. `None` is nil. The
 //! decoder never inspects a value to decide how to read it, so each type needs only one way of reading. That
 //! saves a third of the browser's module.
-//! A struct can grow at its end: surplus fields are skipped, and missing ones take their `#[serde(default)]`
+//! A struct can grow at its end: extra fields are skipped, and missing ones take their `#[serde(default)]`
 //! (docs/formats/evolution.md).
-//! Invariants: accepts what `rmp-serde` writes, in the shortest form only; tuples and lists have no surplus
+//! Invariants: accepts what `rmp-serde` writes, in the shortest form only; tuples and lists have no extra
 //! items; nesting is limited; skipped values count towards all limits.
 
 use std::fmt::{Display, Formatter};
@@ -25,7 +25,7 @@ pub(super) struct Decoder<'de> {
     depth: usize,
     /// Number of values that may still follow.
     values_left: usize,
-    /// The reason of an error. `Failed` has no room for it.
+    /// The reason of an error. `Failed` has no space for it.
     why: Why,
 }
 

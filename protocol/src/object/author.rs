@@ -39,7 +39,7 @@ pub enum AuthorError {
 
 impl Object {
     /// Returns the new dot of this delta if `session` may send it after reading the context `presented`, in a
-    /// cluster that has forgotten the actors that ended by `horizon`.
+    /// cluster that has purged the actors that ended by `horizon`.
     ///
     /// # Errors
     /// See `AuthorError`.
@@ -85,7 +85,7 @@ impl Object {
 
 /// Returns whether every counter reset in `delta` stays within the totals that `current` knows. A reset beyond
 /// them would also remove additions that no replica has seen yet. Actors that have ended by `horizon` add nothing more,
-/// and their totals may be forgotten.
+/// and their totals may be purged.
 #[must_use]
 pub fn floors_known(current: &Object, delta: &Object, horizon: Day) -> bool {
     body_floors_known(&current.body, &delta.body, horizon)

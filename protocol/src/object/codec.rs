@@ -35,7 +35,7 @@ use crate::time::{Hlc, WallTime};
 /// Greatest depth of nested maps that can be encoded and decoded. `admit` allows far less.
 pub const DEPTH_MAX: usize = 16;
 /// Most parts (elements, fields, dots, cells) in the content of a client's delta. One operation makes fewer
-/// than ten; the rest is room for clients that merge several operations into one delta.
+/// than ten; the rest is a margin for clients that merge several operations into one delta.
 pub const DELTA_PARTS_MAX: usize = 4 << 10;
 /// Most places from which a client's delta says that something is gone. One operation names one.
 const DELTA_PLACES_MAX: usize = 1;

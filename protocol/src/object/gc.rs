@@ -1,10 +1,10 @@
-//! Forgetting: drops what an object remembers of actors that have ended.
+//! Tombstone garbage collection: drops what an object remembers of actors that have ended.
 //!
 //! Shape: `forget` raises the floor of the context, which replaces the entries of the ended actors, and sums their counter
 //! cells. The result is an ordinary state of the object. It claims to have all writes of these actors, so a merge with it
 //! removes those that it lacks.
 //! Source: docs/design/tombstone-gc.md#floors.
-//! Invariants: a reader sees no difference. Only a replica that has all writes of the ended actors may forget them.
+//! Invariants: a reader sees no difference. Only a replica that has all writes of the ended actors may purge them.
 
 use std::borrow::Cow;
 
@@ -18,7 +18,7 @@ use crate::object::register::Entry;
 use crate::object::{CONTEXT_RANGE_WEIGHT, Object, Value};
 use crate::time::Day;
 
-/// What becomes of a row when the actors that have ended by some day are forgotten.
+/// What becomes of a row when the actors that have ended by some day are purged.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Forgotten {
     /// Too little would be gained to write the row again.
@@ -30,7 +30,7 @@ pub enum Forgotten {
 }
 
 impl Object {
-    /// Forgets the actors that have ended by `horizon`.
+    /// Purges the actors that have ended by `horizon`.
     pub fn forget(&mut self, horizon: Day) {
         if horizon <= self.context.floor() {
             return;
@@ -99,8 +99,8 @@ impl Object {
         sifted
     }
 
-    /// Removes from a client's copy the content of ended actors that `current`, the answer of a read quorum, does not know.
-    /// The replicas have forgotten its removal.
+    /// Removes from a client's copy the content of ended actors that `current`, the response of a read quorum, does not
+    /// know. The replicas have purged its removal.
     pub fn drop_forgotten(&mut self, current: &Self, horizon: Day) {
         if horizon.is_none() {
             return;
@@ -111,7 +111,8 @@ impl Object {
         self.merge_into(&Self::of_context(removed));
         if self.has_ended_cells(horizon) {
             self.change_counters(&current.body, &|counter, known| {
-                // The answer may be from replicas that have not summed these cells yet. A late reset alone does not show that.
+                // The response may be from replicas that have not summed these cells yet. A late reset alone does not
+                // show that.
                 let parts = known.only(|_, cell| cell.is_live()).ended_by(horizon);
                 let is_later_sum = |actor: Actor| actor.summed_days().is_some() && parts.overlap(actor);
                 counter.only(|actor, _| !actor.has_ended_by(horizon) || known.contains(actor) || is_later_sum(actor))
@@ -247,7 +248,8 @@ mod tests {
         Mint { dot: Dot { actor: Actor::incarnation(1).until(Day(day)), n: 1 }, prev: 0, hlc: Hlc(1), total }
     }
 
-    /// Returns a counter to which the actors that end on days 2 and 3 have added 5 each, as it is and when it has forgotten them.
+    /// Returns a counter to which the actors that end on days 2 and 3 have added 5 each, as it is and when it has
+    /// purged them.
     fn counter() -> (Object, Object) {
         let total = Totals::default().plus(5);
         let add = |day| bind(&Operation::CounterAdd { by: 5 }, &mint(day, total), &Object::default()).unwrap();

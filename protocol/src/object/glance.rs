@@ -2,7 +2,7 @@
 //!
 //! Why: a page of a listing needs only this of most of its rows. The search stops at the first live content, which
 //! is mostly at the beginning.
-//! Invariant: the answer is the same as that of `Object::is_absent` for the decoded object.
+//! Invariant: the result is the same as that of `Object::is_absent` for the decoded object.
 
 use crate::msgpack::{DecodeError, Kind, Reader};
 use crate::object::Object;

@@ -204,7 +204,7 @@ impl Gone {
         self.weight
     }
 
-    /// Returns the weight with room for growth. When the object sees writes in the middle of a range, settling splits
+    /// Returns the weight with space for growth. When the object sees writes in the middle of a range, settling splits
     /// that range at every spot.
     pub(crate) const fn reserved_weight(&self) -> usize {
         self.weight + SPLIT_WEIGHT * self.ranges_count
@@ -255,8 +255,8 @@ const SPLITS_MAX: usize = 4;
 /// Most ranges of all spots together, once they are settled. Without this limit, the size of an object could be the product
 /// of its removals and its gaps. Source: docs/design/data-model.md#limits.
 const RANGES_MAX: usize = 128 << 10;
-/// Most bytes of the paths and elements of all spots, once they are settled. The replica that admits a removal may have
-/// seen the write for which it waits here, so admission does not limit them.
+/// Most bytes of the paths and elements of all spots, once they are settled. The replica that validates a removal may
+/// have seen the write for which it waits here, so validation does not limit them.
 const NAMES_BYTES_MAX: usize = 8 << 20;
 /// Up to this weight, every merge settles all. Guess: it takes some 10 us.
 const LIGHT_WEIGHT_MAX: usize = 8 << 10;

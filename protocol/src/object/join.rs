@@ -2,7 +2,7 @@
 
 use crate::causality::{Context, Dot};
 
-/// One merge under way.
+/// One merge in progress.
 pub(crate) struct Join<'a> {
     /// The context of the receiving object before the merge.
     seen: &'a Context,
@@ -56,7 +56,7 @@ pub(crate) trait DotStore: Default {
     fn live_cells(&self) -> usize {
         0
     }
-    /// Returns whether there are any counter cells. They stay until their actors are forgotten.
+    /// Returns whether there are any counter cells. They stay until their actors are purged.
     fn has_cells(&self) -> bool {
         false
     }

@@ -1,14 +1,14 @@
-//! Admission: checks a client's operation against the limits. Nothing else checks them.
+//! Validation: checks a client's operation against the limits. Nothing else checks them.
 //!
 //! Shape: cheap checks on the delta come first. The merged state is computed only when an object is near a limit.
 //! Expired values do not count, neither as content of another type nor as siblings.
 //! Invariants: a limit refuses only an operation that brings more of what the limit counts. So an operation that is
-//! already applied is admitted again, unless it holds more than one write can bring. A removal adds to the context, so it has a reserve beyond the limits, which is
-//! bounded. Beyond that reserve, an operation cannot pay for new content by removing other content: several replicas
-//! could admit such exchanges at once, each for the same removal, and the object would grow without end. A greater
-//! value under a known dot is new content, too, and the same holds for removals that wait for missing writes.
-//! `merge` never refuses: the two sides of a split network may exceed a limit together, and must still become
-//! equal.
+//! already applied is accepted again, unless it holds more than one write can bring. A removal adds to the context, so
+//! it has a reserve beyond the limits, which is bounded. Beyond that reserve, an operation cannot pay for new content
+//! by removing other content: several replicas could accept such swaps at once, each for the same removal, and the
+//! object would grow without end. A greater value under a known dot is new content, too, and the same holds for
+//! removals that wait for missing writes. `merge` never refuses: the two sides of a split network may exceed a limit
+//! together, and must still become equal.
 
 use serde::{Deserialize, Serialize};
 
@@ -67,7 +67,7 @@ impl Limits {
     }
 }
 
-/// Why an operation was not admitted. Nothing changed. An object over a limit can still be read, and accepts
+/// Why an operation was not accepted. Nothing changed. An object over a limit can still be read, and accepts
 /// operations that make it smaller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
@@ -178,7 +178,7 @@ pub fn admit(current: &Object, delta: &Object, limits: &Limits, wall: WallTime) 
 }
 
 /// Checks the gaps of the delta as it was sent. A delta can split dots that the object has seen, and a merge would not show that.
-/// But each replica has to read all its ranges, and the answer to the write would seal them.
+/// But each replica has to read all its ranges, and the response to the write would seal them.
 fn admit_splits(current: &Object, delta: &Object, limits: &Limits) -> Result<(), AdmitError> {
     let count =
         delta.gone.iter().map(|(_, gone)| gone.all_gaps_count()).sum::<usize>() + delta.context.all_gaps_count();
@@ -232,7 +232,7 @@ fn admit_history(
     let with_reserve = |max| limit(max, removes);
     let known = current.context.of_actors(joined.context.actors());
 
-    // No delete frees what is gone, so it must not take the room of the content.
+    // No delete frees what is gone, so it must not take the space of the content.
     let before = current.gone.reserved_weight();
     let bytes = before - current.gone.touched(&delta.gone).reserved_weight() + joined.gone.reserved_weight();
     let bytes_max = limits.object_bytes_max / GONE_DIVISOR;
@@ -459,7 +459,7 @@ const CLOSED_GAPS_MIN: usize = 4_096;
 /// found, and the write makes a type conflict, as concurrent writes do.
 const EXPIRED_MAX: usize = 1_000;
 /// Up to this many times the limit of siblings, a write may replace some of them. Beyond that, it must replace nearly
-/// all. Guess: more than the sides of a split network admit together.
+/// all. Guess: more than the sides of a split network accept together.
 const SIBLINGS_EXCHANGE_FACTOR: usize = 4;
 /// A register can have this many times as many siblings if most of them have expired.
 const EXPIRED_FACTOR: usize = 16;
@@ -642,7 +642,8 @@ mod tests {
         assert_eq!(check(&full, &Operation::SetClear), Ok(()));
     }
 
-    /// Lets three replicas admit a delta each at the same time, again and again. Returns the object once all are refused.
+    /// Lets three replicas validate a delta each at the same time, again and again. Returns the object once all are
+    /// refused.
     fn grow_concurrently(mut object: Object, limits: &Limits, next: impl Fn(&Object, u64) -> Object) -> Object {
         for round in 1..1_000 {
             let deltas = (0..3).map(|replica| next(&object, 3 * round + replica));

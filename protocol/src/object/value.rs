@@ -70,7 +70,7 @@ impl Value {
     /// Returns how deep the lists and objects of a JSON value are nested, if that is deeper than `JSON_DEPTH_MAX`.
     #[must_use]
     pub fn excess_depth(&self) -> Option<usize> {
-        // Each level takes one byte to open and one to close, so shorter values cannot be too deep.
+        // Each level takes one byte to open and one to close, so smaller values cannot be too deep.
         let may_be_deep = self.content_type == ContentType::Json && self.bytes.len() > 2 * JSON_DEPTH_MAX;
         let depth = if may_be_deep { json_depth(&self.bytes) } else { 0 };
         (depth > JSON_DEPTH_MAX).then_some(depth)

@@ -5,7 +5,7 @@
 //! second actor those up to the promised epoch. So a merge keeps the state of the greater ballot and the greater promise, and
 //! storage, repair and transfers treat these rows like all others.
 //! Source: docs/design/conditional-writes.md#rows.
-//! Invariant: the two actors never end, so these rows are never forgotten.
+//! Invariant: the two actors never end, so these rows are never purged.
 
 use serde::{Deserialize, Serialize};
 
@@ -41,9 +41,9 @@ pub struct Ledger {
     pub lease: Option<LeaseTerms>,
     /// The greatest fencing token with which the key was written.
     pub fence: Version,
-    /// The outcome of the latest write of each lane, in the order of the stamps.
+    /// The outcome of the latest write of each sequence slot, in the order of the stamps.
     pub receipts: Vec<Receipt>,
-    /// The greatest stamp of all receipts that were dropped.
+    /// The greatest stamp of all stored results that were dropped.
     pub dropped: Stamp,
 }
 
@@ -97,7 +97,7 @@ impl Versioned {
         self.with_ledger(&self.ledger)
     }
 
-    /// Returns the object for a client, which has no receipts.
+    /// Returns the object for a client, which has no stored results.
     #[must_use]
     pub fn shown(&self) -> Object {
         self.with_ledger(&Ledger { receipts: Vec::new(), ..self.ledger })

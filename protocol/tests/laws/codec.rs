@@ -81,7 +81,7 @@ proptest! {
                 let is_absent = object.is_absent(conflict, WallTime(wall));
                 prop_assert_eq!(Object::is_absent_in(&bytes, conflict, WallTime(wall)), Ok(is_absent));
             }
-            // Damaged bytes may give any answer or an error, but must not cause a panic.
+            // Damaged bytes may give any result or an error, but must not cause a panic.
             let _ = Object::is_absent_in(&damaged(&bytes, &damages), Conflict::Siblings, WallTime(wall));
         }
     }

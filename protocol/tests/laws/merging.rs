@@ -1,4 +1,4 @@
-//! Merge is commutative, associative and idempotent, and the functions that use it (pruning, deltas, admission)
+//! Merge is commutative, associative and idempotent, and the functions that use it (pruning, deltas, validation)
 //! keep replicas equal, too.
 
 use proptest::prelude::*;

@@ -19,7 +19,7 @@ struct Request {
     delay: usize,
 }
 
-/// One operation of the client: some requests without an answer, then one that two replicas acknowledge. At the
+/// One operation of the client: some requests without a response, then one that two replicas acknowledge. At the
 /// end, the request of an earlier operation is repeated.
 #[derive(Clone, Debug)]
 struct Turn {

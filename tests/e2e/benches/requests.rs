@@ -1,8 +1,9 @@
-//! Puts and gets beside the limits of this machine: an echo over bare QUIC, and the group commit of one log.
+//! Puts and gets beside the limits of this machine: an echo over bare QUIC, and the group commit of one write-ahead
+//! log.
 //!
 //!     cargo bench -p shoal-tests --all-features --bench requests
 //!
-//! Rounds in which each has its turn; ratios are formed inside a round, all figures are medians over rounds.
+//! Rounds in which each is measured once; ratios are formed inside a round, all results are medians over rounds.
 
 use shoal_e2e::requests::{Outcome, Requests, Spent, Turn, median};
 
@@ -47,7 +48,7 @@ async fn run() -> Outcome<()> {
     Ok(())
 }
 
-// Where each has its turn.
+// The position of each in a round.
 const ECHO: usize = 0;
 const GET: usize = 1;
 const SYNC: usize = 2;

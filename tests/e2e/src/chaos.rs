@@ -1,9 +1,9 @@
-//! The chaos test: real nodes in their own processes and real faults. The check uses only the answers that clients
+//! The chaos test: real nodes in their own processes and real faults. The check uses only the responses that clients
 //! got.
 //!
 //! Shape: `servers` are the nodes, and `links` is the network between them. `workers` write and read all the time.
 //! `callers` write conditionally and take locks.
-//! `storm` kills, stops, pauses, isolates and wipes nodes. `history` checks the answers. After each round all nodes
+//! `storm` kills, stops, pauses, isolates and wipes nodes. `history` checks the responses. After each round all nodes
 //! must have recovered. At the end each node must be able to read everything.
 //! Invariants: the test needs no privileges. It waits for conditions, never for a time. If a condition never holds,
 //! the test runner ends the test and prints the last state. A seed gives the same faults and the same random
@@ -44,7 +44,7 @@ pub struct Report {
 /// Number of rounds in which each kind of fault happens once.
 pub const ROUNDS_LEAST: usize = storm::Fault::ALL.len();
 
-/// Starts a cluster, runs this number of rounds with faults, and checks the answers of all clients.
+/// Starts a cluster, runs this number of rounds with faults, and checks the responses of all clients.
 pub async fn play(seed: u64, rounds: usize) -> Report {
     let servers = Servers::start(NODES_COUNT, &beside("shoal")).await;
     live_through(seed, servers, CALLERS_COUNT, async |dice, servers, probes, work| {
@@ -60,7 +60,7 @@ pub async fn play(seed: u64, rounds: usize) -> Report {
 }
 
 /// Starts a cluster with another version of the program, upgrades it to the version of this build, goes back, and
-/// upgrades it again, one node after the other. Checks the answers of all clients.
+/// upgrades it again, one node after the other. Checks the responses of all clients.
 pub async fn upgrade(seed: u64, from: &Path) -> Report {
     let own = beside("shoal");
     let servers = Servers::start(UPGRADED_NODES_COUNT, from).await;
@@ -80,7 +80,7 @@ pub async fn upgrade(seed: u64, from: &Path) -> Report {
     .await
 }
 
-/// Runs clients while `events` happen to the cluster, and checks the answers.
+/// Runs clients while `events` happen to the cluster, and checks the responses.
 async fn live_through(
     seed: u64,
     mut servers: Servers,

@@ -2,7 +2,7 @@
 //!
 //!     cargo bench -p shoal-tests --all-features --bench visitors -- 1000000
 //!
-//! The cluster is simulated, so the figures are the same on every machine.
+//! The cluster is simulated, so the results are the same on every machine.
 
 use shoal_protocol::object::{Operation, View};
 use shoal_sim::cluster::crowd::{Crowd, Crowding};

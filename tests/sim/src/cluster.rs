@@ -3,7 +3,7 @@
 //! What: `run(seed, options)` plays one history. Machines start and form a cluster, and keyspaces are created. Then
 //! clients work while the *nemesis* causes faults in links, disks, clocks and machines. At the end all faults stop,
 //! operations with unknown outcomes are repeated, and every key is read once from all replicas. The checkers
-//! compare the result with the answers that clients got.
+//! compare the result with the responses that clients got.
 //! Shape: `world` has the nodes with their machines, disks and network. `client`, `workload` and `history` are the
 //! clients and their knowledge. `faults` causes faults. `ending` and `oracle` check the result.
 //! Invariants: one seeded generator, no clock, no thread; one seed gives one trace.

@@ -1,8 +1,8 @@
-//! Checks of conditional writes and locks, by the answers that clients got.
+//! Checks of conditional writes and locks, by the responses that clients got.
 //!
-//! Shape: `history` draws calls and records their answers, and `checker` decides whether the calls of a key are linearizable.
-//! `callers` send the calls in virtual time. Three worlds use them: `model` (proposers and replicas alone),
-//! `crate::cluster` (whole nodes) and `shoal_e2e::chaos` (real processes).
+//! Shape: `history` draws calls and records their responses, and `checker` decides whether the calls of a key are
+//! linearizable. `callers` send the calls in virtual time. Three worlds use them: `model` (proposers and replicas
+//! alone), `crate::cluster` (whole nodes) and `shoal_e2e::chaos` (real processes).
 //! Source: docs/design/conditional-writes.md#rules.
 
 pub(crate) mod callers;

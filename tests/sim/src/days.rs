@@ -1,8 +1,8 @@
-//! Histories that last for weeks, to test forgetting. A *ledger* says what each read must show.
+//! Histories that last for weeks, to test tombstone GC. A *ledger* says what each read must show.
 //!
 //! Shape: `Users` write items and remove them, also by copies that are days old. They repeat old writes, and send some
 //! only after days. They work on a `Cluster`: the `model` of three replicas, which is fast, or the real nodes of
-//! `sim::days`. The ledger knows items only, and no contexts, because replicas forget those.
+//! `sim::days`. The ledger knows items only, and no contexts, because replicas purge those.
 //! Source: docs/design/tombstone-gc.md#how-it-is-tested. Invariant: one seed gives one history.
 
 mod ledger;
@@ -25,14 +25,14 @@ pub(crate) trait Cluster {
     fn now(&self) -> Now;
     /// Asks for a new session.
     fn session(&mut self) -> Option<SessionGrant>;
-    /// Reads from a quorum. Returns the object, and the horizon of the answer.
+    /// Reads from a quorum. Returns the object, and the horizon of the response.
     fn read(&mut self, place: &Place) -> Option<(Observed, Day)>;
     fn write_bound(&mut self, bound: &BoundOperation) -> Outcome;
     /// Writes without a session.
     fn operate(&mut self, place: &Place, operation: Operation, observed: Option<&Observed>) -> Outcome;
 }
 
-/// The answer to a write.
+/// The response to a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     /// Every later read must show the write.

@@ -171,7 +171,7 @@ pub struct History {
     pub dots: BTreeSet<u64>,
     pub blobs_asked: u64,
     pub blobs_persisted: u64,
-    /// The tickets of the store that is open now.
+    /// The ids of the blobs given to the store that is open now.
     tickets: BTreeMap<PersistTicket, u64>,
     previous: BTreeMap<RowKey, u64>,
     session_dot: u64,
@@ -308,7 +308,7 @@ pub fn check(image: &SimDisk, history: &History, what: &str) {
     let blob = rig.recovered.blobs.get("state").map_or(0, |bytes| u64::from_be_bytes(bytes[..].try_into().unwrap()));
     assert!((history.blobs_persisted..=history.blobs_asked).contains(&blob), "{what}: blob {blob}");
 
-    // The store must continue to work: flush everything, so that the log is empty, and find it all again.
+    // The store must continue to work: flush everything, so that the WAL is empty, and find it all again.
     rig.store.flush(&mut rig.out);
     rig.settle();
     assert!(!rig.has_failed(), "{what}");

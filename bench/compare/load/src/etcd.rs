@@ -1,9 +1,9 @@
 //! A client for the three calls of etcd that the benchmark needs: gRPC over HTTP/2, written by hand.
 //!
 //! Shape: a call is a POST request. Its body is one message (flag byte, length, protobuf), and the trailers of
-//! the answer contain the status.
+//! the response contain the status.
 //! Source: etcd 3.4 `rpc.proto` and `kv.proto` (field numbers), gRPC over HTTP2. Fields that the benchmark does
-//! not use are left out, and protobuf skips them in answers.
+//! not use are left out, and protobuf skips them in responses.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use h2::client::SendRequest;

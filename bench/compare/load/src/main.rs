@@ -1,7 +1,7 @@
 //! `compare-load`: puts and gets on etcd, Redis and PostgreSQL in a closed loop, as `shoal bench` does them on Shoal.
 //!
 //! Shape: every key is written once, which is not measured. Then there is a phase for each operation.
-//! Each client is a task, and sends its next request when the last one was answered. Each phase prints a line of
+//! Each client is a task, and sends its next request when the last one was served. Each phase prints a line of
 //! JSON with the fields of `shoal bench`.
 //! Units: latencies in us. CPU time (us) and bytes written to disks are sums of the given processes and their
 //! children, per operation.

@@ -29,19 +29,19 @@ use crate::transport::{Dial, DialError, Dialing, Stream, locked};
 /// Reaction of a node to a data request.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Act {
-    /// Applies the request and answers.
+    /// Applies the request and responds.
     Answer,
-    /// Applies the request and closes the connection without an answer.
+    /// Applies the request and closes the connection without a response.
     ApplyThenDrop,
     /// Closes the connection without applying the request.
     DropBefore,
-    /// Applies the request and never answers.
+    /// Applies the request and never responds.
     ApplyThenSilence,
-    /// Does not apply the request and answers with this error.
+    /// Does not apply the request and responds with this error.
     Say(RequestError),
-    /// Answer a batch of one item with this error for the item.
+    /// Responds to a batch of one item with this error for the item.
     SayForItem(RequestError),
-    /// Applies the request and answers with this error.
+    /// Applies the request and responds with this error.
     ApplyThenSay(RequestError),
 }
 
@@ -121,12 +121,12 @@ impl FakeCluster {
         Arc::new(self.clone())
     }
 
-    /// Scripts the reactions to the node's next data requests. After them it answers normally again.
+    /// Scripts the reactions to the node's next data requests. After them it responds normally again.
     pub(crate) fn script(&self, node: &str, acts: &[Act]) {
         locked(&self.0).nodes.get_mut(node).unwrap().script.extend(acts.iter().cloned());
     }
 
-    /// Stops the node like a machine that is switched off: connection attempts get no answer.
+    /// Stops the node like a machine that is switched off: connection attempts get no response.
     pub(crate) fn fall_silent(&self, node: &str) {
         let mut world = locked(&self.0);
         let node = world.nodes.get_mut(node).unwrap();

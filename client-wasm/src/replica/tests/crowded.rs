@@ -1,4 +1,4 @@
-//! Tests of writes to a key that has no room for the browser's session.
+//! Tests of writes to a key that has no capacity for the browser's session.
 
 use shoal_protocol::object::Limits;
 

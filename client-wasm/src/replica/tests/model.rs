@@ -1,5 +1,5 @@
 //! Checks the replica in random histories against a record of what each write may have done. Two browsers and
-//! one server go through lost requests and answers, crashes, rolled-back stores and lost sessions. At the end
+//! one server go through lost requests and responses, crashes, rolled-back stores and lost sessions. At the end
 //! all of them are connected and idle.
 //!
 //! Shape: every write adds at most one *item* of its own (a set element, a value, or a bit of a counter) and
@@ -286,7 +286,7 @@ impl World {
         let browser = &mut self.browsers[at];
         let server = &mut self.server;
         let grant = browser.connection.unwrap();
-        // The answer to a write without a session ends the freeze of its key, so other changes may show.
+        // The response to a write without a session ends the freeze of its key, so other changes may show.
         let is_sessionless = matches!(write, DataRequest::OperateOnCopy(_));
         if is_sessionless || server.welcome(browser.now.wall, Some(grant)).is_none() {
             browser.deliver(server);

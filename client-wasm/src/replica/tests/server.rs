@@ -29,7 +29,7 @@ impl Server {
         Self { nodes: Default::default(), feed: Vec::new(), keys, granted: 0, known_from: 0, limits: Limits::default() }
     }
 
-    /// Answers a hello with the session to use; `None` if the presented session is refused.
+    /// Responds to a hello with the session to use; `None` if the presented session is refused.
     pub(super) fn welcome(&mut self, wall: WallTime, session: Option<SessionGrant>) -> Option<SessionGrant> {
         if let Some(grant) = session {
             return self.accepts(wall, grant).then_some(grant);
@@ -97,7 +97,7 @@ impl Server {
         self.feed.push(place.clone());
     }
 
-    /// Returns the delta of a bound write, if its key has room for the session.
+    /// Returns the delta of a bound write, if its key has capacity for the session.
     fn check(&self, grant: SessionGrant, write: &Write) -> Result<Object, RequestError> {
         let delta = Object::decode(&write.delta).unwrap();
         let presented = self.open(&write.place, &write.contexts);

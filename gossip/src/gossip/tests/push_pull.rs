@@ -1,4 +1,4 @@
-//! Comparison of whole lists, message by message.
+//! Push-pull of whole lists, message by message.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Causes faults in a cluster of real processes, and checks its promises by the answers that clients got.
+//! Causes faults in a cluster of real processes, and checks its promises by the responses that clients got.
 //!
 //! `chaos --seed 7 --rounds 200` takes about an hour. `chaos --upgrade-from PROGRAM` is a part of
 //! `scripts/test upgrade`. The exit code is 0 if no promise was broken, 1 if one was, 2 for wrong usage.

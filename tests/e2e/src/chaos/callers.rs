@@ -34,7 +34,7 @@ impl SharedCalls {
         }
     }
 
-    /// Reads every key until there is an answer.
+    /// Reads every key until there is a response.
     pub(super) async fn read_all(&self, client: &Client) {
         let (keyspace, keys_count) =
             (client.keyspace(KEYSPACE).await.unwrap(), self.calls.lock().unwrap().keys_count());

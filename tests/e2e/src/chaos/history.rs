@@ -1,4 +1,4 @@
-//! The requests and answers of all clients, and the check of them. The checker knows nothing else about the cluster.
+//! The requests and responses of all clients, and the check of them. The checker knows nothing else about the cluster.
 //!
 //! Shape: a place (a register, set, counter or collection) has elements that are added once and removed at most once, or a sum.
 //! Each read is compared with the writes to its place. Units: moments count the events noted so far; clocks are not used.
@@ -130,7 +130,7 @@ impl History {
         self.places.keys().copied()
     }
 
-    /// Counts the writes by outcome, and the answered reads.
+    /// Counts the writes by outcome, and the completed reads.
     #[must_use]
     pub fn figures(&self) -> BTreeMap<String, usize> {
         let mut figures = BTreeMap::new();

@@ -58,7 +58,7 @@ impl Wires {
     }
 }
 
-/// Forwards packets to `node`. There is a socket for each sender, so that an answer can be sent back to the right
+/// Forwards packets to `node`. There is a socket for each sender, so that a response can be sent back to the right
 /// one.
 async fn relay_to(node: usize, relay: Arc<UdpSocket>, wires: Arc<Wires>) -> io::Result<()> {
     let mut senders = BTreeMap::new();
@@ -89,5 +89,5 @@ async fn relay_back(node: usize, sender: usize, socket: Arc<UdpSocket>, relay: A
     }
 }
 
-/// Longest packet in UDP.
+/// Largest packet in UDP.
 const PACKET_BYTES_MAX: usize = 65_507;

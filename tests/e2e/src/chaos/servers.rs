@@ -143,7 +143,7 @@ fn command(program: &Path, directory: &TempDir) -> Command {
     command
 }
 
-/// Returns the configuration of a node: with small files, and with frequent comparisons of replicas.
+/// Returns the configuration of a node: with small files, and with frequent anti-entropy.
 fn config(node: usize, addresses: &[SocketAddr], links: &Links) -> String {
     let listen = addresses[node];
     let relay = links.relays[node];

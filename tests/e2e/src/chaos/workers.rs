@@ -1,4 +1,4 @@
-//! The clients: each writes and reads at random, and records its requests and the answers.
+//! The clients: each writes and reads at random, and records its requests and the responses.
 //!
 //! Shape: all clients share `Work`. Each `Worker` has its own client, and some of these have no session. Without a
 //! session a write cannot be repeated, so an unknown outcome stays unknown. Units: time is counted in completed
@@ -63,7 +63,7 @@ impl Work {
         !self.is_over.load(Ordering::Relaxed) && ended.changed().await.is_ok()
     }
 
-    /// Returns the answers that cannot be correct.
+    /// Returns the responses that cannot be correct.
     pub(super) fn findings(&self) -> Vec<String> {
         let refusals = self.wrong_refusals.lock().unwrap();
         refusals.iter().cloned().chain(self.history().findings()).collect()

@@ -38,7 +38,7 @@ impl Echo {
         Ok(Self { send, receive, _endpoint: endpoint })
     }
 
-    /// Sends `count` messages, with at most `in_flight` unanswered ones.
+    /// Sends `count` messages, with at most `in_flight` in-flight ones.
     pub(super) async fn run(&mut self, in_flight: u64, count: u64) -> Outcome<()> {
         let message_bytes = VALUE_BYTES as u64;
         let (mut sent, mut received_bytes) = (0, 0);

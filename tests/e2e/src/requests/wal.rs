@@ -1,5 +1,5 @@
-//! Measures the log of a store without the rest of the node. Each group has one record for each writer, and is
-//! appended and synced as a whole.
+//! Measures the write-ahead log of a store without the rest of the node. Each group has one record for each writer, and
+//! is appended and synced as a whole.
 
 use shoal_protocol::address::Place;
 use shoal_protocol::id::{Class, KeyspaceId, Lsn, Partition};

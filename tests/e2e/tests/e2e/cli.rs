@@ -2,7 +2,7 @@
 //!
 //! The tests run the `shoal` binary beside this test binary. `scripts/test` and `cargo build` build all
 //! binaries of the workspace; `cargo test -p shoal-tests` alone does not. No test sleeps: it repeats a
-//! question until the answer is as expected, and the test runner ends a test that hangs.
+//! request until the response is as expected, and the test runner ends a test that hangs.
 
 mod access;
 mod attacks;

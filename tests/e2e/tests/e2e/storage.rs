@@ -35,7 +35,7 @@ impl Running {
         self.events.iter().any(what)
     }
 
-    /// Submits the requested effects and handles one batch of answers.
+    /// Submits the requested effects and handles one batch of responses.
     fn turn(&mut self) {
         self.out.drain(..).for_each(|effect| self.threads.add(effect));
         self.threads.submit(self.store.pressure());
@@ -97,7 +97,7 @@ fn a_failed_store_reopens_and_continues() {
             history.note_synced(running.store.synced());
             running.turn();
         }
-        // The records in the log are synced again once the first lease after the reopening is durable.
+        // The records in the WAL are synced again once the first lease after the reopening is durable.
         while !(running.store.is_serving() && running.has_seen(|event| matches!(event, StoreEvent::Leased))) {
             if running.has_seen(|event| matches!(event, StoreEvent::Failed(_))) {
                 running.events.clear();

@@ -1,4 +1,4 @@
-//! Runs histories of the model of forgetting or of conditional writes, and prints each broken rule.
+//! Runs histories of the model of tombstone GC or of conditional writes, and prints each broken rule.
 //!
 //! The exit code is 0 if no rule was broken, 1 if one was, 2 for wrong usage.
 
@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use shoal_sim::{conditional, days};
 
-/// Run histories of a model, by default that of forgetting.
+/// Run histories of a model, by default that of tombstone GC.
 #[derive(Parser)]
 struct Arguments {
     /// The first seed.

@@ -42,7 +42,7 @@ struct Arguments {
     /// Use all kinds of faults at once: nodes join and leave, disks are lost or restored, bits flip.
     #[arg(long)]
     mix: bool,
-    /// Let a day last seconds and nodes stay away for days, so that nodes forget. Includes `--mix`.
+    /// Let a day last seconds and nodes stay away for days, so that nodes purge tombstones. Includes `--mix`.
     #[arg(long)]
     days: bool,
     /// Let clients write conditionally and take locks, and check that their calls are linearizable.

@@ -23,7 +23,7 @@ use super::Sim;
 use super::scenario::COLLECTION;
 use super::world::{ClientAsk, Outcome};
 
-/// The administrator's session, answers and knowledge.
+/// The administrator's session, responses and knowledge.
 #[derive(Debug)]
 pub(super) struct Admin {
     index: usize,
@@ -123,7 +123,7 @@ impl Sim {
         }
     }
 
-    /// Sends a request to one node once. `None`: no answer.
+    /// Sends a request to one node once. `None`: no response.
     pub(super) fn ask(
         &mut self,
         node: usize,

@@ -88,7 +88,7 @@ struct Running {
     attempts: Attempts,
     deadline: shoal_protocol::time::Instant,
     turn: usize,
-    /// Attempts without an answer, and whether each was sent.
+    /// Attempts without a response, and whether each was sent.
     open: BTreeMap<u64, bool>,
 }
 
@@ -140,7 +140,7 @@ impl Client {
         self.intents.clear();
     }
 
-    /// Begins an operation, because it is this client's turn.
+    /// Begins an operation, because this client is next.
     pub(super) fn woken(&mut self, world: &mut World, history: &mut History) {
         if self.left == 0 && self.intents.is_empty() {
             return;

@@ -27,7 +27,7 @@ impl Scenario {
 }
 
 impl Sim {
-    /// Lets the callers work, and checks their answers.
+    /// Lets the callers work, and checks their responses.
     pub(super) fn call_conditionally(&mut self) {
         let mut callers = Callers::new(&mut self.world.dice, self.history.spaces[0].id, (30, 600));
         let mut leavers = self.scenario.leavers.clone();

@@ -1,6 +1,6 @@
 //! A crowd: visitors that each write once to the same key, in a session of their own.
 //!
-//! Shape: a quiet cluster of five nodes, which take turns as coordinators. So replicas both mint and bind for others. A
+//! Shape: a quiet cluster of five nodes, which alternate as coordinators. So replicas both mint and bind for others. A
 //! visitor that the key refuses as crowded writes without its session, as the native client does.
 
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Histories of real nodes in which a day lasts seconds, so that the nodes forget while all faults happen.
+//! Histories of real nodes in which a day lasts seconds, so that the nodes purge tombstones while all faults happen.
 //!
 //! Shape: the users of `crate::days` work for some weeks. In addition to the faults of the scenario, nodes stay away for
 //! days. Then the faults end, some keys are deleted, and all actors end.
@@ -239,7 +239,7 @@ impl Cluster for Sim {
 
 /// Days on which users work.
 const WORK_DAYS: u64 = 24;
-/// Time for which a user waits for an answer.
+/// Time for which a user waits for a response.
 const WAIT: Duration = Duration::from_millis(500);
 /// Time in which a cluster without faults ends a round, also with slow disks and links.
 const ROUND_MAX: Duration = Duration::from_secs(120);

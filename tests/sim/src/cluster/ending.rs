@@ -81,7 +81,7 @@ impl Sim {
 
     /// Checks that all replicas become equal although no client reads.
     fn become_equal_unasked(&mut self) {
-        // In these mutants replicas are not compared, so only reads repair them.
+        // In these mutants there is no anti-entropy, so only reads repair them.
         if matches!(self.world.mutant, Some(Mutant::NoRepair | Mutant::LimitInMerge)) {
             return;
         }
@@ -204,7 +204,7 @@ impl Sim {
         Some(objects)
     }
 
-    /// Reads a key, and tries again after errors. By now every replica must answer, also one that lost its
+    /// Reads a key, and tries again after errors. By now every replica must respond, also one that lost its
     /// disk.
     pub(super) fn read_patiently(&mut self, get: Get) -> Option<(Get, Got)> {
         let mut last: Option<Result<ClientResponse, RequestError>> = None;
@@ -353,7 +353,7 @@ impl Sim {
     }
 }
 
-/// Returns a figure of a node's status.
+/// Returns a metric of a node's status.
 pub(super) fn figure(status: &Status, name: &str) -> u64 {
     status.figures.iter().find(|(found, _)| found == name).map_or(0, |(_, value)| *value)
 }

@@ -1,7 +1,7 @@
-//! Handoff: two of three primaries fail, a fallback holds a write for them, and they get it when they return.
+//! Hinted handoff: two of three primaries fail, a fallback holds a write for them, and they get it when they return.
 //!
-//! Rules: with one primary left, a sloppy write succeeds, and its answer says how many acks came from
-//! fallbacks. Long after the faults, no node keeps a hint or owes a write. Every primary then holds the write,
+//! Rules: with one primary left, a sloppy write succeeds, and its response says how many acks came from
+//! fallbacks. Long after the faults, no node keeps a hint or a pending handoff. Every primary then holds the write,
 //! byte for byte, although no client has read the key.
 //! Source: Dynamo §4.6. Units: virtual time.
 
@@ -63,7 +63,7 @@ impl Sim {
         }
     }
 
-    /// Waits until no node has hints or missed writes left for another one.
+    /// Waits until no node has hints or pending handoffs left for another one.
     pub(super) fn await_handoff(&mut self) -> bool {
         let is_through = |status: Status| {
             let of_others = status.figures.iter().filter(|(name, _)| OF_OTHERS.contains(&name.as_str()));
@@ -100,7 +100,7 @@ impl Sim {
     }
 }
 
-/// The figures that count a node's hints and the writes that it owes to others.
+/// The metrics that count a node's hints and pending handoffs.
 const OF_OTHERS: [&str; 3] = ["hints_pending", "hints_bytes", "pending_handoffs"];
 /// Time after which the other three nodes know that two of five have failed, on any network.
 const TOGETHER_MAX: Duration = Duration::from_secs(8);

@@ -24,7 +24,7 @@ pub enum Act {
     Wipe(usize),
     /// A machine loses power and gets back the disk of before its last start.
     Restore(usize),
-    /// Questions about this topic are lost if this machine sends or receives them.
+    /// Requests about this topic are lost if this machine sends or receives them.
     Hush(usize, Talk),
     /// Ends `Hush`.
     Hear(usize),
@@ -52,14 +52,14 @@ pub enum Act {
     Disk(usize, DiskAct),
 }
 
-/// Topics of questions between nodes.
+/// Topics of requests between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Talk {
-    /// The system state, with the layouts.
+    /// The cluster metadata, with the layouts.
     System,
     /// The content of partitions. Without it, no partition can be pulled.
     Repair,
-    /// The delivery of hints and missed writes.
+    /// The delivery of hints and pending handoffs.
     Handoff,
 }
 

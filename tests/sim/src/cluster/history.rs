@@ -1,4 +1,4 @@
-//! The requests of all clients and the answers that they got. The checkers know nothing else.
+//! The requests of all clients and the responses that they got. The checkers know nothing else.
 //!
 //! Shape: for each key its writes with their outcomes, the contexts of acknowledged writes (by number of acks),
 //! and every context that a read showed. Invariant: only clients add to it, from the messages that they sent
@@ -94,7 +94,7 @@ fn removes(operation: &Operation) -> bool {
 /// The outcome of a write, as far as its client knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
-    /// The client still waits for an answer.
+    /// The client still waits for a response.
     Open,
     /// A node acknowledged the write.
     Applied,
@@ -205,7 +205,7 @@ impl History {
         key.acked.entry(written.acks.saturating_sub(written.fallbacks)).or_default().join(&context);
     }
 
-    /// Checks the answer to a read, and records it. Returns the object.
+    /// Checks the response to a read, and records it. Returns the object.
     pub(super) fn got(&mut self, world: &mut World, read: BegunRead<'_>, get: &Get, got: &Got) -> Object {
         let key = read.key;
         world.count("reads");

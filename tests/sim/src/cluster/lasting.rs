@@ -60,7 +60,7 @@ impl Sim {
         }
     }
 
-    /// Begins the fault. Returns whether the third node can no longer take part in any answer.
+    /// Begins the fault. Returns whether the third node can no longer take part in any response.
     fn take_away(&mut self, third: usize) -> bool {
         let nodes = [0, 1, 2];
         let (to, from) = (nodes.map(|node| (node, third)), nodes.map(|node| (third, node)));
@@ -106,7 +106,8 @@ impl Sim {
         let create = ClientRequest::Keyspace(KeyspaceRequest::Create { name: name.clone(), spec });
         let made = match self.insist(node, &create) {
             Some(Err(RequestError::KeyspaceExists { .. })) => {
-                // An open question to a peer can delay the first creation by two seconds. That is longer than a client insists.
+                // An open request to a peer can delay the first creation by two seconds. That is longer than a client
+                // insists.
                 let show = ClientRequest::Keyspace(KeyspaceRequest::Show { name: name.clone() });
                 self.insist(node, &show).and_then(Result::ok).or_else(|| self.demand(node, &show))
             }
@@ -135,7 +136,7 @@ impl Sim {
         }
     }
 
-    /// Repeats a request until another attempt would not change the answer. Returns the last answer.
+    /// Repeats a request until another attempt would not change the response. Returns the last response.
     pub(super) fn insist(&mut self, node: usize, request: &ClientRequest) -> Answer {
         let mut last = None;
         for _ in 0..TRIES_MAX {
@@ -158,7 +159,7 @@ impl Sim {
     }
 }
 
-/// The answer of a node; `None` if there was none.
+/// The response of a node; `None` if there was none.
 type Answer = Option<Result<ClientResponse, RequestError>>;
 
 /// Time after which two nodes must serve. Messages, disks and repeated openings from earlier faults may take three

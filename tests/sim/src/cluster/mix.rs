@@ -20,8 +20,8 @@ impl Scenario {
         self.nodes = if grows { dice.pick(&[3, 3, 4, 5]) } else { self.nodes.max(3) };
         self.rots = dice.percent(25);
         let with_one_write = if loses || self.rots { (3, 0, 0) } else { (3, 3, 1) };
-        // Use one class for all keyspaces, because comparing and moving the partitions of several classes would
-        // take most of the time.
+        // Use one replication class for all keyspaces, because repairing and moving the partitions of several classes
+        // would take most of the time.
         let (n, r, w) = dice.pick(&[(3, 0, 0), (3, 0, 0), (3, 2, 2), (3, 1, 3), with_one_write]);
         self.keyspaces.iter_mut().for_each(|(_, spec)| spec.class = Class { n, r, w });
 
@@ -45,7 +45,7 @@ impl Scenario {
                 HandoffLimits { hint_bytes_per_target_max: 200, hint_bytes_max: 300, ..HandoffLimits::default() };
         }
 
-        // Use another generator, so that seeds without doubles give the same histories as before.
+        // Use another generator, so that seeds without duplicate nodes give the same histories as before.
         let mut apart = Dice::new(!self.seed);
         if loses {
             self.empty_copies(&mut apart);
@@ -94,7 +94,7 @@ impl Scenario {
 
     /// Runs some or all nodes a second time, with empty or copied disks. These processes start, restart and end.
     /// The original processes can always be reached, never stand still and have working disks, because a second
-    /// process takes the place of an original that does not answer.
+    /// process takes the place of an original that does not respond.
     fn run_twice(&mut self, dice: &mut Dice) {
         self.network = NetworkProfile::CALM;
         self.faults.kinds.retain(|kind| matches!(kind, FaultKind::SlowDisk | FaultKind::ClockJump));

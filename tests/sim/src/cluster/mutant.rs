@@ -15,29 +15,29 @@ pub enum Mutant {
     SkipCovered,
     /// A client repeats an operation under a new dot.
     FreshDot,
-    /// Nodes acknowledge read repairs without applying them, and do not compare their replicas.
+    /// Nodes acknowledge read repairs without applying them, and run no anti-entropy.
     NoRepair,
     /// Nodes acknowledge handed-off writes without applying them, so their hints are deleted too early.
     HintForgotten,
-    /// A comparison of two Merkle trees skips a level.
+    /// A Merkle diff skips a level.
     SkipLevel,
-    /// A comparison treats the second half of the partitions as equal.
+    /// An anti-entropy exchange treats the second half of the partitions as equal.
     TruncatedRanges,
     /// A replica refuses to merge an object that would exceed a limit.
     LimitInMerge,
-    /// A coordinator counts the admission of a write as an ack.
+    /// A coordinator counts the validation of a write as an ack.
     AdmittedIsAck,
-    /// A node answers a request twice.
+    /// A node responds to a request twice.
     AnswerTwice,
-    /// A node never answers some requests.
+    /// A node never responds to some requests.
     NeverAnswer,
     /// No node acknowledges a write while another node is away.
     WaitForAll,
-    /// A replica answers reads although their sender lacks a layout that the replica knows.
+    /// A replica responds to reads although their sender lacks a layout that the replica knows.
     ReadUnderAnyView,
     /// A replica accepts writes although their sender lacks a layout that the replica knows.
     WriteUnderAnyView,
-    /// A node keeps its links with a process after it has admitted another process of the same node.
+    /// A node keeps its links with a process after it has accepted another process of the same node.
     LinksToBoth,
     /// The nodes break this rule.
     Breaks(Rule),

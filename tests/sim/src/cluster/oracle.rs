@@ -1,4 +1,4 @@
-//! The oracle: computes what a key must hold at the end, from the requests and answers of its clients.
+//! The oracle: computes what a key must hold at the end, from the requests and responses of its clients.
 //!
 //! It makes three checks. *Contexts*: the final object covers everything that was acknowledged or shown.
 //! *Items*: an added item is there, unless an operation whose client had seen it removed it. This is computed

@@ -1,7 +1,7 @@
-//! Writes without a session while a replica does not answer.
+//! Writes without a session while a replica does not respond.
 //!
 //! What: a node that does not hold a counter adds to it. Meanwhile each of the three replicas is silent in turn:
-//! its process stands still, it cannot be reached, or it receives everything and its answers are lost. Rules: every
+//! its process stands still, it cannot be reached, or it receives everything and its responses are lost. Rules: every
 //! addition is acknowledged, and the counter shows each of them once.
 //! Source: docs/decisions/0042. Units: virtual time.
 
@@ -26,7 +26,7 @@ use super::paper::{is_at_rest, quiet};
 pub struct Adds {
     /// Number of additions; each adds 1.
     pub count: i64,
-    /// Answers other than an acknowledgement.
+    /// Responses other than an acknowledgement.
     pub failures: Vec<String>,
     /// Longest time of an addition.
     pub longest: Duration,

@@ -39,7 +39,7 @@ impl Stage {
         Self::with_days(nodes_count, ForgettingConfig::default())
     }
 
-    /// Does the same as `new`, with these settings of forgetting.
+    /// Does the same as `new`, with these settings of tombstone GC.
     #[must_use]
     pub fn with_days(nodes_count: usize, forgetting: ForgettingConfig) -> Self {
         let mut stage = Self(quiet_with(nodes_count, 0, forgetting));
@@ -47,7 +47,7 @@ impl Stage {
         stage
     }
 
-    /// Waits until the running nodes have forgotten the actors that end `days` from today.
+    /// Waits until the running nodes have purged the actors that end `days` from today.
     pub fn forget(&mut self, days: u16) {
         assert!(self.0.await_horizon(days), "{:?}", self.0.world.findings);
         // Rows are counted a moment after they have changed.
@@ -65,7 +65,7 @@ impl Stage {
         assert!(self.0.see_leavers_off() && self.0.wait_until_serving(), "{:?}", self.0.world.findings);
     }
 
-    /// Returns how far a running node has forgotten.
+    /// Returns how far tombstone GC is on a running node.
     #[must_use]
     pub fn forgetting(&self, node: usize) -> ForgettingReport {
         self.0.world.status(node).expect("the node runs").forgetting
@@ -118,7 +118,7 @@ impl Stage {
     /// Performs an operation on a key through a node.
     ///
     /// # Errors
-    /// The node's answer to the last of several attempts.
+    /// The node's response to the last of several attempts.
     pub fn operate(
         &mut self,
         node: usize,
@@ -133,7 +133,7 @@ impl Stage {
     /// Writes a key through a node.
     ///
     /// # Errors
-    /// The node's answer to the last of several attempts.
+    /// The node's response to the last of several attempts.
     pub fn write_through(&mut self, node: usize, keyspace: KeyspaceId, key: u32) -> Result<(), RequestError> {
         self.answer(node, &self.0.write(&place(keyspace, key), None)).map(drop)
     }
@@ -141,7 +141,7 @@ impl Stage {
     /// Reads a key through a node.
     ///
     /// # Errors
-    /// The node's answer to the last of several attempts.
+    /// The node's response to the last of several attempts.
     pub fn read_through(&mut self, node: usize, keyspace: KeyspaceId, key: u32) -> Result<Object, RequestError> {
         let get = Get { place: place(keyspace, key), r: None, min_ctx: None };
         let answer = self.answer(node, &ClientRequest::Data(DataRequest::Get(get)))?;
@@ -160,7 +160,7 @@ impl Stage {
     /// Changes a key of a consistent keyspace through a node.
     ///
     /// # Errors
-    /// The node's answer to the last of several attempts.
+    /// The node's response to the last of several attempts.
     pub fn decide(
         &mut self,
         node: usize,
@@ -176,7 +176,7 @@ impl Stage {
         Ok(outcome)
     }
 
-    /// Sends a request to a node in the name of another one, and returns the answer.
+    /// Sends a request to a node in the name of another one, and returns the response.
     pub fn ask_as(&mut self, from: usize, to: usize, request: PeerRequest) -> PeerResponse {
         let probe = self.0.world.probe_as(self.id(from), to, request);
         self.pause(1);
@@ -192,7 +192,7 @@ impl Stage {
     /// Asks node 0 once to remove a node that is down.
     ///
     /// # Errors
-    /// The node's answer.
+    /// The node's response.
     pub fn remove(&mut self, node: usize, accept_data_loss: bool) -> Result<(), RequestError> {
         let change = LayoutChange::Remove { node: self.0.world.id(node), accept_data_loss };
         let answer =
@@ -211,7 +211,7 @@ impl Stage {
         self.0.copies_count(&place(keyspace, key))
     }
 
-    /// Returns the sum of a figure of the status over all running nodes.
+    /// Returns the sum of a metric of the status over all running nodes.
     #[must_use]
     pub fn sum(&self, figure: &str) -> u64 {
         self.0.sum(figure)
@@ -230,7 +230,7 @@ impl Stage {
         self.0.run_for(Duration::from_secs(seconds));
     }
 
-    /// Waits until all nodes serve, have compared all partitions, and owe each other nothing.
+    /// Waits until all nodes serve, have compared all partitions, and have no pending handoffs.
     pub fn rest(&mut self) {
         let count = self.0.world.nodes();
         let until = self.0.world.now + Duration::from_secs(120);

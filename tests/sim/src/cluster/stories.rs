@@ -206,7 +206,7 @@ pub const STORIES: &[(&str, Story)] = &[
         ends: &["2"],
         ..THREE
     }),
-    // A node that does not know the new layout would continue to answer reads alone, as r = 1.
+    // A node that does not know the new layout would continue to respond to reads alone, as r = 1.
     ("a_layout_stays_while_a_quorum_of_it_may_still_answer_reads", Story {
         newcomers: 1,
         leavers: &[2],

@@ -64,7 +64,7 @@ impl Sim {
         asked.into_iter().filter_map(|request| self.world.probed(request)).filter(has_value).count()
     }
 
-    /// Returns the sum of a figure over all running nodes.
+    /// Returns the sum of a metric over all running nodes.
     pub(super) fn sum(&self, name: &str) -> u64 {
         (0..self.world.nodes()).filter_map(|node| self.world.status(node)).map(|status| figure(&status, name)).sum()
     }

@@ -54,7 +54,7 @@ impl Watcher {
         self.wake(world, wait + Duration::from_millis(500));
     }
 
-    /// Asks again, if this attempt still has no answer.
+    /// Asks again, if this attempt still has no response.
     pub(super) fn woken(&mut self, world: &mut World, attempt: u64) {
         if attempt == self.attempts {
             self.ask(world);
@@ -146,5 +146,5 @@ impl Sim {
     }
 }
 
-/// Time in which every open request of a watcher ends, and the next one is answered.
+/// Time in which every open request of a watcher ends, and the next one is served.
 const SETTLE: Duration = Duration::from_secs(8);

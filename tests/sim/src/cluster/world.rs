@@ -3,7 +3,7 @@
 //!
 //! Shape: an agenda holds the planned events. `next` performs them in order, until one concerns a client or the
 //! simulation itself, and returns that. The world checks the rules that need no history: every request gets one
-//! answer by its deadline, only one first layout is formed, and data is damaged only where a test flips bits.
+//! response by its deadline, only one first layout is formed, and data is damaged only where a test flips bits.
 
 mod agenda;
 mod clients;
@@ -136,11 +136,11 @@ pub enum ClientAsk {
 #[derive(Clone, Debug)]
 pub enum Outcome {
     Welcome(Welcome),
-    /// The node's answer.
+    /// The node's response.
     Answer(Result<ClientResponse, RequestError>),
     /// The node could not be reached, and nothing was sent.
     NotSent,
-    /// The connection ended before the answer.
+    /// The connection ended before the response.
     Lost,
 }
 
@@ -333,7 +333,7 @@ impl World {
         )
     }
 
-    /// Returns the number of siblings that nodes admit.
+    /// Returns the number of siblings that nodes accept.
     #[must_use]
     pub fn siblings_max(&self) -> usize {
         self.profile.limits.siblings_max
@@ -344,7 +344,7 @@ impl World {
         self.trace.note(TraceEvent { at: self.now, endpoint, kind, bytes }, text);
     }
 
-    /// Checks all nodes: none may owe an overdue answer, and all originals must name the same first layout.
+    /// Checks all nodes: none may have an overdue response, and all originals must name the same first layout.
     pub fn inspect(&mut self) {
         for node in 0..self.hosts.len() {
             let Some(process) = &self.hosts[node].process else { continue };
@@ -495,7 +495,7 @@ impl World {
     }
 }
 
-/// Time between two comparisons of the same replicas. After the faults end, replicas get twice this time to
+/// Time between two anti-entropy exchanges of the same replicas. After the faults end, replicas get twice this time to
 /// become equal without reads.
 pub const EXCHANGE_PERIOD: Duration = Duration::from_secs(20);
 /// Limit on the events of a history. All histories need fewer, unless there is an endless loop.

@@ -1,7 +1,9 @@
-//! Impatient clients in virtual time. Each has one open call, and repeats it while earlier attempts are still under way.
+//! Impatient clients in virtual time. Each has one open call, and repeats it while earlier attempts are still in
+//! flight.
 //!
-//! Shape: the world sends what `due` returns to any node, and passes the answers to `answered`.
-//! Rule: as in the real clients, a write gets a new ticket only if no attempt with the old one can have been applied.
+//! Shape: the world sends what `due` returns to any node, and passes the responses to `answered`.
+//! Rule: as in the real clients, a write gets a new idempotency key only if no attempt with the old one can have been
+//! applied.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +23,7 @@ pub(crate) struct Callers {
     pub(crate) calls: Calls,
     keyspace: KeyspaceId,
     callers: Vec<Caller>,
-    /// The caller and the call of each attempt that is not answered.
+    /// The caller and the call of each attempt that has no response.
     attempts: BTreeMap<u64, (usize, CallNumber)>,
     attempts_count: u64,
     /// Range of the time after which a call is repeated, in ms.
@@ -58,7 +60,7 @@ impl Callers {
         Self { calls, keyspace, callers, attempts, attempts_count: 0, patience_ms, last_reads: None }
     }
 
-    /// Lets the callers read every key until they get an answer, and then stop.
+    /// Lets the callers read every key until they get a response, and then stop.
     pub(crate) fn finish(&mut self) {
         self.last_reads = Some((0..self.calls.keys_count()).collect());
     }
@@ -97,7 +99,7 @@ impl Callers {
         due
     }
 
-    /// Takes the answer to an attempt.
+    /// Takes the response to an attempt.
     pub(crate) fn answered(
         &mut self,
         dice: &mut Dice,
@@ -111,7 +113,7 @@ impl Callers {
         }
         let caller = &mut self.callers[index];
         let Some(open) = caller.open.as_mut().filter(|open| open.number == number) else {
-            // A late answer is as true as any other.
+            // A late response is as true as any other.
             return answer.into_iter().for_each(|answer| self.calls.end(number, now.0, answer));
         };
 

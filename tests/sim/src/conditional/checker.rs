@@ -1,5 +1,5 @@
-//! Decides whether the calls of one key are linearizable: whether some order of them explains all answers, and keeps a call that
-//! has ended before every call that began later.
+//! Decides whether the calls of one key are linearizable: whether some order of them explains all responses, and keeps
+//! a call that has ended before every call that began later.
 //!
 //! Shape: a search through all orders, which visits each pair of linearized calls and state once. `State::after` is the
 //! specification. It shares no code with the nodes.
@@ -18,7 +18,7 @@ pub struct Call {
     /// `None` for a read.
     pub change: Option<Change>,
     pub fence: Option<Version>,
-    /// The time and the content of the answer. A write without one may happen at any time, or never.
+    /// The time and the content of the response. A write without one may happen at any time, or never.
     pub answer: Option<(u64, Answer)>,
 }
 
@@ -40,7 +40,7 @@ struct State {
     greatest_fence: Version,
 }
 
-/// A version, or only its lower bound if the write that made it got no answer.
+/// A version, or only its lower bound if the write that made it got no response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Inferred {
     least: Version,
@@ -71,7 +71,7 @@ pub(crate) fn is_linearizable(calls: &[Call]) -> bool {
 }
 
 impl Answer {
-    /// Returns the answer of a read that has found this state.
+    /// Returns the response of a read that has found this state.
     pub fn of(state: &Versioned) -> Self {
         let lease = state.ledger.lease.map(|lease| lease.fence);
         Self::Shown(state.value.as_ref().map(number_in).zip(state.version()), lease)
@@ -108,7 +108,7 @@ impl State {
         }
     }
 
-    /// Takes the version and the fencing token that an answer shows. Returns `None` if they contradict the state.
+    /// Takes the version and the fencing token that a response shows. Returns `None` if they contradict the state.
     fn learn(&mut self, version: Option<Version>, fence: Option<Version>) -> Option<()> {
         version.map_or(Some(()), |version| self.version.settle(version))?;
         fence.map_or(Some(()), |fence| self.lease.as_mut()?.0.settle(fence))

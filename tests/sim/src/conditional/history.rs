@@ -1,4 +1,4 @@
-//! Draws calls for a few contended keys, and records their answers.
+//! Draws calls for a few contended keys, and records their responses.
 //!
 //! Shape: a register, a stock and a lock are in use at a time. Each is replaced by a new key before its calls become too many for
 //! the checker. Old keys are still read.
@@ -18,7 +18,7 @@ use crate::cluster::dice::Dice;
 #[derive(Debug, Default)]
 pub struct Calls {
     keys: Vec<Vec<Call>>,
-    /// The key that is in use for each purpose, and the latest version or fencing token that an answer has shown.
+    /// The key that is in use for each purpose, and the latest version or fencing token that a response has shown.
     in_use: BTreeMap<Purpose, (usize, Version)>,
 }
 
@@ -70,7 +70,7 @@ impl Calls {
         self.push(key, Call { began: now, change: None, fence: None, answer: None })
     }
 
-    /// Records an answer. A write whose outcome is unknown gets none.
+    /// Records a response. A write whose outcome is unknown gets none.
     pub fn end(&mut self, number: CallNumber, now: u64, answer: Answer) {
         let call = &mut self.keys[number.key][number.index];
         call.answer = Some((now, answer));
@@ -131,5 +131,5 @@ impl Calls {
     }
 }
 
-/// Most writes of one key without an answer. Each doubles the work of the checker.
+/// Most writes of one key without a response. Each doubles the work of the checker.
 const OPEN_WRITES_COUNT_MAX: usize = 7;

@@ -1,7 +1,7 @@
-//! A model of forgetting: three replicas of one key, with real objects and sessions, and without nodes.
+//! A model of tombstone GC: three replicas of one key, with real objects and sessions, and without nodes.
 //!
-//! Shape: a round is one step, and so is each comparison. Writes can arrive late, and each replica forgets at a time of its
-//! own. A replica that is left out of a round is behind until it takes over.
+//! Shape: a round is one step, and so is each anti-entropy exchange. Writes can arrive late, and each replica purges at
+//! a time of its own. A replica that is left out of a round is behind until it takes over.
 
 use shoal_client::session::{BoundOperation, Observed};
 use shoal_protocol::address::Place;
@@ -15,7 +15,7 @@ use super::{Cluster, Key, Kind, Outcome, Users};
 use crate::cluster::dice::Dice;
 use crate::cluster::stage::USUAL;
 
-/// A deliberate violation of a rule of forgetting.
+/// A deliberate violation of a rule of tombstone GC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
     /// Replicas accept the writes of actors that have ended.
@@ -98,7 +98,7 @@ impl Model {
         }
     }
 
-    /// Lets all actors end, and all replicas forget them. Returns whether the replicas are equal.
+    /// Lets all actors end, and all replicas purge them. Returns whether the replicas are equal.
     fn rest(&mut self) -> bool {
         self.calendar.today = self.calendar.today.plus(Actor::BIND_DAYS + Actor::REPEAT_DAYS + 2);
         self.compare_all(&[0, 1, 2]);

@@ -66,7 +66,7 @@ impl Users {
         self.keys.iter_mut().for_each(Key::hints_delivered);
     }
 
-    /// Reads a key, and checks the answer. Some answers are merged into the copy, which is checked, too.
+    /// Reads a key, and checks the response. Some responses are merged into the copy, which is checked, too.
     pub(crate) fn read(&mut self, cluster: &mut impl Cluster, key: usize) -> Option<Observed> {
         let (observed, horizon) = cluster.read(&self.keys[key].place)?;
         self.findings.extend(self.keys[key].check(&observed.object).err());
@@ -105,7 +105,7 @@ impl Users {
         let outcome = cluster.operate(&key.place, change.operation.clone(), seen);
         key.note(change, outcome);
         if change.adds == 0 {
-            // A replica resets all that it has counted. Without an answer, it may do that at any later time.
+            // A replica resets all that it has counted. Without a response, it may do that at any later time.
             key.may_lose(if outcome == Outcome::Unknown && key.counted() != 0 { u64::MAX } else { key.counted() });
         }
         outcome

@@ -15,7 +15,7 @@ pub(super) struct Replica {
     pub(super) minted: u64,
     /// Last number of the durable lease.
     pub(super) lease: u64,
-    /// The replica lost its row and has not caught up. Until then it answers no reads.
+    /// The replica lost its row and has not caught up. Until then it serves no reads.
     pub(super) catching_up: bool,
     /// Attempts that the replica acknowledges after its next sync.
     pub(super) unsynced_attempts: Vec<usize>,

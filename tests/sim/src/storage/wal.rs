@@ -1,6 +1,6 @@
-//! A log and the history of the operations on it.
+//! A WAL and the history of the operations on it.
 //!
-//! `History` outlives the log: it knows the appended records, how many of them are synced, and which are in
+//! `History` outlives the WAL: it knows the appended records, how many of them are synced, and which are in
 //! the rows.
 
 use crate::cluster::disk::{SimDisk, SimLogFile};
@@ -34,7 +34,7 @@ pub fn record(lsn: u64, bytes: usize) -> LogRecord {
     LogRecord { lsn: Lsn(lsn), key, delta: delta.into(), heals: lsn.is_multiple_of(5) }
 }
 
-/// An opened log, the records that it returned, and its report.
+/// An opened WAL, the records that it returned, and its report.
 pub type Opened<F> = (Log<F>, Vec<LogRecord>, Replayed);
 
 pub fn open<D: Disk>(disk: &D, replay_from: u64) -> Result<Opened<D::LogFile>, StoreFailure> {
@@ -43,7 +43,7 @@ pub fn open<D: Disk>(disk: &D, replay_from: u64) -> Result<Opened<D::LogFile>, S
     Ok((log, visited, replayed))
 }
 
-/// Opens a log that must be undamaged.
+/// Opens a WAL that must be undamaged.
 pub fn open_whole<D: Disk>(disk: &D, replay_from: u64, what: &str) -> (Log<D::LogFile>, Vec<LogRecord>) {
     let opened = open(disk, replay_from).unwrap_or_else(|error| panic!("{what}: does not open: {error}"));
     let (log, visited, replayed) = opened;
@@ -52,22 +52,22 @@ pub fn open_whole<D: Disk>(disk: &D, replay_from: u64, what: &str) -> (Log<D::Lo
     (log, visited)
 }
 
-/// The operations on a log, across crashes and reopenings.
+/// The operations on a WAL, across crashes and reopenings.
 #[derive(Clone, Default)]
 pub struct History {
     /// The records above `replay_from`, in order.
     pub records: Vec<LogRecord>,
-    /// How many of `records` are synced or were returned when the log was opened.
+    /// How many of `records` are synced or were returned when the WAL was opened.
     pub synced_count: usize,
     /// The rows contain the records up to this lsn.
     pub replay_from: u64,
     pub last: u64,
-    /// Number of times that the log was opened.
+    /// Number of times that the WAL was opened.
     pub openings_count: usize,
 }
 
 impl History {
-    /// Opens the log and performs random operations until `steps` are done or the disk fails.
+    /// Opens the WAL and performs random operations until `steps` are done or the disk fails.
     pub fn work(&mut self, disk: &SimDisk, random: &mut ChaCha8Rng, steps: usize) -> Result<(), StoreFailure> {
         let mut log = self.open(disk)?;
         for _ in 0..steps {
@@ -84,7 +84,7 @@ impl History {
         Ok(())
     }
 
-    /// Opens the log. The returned records count as synced from then on.
+    /// Opens the WAL. The returned records count as synced from then on.
     pub fn open(&mut self, disk: &SimDisk) -> Result<SimLog, StoreFailure> {
         let (log, visited, replayed) = open(disk, self.replay_from)?;
         assert_eq!(replayed.damage, []);
@@ -110,7 +110,7 @@ impl History {
             .map(|_| {
                 self.last += 1 + below(random, 3);
                 let bytes = match below(random, 40) {
-                    0 => 40_000, // longer than a segment
+                    0 => 40_000, // larger than a segment
                     1..10 => 3_000 + below(random, 6_000),
                     _ => below(random, 300),
                 };

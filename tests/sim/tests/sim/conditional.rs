@@ -97,7 +97,7 @@ fn a_vote_from_before_a_loss_is_void_once_another_replica_has_given_the_row_back
     let read = ReplicaRequest::Vote { place: place.clone(), ask: VoteAsk::Read { have: Ballot(0) } };
     let PeerResponse::Voted(voted) = stage.ask_as(0, 1, PeerRequest::Replica(read)) else { panic!("no vote") };
 
-    // Node 1 itself knows of no loss, so each of its votes is like one that was under way.
+    // Node 1 itself knows of no loss, so each of its votes is like one that was in flight.
     let store = StoreGeneration { refill: RefillCount(1), ..voted.applied.store };
     let refill = PeerRequest::Node(NodeRequest::Refill { place, store });
     assert_eq!(stage.ask_as(1, 0, refill.clone()), PeerResponse::Refused(Refusal::NotSynced));

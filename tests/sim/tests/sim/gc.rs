@@ -1,4 +1,4 @@
-//! Tombstones and ended actors are forgotten, and nothing is lost, comes back or counts twice. All times are virtual.
+//! Tombstones and ended actors are purged, and nothing is lost, comes back or counts twice. All times are virtual.
 //!
 //! More histories: `cargo run --release -p shoal-tests --bin model -- 0 --count 1000000`, and the same with
 //! `--bin sim -- 0 --count 1000 --days`.
@@ -29,7 +29,7 @@ const SESSION_DAYS: u16 = Actor::BIND_DAYS + Actor::REPEAT_DAYS;
 const KEYS: Range<u32> = 0..60;
 const SLOPPY: KeyspaceSpec = KeyspaceSpec { quorum: QuorumMode::Sloppy, ..USUAL };
 
-/// Returns a cluster that has begun to forget, and a keyspace.
+/// Returns a cluster that has begun to purge tombstones, and a keyspace.
 fn cluster(nodes_count: usize, spec: KeyspaceSpec) -> (Stage, KeyspaceId) {
     let mut stage = Stage::with_days(nodes_count, DAYS);
     let keyspace = stage.create_as("app", spec);
@@ -194,7 +194,7 @@ fn rows_that_have_returned_to_a_dropped_partition_are_dropped_at_a_later_horizon
     assert_eq!(stage.sum("live_rows"), 3 * KEYS.len() as u64);
 }
 
-/// A node returns after values that it holds were deleted and forgotten. At first it cannot take over.
+/// A node returns after values that it holds were deleted and purged. At first it cannot take over.
 fn a_returning_node_brings_nothing_back() -> bool {
     let (mut stage, keyspace) = cluster(3, USUAL);
     stage.write(keyspace, KEYS, None);
@@ -245,7 +245,7 @@ fn hinted_writes_survive() -> bool {
     shown_count(&mut stage, keyspace) == KEYS.len()
 }
 
-/// A fallback returns with hints of values that were deleted and forgotten.
+/// A fallback returns with hints of values that were deleted and purged.
 fn old_hints_bring_nothing_back() -> bool {
     let (mut stage, keyspace) = cluster(5, SLOPPY);
     act_on(&mut stage, Act::Crash, &[1, 2]);
@@ -281,7 +281,7 @@ fn values_survive_a_comparison_with_an_empty_replica() -> bool {
     copies_count >= 4 * KEYS.len() as u64 && shown_count(&mut stage, keyspace) == KEYS.len()
 }
 
-/// A replica misses deletes, and neither handoff nor a comparison reaches it for days.
+/// A replica misses deletes, and neither hinted handoff nor anti-entropy reaches it for days.
 fn a_replica_that_missed_deletes_brings_nothing_back() -> bool {
     let (mut stage, keyspace) = cluster(3, USUAL);
     stage.write(keyspace, KEYS, None);

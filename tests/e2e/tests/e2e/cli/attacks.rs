@@ -14,7 +14,7 @@ use shoal_server::tls::{ALPN_CLIENT, ClusterCa, NODE_SERVER_NAME, client_config}
 use super::program::Place;
 use super::servers::Servers;
 
-/// An HTTP answer.
+/// An HTTP response.
 #[derive(Debug)]
 struct Answer {
     status: u16,
@@ -31,10 +31,10 @@ impl Answer {
     }
 }
 
-/// Sends these bytes and returns the answer; `None` if the server closes the connection without one.
+/// Sends these bytes and returns the response; `None` if the server closes the connection without one.
 fn say(servers: &Servers, bytes: &[u8]) -> Option<Answer> {
     let mut stream = TcpStream::connect(servers.address(0)).unwrap();
-    // The server may answer and close the connection before it has read everything.
+    // The server may respond and close the connection before it has read everything.
     let _ = stream.write_all(bytes);
     let mut answer = Vec::new();
     let mut chunk = [0; 4096];
@@ -51,7 +51,7 @@ fn say(servers: &Servers, bytes: &[u8]) -> Option<Answer> {
     Some(Answer { status, head: head.to_lowercase(), body: body.to_owned() })
 }
 
-/// Returns whether an answer has the whole body that its head announces.
+/// Returns whether a response has the whole body that its head announces.
 fn is_complete(answer: &[u8]) -> bool {
     String::from_utf8_lossy(answer).split_once("\r\n\r\n").is_some_and(|(head, body)| {
         head.lines().any(|line| line.eq_ignore_ascii_case(&format!("content-length: {}", body.len())))
@@ -161,7 +161,7 @@ fn malformed_and_oversized_requests_are_refused_with_a_fitting_error() {
         }
     }
 
-    // The server does not answer UDP packets that are not QUIC.
+    // The server does not respond to UDP packets that are not QUIC.
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     for length in 0..1_400_usize {
         let noise: Vec<u8> = (0..length).map(|at| (at * length + length) as u8 | 0xc0).collect();
@@ -201,7 +201,7 @@ fn memory_bytes(servers: &Servers) -> usize {
     peak.trim().trim_end_matches(" kB").parse::<usize>().unwrap() << 10
 }
 
-/// A client without a token sends pings and does not read the answers.
+/// A client without a token sends pings and does not read the responses.
 #[test]
 fn unread_answers_to_pings_use_no_memory() {
     let servers = server();
@@ -288,7 +288,7 @@ async fn quic_crowd(servers: &Servers) -> (Endpoint, Vec<(Connection, Option<Sen
             }
         };
         let mut stream = None;
-        // The server may already have closed the connection, to make room for others.
+        // The server may already have closed the connection, to make way for others.
         if number.is_multiple_of(2)
             && let Ok((mut begun, _)) = connection.open_bi().await
             && begun.write_all(&[0]).await.is_ok()

@@ -63,7 +63,7 @@ fn loaded(collection: u64) -> [String; 2] {
     ["count", "all"].map(|key| format!("app/load{collection}/{key}"))
 }
 
-/// Number of collections that a `Load` writes to, in turn.
+/// Number of collections that a `Load` writes to, round robin.
 const SPREAD: u64 = 8;
 
 /// Creates the keyspace with rows in many of its partitions.
@@ -158,7 +158,7 @@ fn killing_a_joining_node_and_a_source_during_a_transfer_loses_nothing() {
     assert_eq!(filled(&servers, 3), 3_000);
 }
 
-/// The loss of the second node blocks the transition that began with the loss of the first one.
+/// The loss of the second node blocks the rebalancing that began with the loss of the first one.
 #[test]
 fn two_lost_nodes_can_be_removed_only_by_accepting_a_loss_and_the_others_have_all_data() {
     let mut servers = Servers::start();

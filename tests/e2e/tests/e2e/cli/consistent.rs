@@ -204,7 +204,7 @@ fn http_has_the_usual_conditional_requests() {
     assert_eq!(ada("PUT", "If-Match: nonsense", "4").0, 400);
     assert_eq!(ask(&dev, "PUT", "data/app/names/ada", "If-None-Match: *", "1").0, 501);
 
-    // A ticket with an old stamp is replaced once. Then all repetitions get the first answer.
+    // An idempotency key with an old stamp is replaced once. Then all repetitions get the first response.
     for ticket in ["a:1", "b:2", "c:3", "d:4"] {
         ada("POST", &format!("Shoal-Idempotency-Key: {ticket}"), r#"{"add":0}"#);
     }

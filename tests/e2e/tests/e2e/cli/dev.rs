@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use super::program::{Dev, Place, Ports, runs, signal};
 
-/// Sends a request, and returns the status and the whole answer.
+/// Sends a request, and returns the status and the whole response.
 fn http(address: &str, line: &str, headers: &[&str], body: &str) -> Option<(u16, String)> {
     let mut stream = TcpStream::connect(address).ok()?;
     let headers = headers.iter().fold(String::new(), |all, header| all + header + "\r\n");
@@ -154,7 +154,7 @@ fn a_refused_start_leaves_no_directory() {
     assert!(!place.path("shoal-dev").exists());
 }
 
-/// Starts a node by hand beside `dev`, and returns the status of its answer to a request without a token.
+/// Starts a node by hand beside `dev`, and returns the status of its response to a request without a token.
 fn status_without_token(dev: &Dev, name: &str, more: &[&str]) -> u16 {
     let ports = Ports::reserve();
     let listen = format!("127.0.0.1:{}", ports.base);

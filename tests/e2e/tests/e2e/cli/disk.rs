@@ -2,7 +2,7 @@
 //!
 //! The disk is a file system of its own: a tmpfs in a mount namespace. This needs util-linux, and a kernel that
 //! lets users create namespaces, as those of the last ten years do. A tmpfs does not support O_DIRECT, so the
-//! node uses ordinary writes and syncs for its log.
+//! node uses ordinary writes and syncs for its write-ahead log.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -137,7 +137,7 @@ fn a_node_that_is_never_idle_notices_when_another_program_fills_and_frees_its_di
 
 #[test]
 fn store_commands_count_the_records_of_a_stopped_node_and_name_damaged_files() {
-    // With other replicas, repair could add a second record for a write that is under way.
+    // With other replicas, repair could add a second record for a write that is in flight.
     let dev = Dev::start_one();
     for n in 0..20 {
         dev.run(&["put", &format!("app/users/{n:02}"), "\"something to look for\""]).ok();
@@ -148,7 +148,7 @@ fn store_commands_count_the_records_of_a_stopped_node_and_name_damaged_files() {
     let (_, place, _ports) = dev.interrupt();
 
     let inspected: Value = serde_json::from_str(&place.run(&["store", "inspect", &data, "--json"]).ok()).unwrap();
-    // A flush may have moved some records from the log to the rows.
+    // A flush may have moved some records from the WAL to the rows.
     let store = &inspected["stores"][0];
     let (records, rows) = (store["wal"]["records"].as_u64().unwrap(), store["rows"].as_u64().unwrap());
     assert_eq!(records + rows, 20, "{inspected}");
@@ -157,7 +157,7 @@ fn store_commands_count_the_records_of_a_stopped_node_and_name_damaged_files() {
     assert!(place.run(&["store", "verify", &data]).ok().contains(&format!("{records} records, 0 places damaged")));
     place.run(&["store", "verify", "nowhere"]).fails("io", 1);
 
-    // `verify` skips the part of the log that is no longer needed. So the test damages the first record after it.
+    // `verify` skips the part of the WAL that is no longer needed. So the test damages the first record after it.
     let (file, said) = if records > 0 { ("log-000001", "log-000001 is damaged") } else { ("rows.redb", "damaged") };
     let path = place.path(&format!("shoal-dev/n1/{file}"));
     let mut bytes = fs::read(&path).unwrap();

@@ -7,7 +7,7 @@ use super::servers::Servers;
 
 const KEY: &str = "app/users/ada";
 
-/// Returns the owed writes that the answering nodes report: (by, to, partitions, hints).
+/// Returns the pending handoffs that the responding nodes report: (by, to, partitions, hints).
 fn owed(status: &Value) -> Vec<(String, String, usize, u64)> {
     let text = |value: &Value| value.as_str().unwrap().to_owned();
     let of = |view: &Value| {

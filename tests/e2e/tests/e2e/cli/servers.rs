@@ -141,7 +141,7 @@ impl Servers {
         }
     }
 
-    /// Repeats a command until its answer satisfies `is_so`. Returns the answer.
+    /// Repeats a command until its output satisfies `is_so`. Returns the output.
     pub(super) fn until_says(&self, index: usize, arguments: &[&str], is_so: impl Fn(&Value) -> bool) -> Value {
         let mut last = String::new();
         loop {
@@ -177,7 +177,7 @@ impl Servers {
         }
     }
 
-    /// Returns the answer of a server as JSON.
+    /// Returns the response of a server as JSON.
     fn ask(&self, index: usize, arguments: &[&str]) -> Result<Value, String> {
         let done = self.run(index, &[&["--json", "--timeout", "2"], arguments].concat());
         if done.code != Some(0) {
@@ -261,7 +261,7 @@ impl Servers {
             let viewer = name(index);
             let done = self.run(index, &["--json", "--timeout", "2", "members"]);
             if done.code != Some(0) {
-                // A suspended node does not answer. That is accepted if the caller does not need its report.
+                // A suspended node does not respond. That is accepted if the caller does not need its report.
                 if is_so(&viewer, &serde_json::json!({ "name": viewer, "state": "-", "linked": false })) {
                     continue;
                 }

@@ -41,7 +41,7 @@ impl Supervised {
         String::from_utf8_lossy(&bytes[..count]).trim_end().to_owned()
     }
 
-    /// Sends a request. The node closes the connection after its answer.
+    /// Sends a request. The node closes the connection after its response.
     fn ask(&self, first_line: &str, headers: &str, body: &str) -> TcpStream {
         let mut stream = TcpStream::connect(&self.address).unwrap();
         let length = body.len();

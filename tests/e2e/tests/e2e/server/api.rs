@@ -45,7 +45,7 @@ fn document(answer: &Answer) -> Value {
     serde_json::from_slice(&answer.body).unwrap()
 }
 
-/// Returns the status of an answer, and whether its error text contains `name`.
+/// Returns the status of a response, and whether its error text contains `name`.
 fn refusal(answer: &Answer, name: &str) -> (u16, bool) {
     (answer.status, document(answer)["detail"].as_str().is_some_and(|detail| detail.contains(name)))
 }
@@ -205,7 +205,7 @@ async fn writes_and_deletes_replace_only_values_in_the_clients_context() {
     let found = api.read("app/a").await;
     assert_eq!(found["values"].as_array().unwrap().len(), 3, "{found}");
 
-    // A context that is too long for a header is sent in the body.
+    // A context that is too large for a header is sent in the body.
     let settled = json!({"put": 4, "context": found["context"]}).to_string();
     assert_eq!(api.send("POST /v1/data/app/a", &none, &settled).await.status, 400);
     assert_eq!(api.send("POST /v1/data/app/a", &[], &settled).await.status, 200);

@@ -1,4 +1,4 @@
-//! A node that forgets, and clients that do not know of it.
+//! A node that purges tombstones, and clients that do not know of it.
 
 use shoal_core::gc::ForgettingConfig;
 use shoal_protocol::address::{KeyspaceName, Place};

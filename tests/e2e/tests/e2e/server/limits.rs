@@ -23,7 +23,7 @@ async fn a_client_that_stops_reading_loses_its_connection_and_does_not_delay_oth
     let mut bystander = Caller::client(node.address()).await;
     let mut caller = Caller::client(node.address()).await;
 
-    // The client sends requests and reads nothing, until the answers exceed the buffers of the transport and
+    // The client sends requests and reads nothing, until the responses exceed the buffers of the transport and
     // the node.
     let close = loop {
         match caller.try_ask(ClientRequest::Cluster(ClusterRequest::Status)).await {
@@ -34,7 +34,7 @@ async fn a_client_that_stops_reading_loses_its_connection_and_does_not_delay_oth
     };
     let reason = String::from_utf8(close.reason.to_vec()).unwrap();
     assert_eq!(close.error_code, quinn::VarInt::from_u32(CLOSE_SLOW_READER), "{reason}");
-    // The answers waiting at the end: the limit, plus the answer that exceeded it.
+    // The responses waiting at the end: the limit, plus the response that exceeded it.
     let waiting: usize = reason.split(' ').find_map(|word| word.parse().ok()).unwrap();
     assert!((outbox_bytes_max..outbox_bytes_max + (64 << 10)).contains(&waiting), "{reason}");
 
@@ -70,7 +70,7 @@ async fn a_client_that_loses_its_place_to_another_one_frees_its_memory() {
         figures.into_iter().find(|(name, _)| name == "client_held_bytes").unwrap().1
     };
 
-    // The client reads nothing, so its answers pile up.
+    // The client reads nothing, so its responses pile up.
     let mut caller = Caller::client(server.facts().local_address).await;
     while held_bytes().await < 50_000 {
         caller.try_ask(ClientRequest::Cluster(ClusterRequest::Status)).await.unwrap();

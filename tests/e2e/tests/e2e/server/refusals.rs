@@ -80,7 +80,7 @@ async fn invalid_gossip_messages_have_no_effect() {
         caller.datagram(&garbage);
         caller.say(FrameKind::Gossip, 0, &garbage).await;
     }
-    // The node handles frames in order, so this answer means that it has read all others.
+    // The node handles frames in order, so this response means that it has read all others.
     caller.ask(1, ClientRequest::Cluster(ClusterRequest::Status)).await;
     assert!(matches!(caller.goodbye().await, RequestError::BadRequest { .. }));
     let status = node.server.status().await.unwrap();
@@ -270,5 +270,6 @@ async fn a_one_way_stream_ends_the_connection_of_a_native_client() {
     node.goes_on().await;
 }
 
-/// On a busy machine a client's turn can end between two requests of one write. The first one is then answered before the second.
+/// On a busy machine a client's quantum can end between two requests of one write. The first one is then served before
+/// the second.
 const AT_ONCE_ATTEMPTS: usize = 100;

@@ -50,7 +50,7 @@ pub(super) fn draw(world: &mut World, history: &History, space: usize) -> (Scan,
 }
 
 impl Floors {
-    /// Checks the page that answers `scan`.
+    /// Checks the page returned for `scan`.
     pub(super) fn check(&self, world: &mut World, history: &mut History, scan: &Scan, page: &Page) {
         world.count("scans");
         let in_order = |pair: &[shoal_protocol::client::Row]| {

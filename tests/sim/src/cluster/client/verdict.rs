@@ -1,4 +1,4 @@
-//! The end of a client's operations: records the answer in the history, and tells the session the verdict on bound
+//! The end of a client's operations: records the response in the history, and tells the session the verdict on bound
 //! operations.
 
 use shoal_client::nested::observes;

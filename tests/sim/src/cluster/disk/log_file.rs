@@ -1,4 +1,4 @@
-//! Log files on a simulated disk. Like files opened with O_DIRECT, they accept only whole, aligned blocks.
+//! Write-ahead log files on a simulated disk. Like files opened with O_DIRECT, they accept only whole, aligned blocks.
 
 use std::io;
 
@@ -7,7 +7,7 @@ use shoal_storage::engine::wal::BLOCK_BYTES;
 
 use super::{SimFile, index};
 
-/// An open log file.
+/// An open WAL file.
 #[derive(Debug)]
 pub struct SimLogFile(pub(super) SimFile);
 

@@ -1,4 +1,4 @@
-//! The text of a tale: how it writes objects, requests and answers.
+//! The text of a tale: how it writes objects, requests and responses.
 //!
 //! `D3 (Sy·1) [Sx,2] [Sy,1]` is the version D3, its dot, and the object's context. The Dynamo paper writes
 //! vector clocks in the same way.
@@ -38,8 +38,8 @@ impl Tale {
         });
     }
 
-    /// Adds the first comparison since `begin` that found a difference, up to its last request about the
-    /// difference. With `by`, only a comparison that this node began counts. Later comparisons with other nodes
+    /// Adds the first anti-entropy exchange since `begin` that found a difference, up to its last request about the
+    /// difference. With `by`, only an exchange that this node began counts. Later exchanges with other nodes
     /// would show the same, or find nothing any more.
     pub(super) fn tell_comparison(&mut self, begin: usize, by: Option<&str>) {
         let here = self.key.partition(CLASS);
@@ -192,7 +192,7 @@ impl Tale {
     }
 }
 
-/// Returns whether only comparisons send such a request.
+/// Returns whether only anti-entropy sends such a request.
 fn is_comparison(request: &PeerRequest) -> bool {
     matches!(
         request,

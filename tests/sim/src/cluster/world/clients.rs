@@ -22,7 +22,7 @@ struct ClientLink {
 }
 
 impl World {
-    /// Sends a client's message to a node. `next` returns the answer, if one arrives. Returns whether the message
+    /// Sends a client's message to a node. `next` returns the response, if one arrives. Returns whether the message
     /// was sent.
     pub fn ask(&mut self, client: usize, node: usize, attempt: u64, ask: ClientAsk) -> bool {
         let pair = (self.hosts.len() + client, node);
@@ -150,5 +150,5 @@ impl World {
     }
 }
 
-/// Longest delay of an answer after its deadline, because ticks can be late.
+/// Longest delay of a response after its deadline, because ticks can be late.
 const ANSWER_SLACK: Duration = Duration::from_millis(5);

@@ -1,4 +1,4 @@
-//! The messages of nodes that compare their replicas. For some mutants they are changed on the way.
+//! The messages of anti-entropy. For some mutants they are changed on the way.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use shoal_protocol::repair::{RepairAnswer, RepairAsk, Root};
 
 use crate::cluster::mutant::Mutant;
 
-/// The requests and roots that mutants need for wrong answers.
+/// The requests and roots that mutants need for wrong responses.
 #[derive(Debug, Default)]
 pub(super) struct Compared {
     /// The partitions of each open request.
@@ -37,7 +37,7 @@ impl Compared {
         }
     }
 
-    /// Returns the answer that the caller gets. With `TruncatedRanges`, the second half of the partitions has the
+    /// Returns the response that the caller gets. With `TruncatedRanges`, the second half of the partitions has the
     /// caller's own roots, so that no difference is found there.
     pub(super) fn answered(
         &mut self,

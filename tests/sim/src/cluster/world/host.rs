@@ -64,7 +64,7 @@ pub(super) struct ClientConnections {
     connections: BTreeMap<(usize, Actor), ConnectionId>,
     clients: BTreeMap<ConnectionId, usize>,
     gone: BTreeSet<ConnectionId>,
-    /// Open requests, each with the time by which the answer is due.
+    /// Open requests, each with the time by which the response is due.
     asked: BTreeMap<(ConnectionId, RequestId), Instant>,
     next: u64,
 }
@@ -105,7 +105,7 @@ impl ClientConnections {
         self.asked.insert((connection, request), due);
     }
 
-    /// Closes a connection. Returns its open requests, which get no answer any more.
+    /// Closes a connection. Returns its open requests, which get no response any more.
     pub(super) fn close(&mut self, connection: ConnectionId) -> Vec<RequestId> {
         self.connections.retain(|_, open| *open != connection);
         self.gone.insert(connection);
@@ -115,10 +115,10 @@ impl ClientConnections {
         asked
     }
 
-    /// Takes an answer from the node. Returns the client that gets it; `Ok(None)` if the client's connection
+    /// Takes a response from the node. Returns the client that gets it; `Ok(None)` if the client's connection
     /// has ended.
     ///
-    /// The request does not exist, or was already answered.
+    /// The request does not exist, or already got its response.
     pub(super) fn answer(&mut self, connection: ConnectionId, request: RequestId) -> Result<Option<usize>, ()> {
         if self.gone.contains(&connection) {
             return Ok(None);
@@ -127,12 +127,12 @@ impl ClientConnections {
         Ok(self.clients.get(&connection).copied())
     }
 
-    /// Returns the number of overdue answers.
+    /// Returns the number of overdue responses.
     pub(super) fn overdue(&self, now: Instant) -> usize {
         self.asked.values().filter(|due| **due < now).count()
     }
 
-    /// Returns every client that waits for an answer, with its request.
+    /// Returns every client that waits for a response, with its request.
     pub(super) fn waiting(&self) -> Vec<(usize, RequestId)> {
         self.asked.keys().filter_map(|(open, request)| Some((*self.clients.get(open)?, *request))).collect()
     }

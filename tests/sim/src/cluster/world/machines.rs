@@ -256,7 +256,7 @@ impl World {
         *doubt = failure.doubt().max(*doubt);
     }
 
-    /// Stops a process in good order: it closes its files. Open requests get no answer.
+    /// Stops a process in good order: it closes its files. Open requests get no response.
     fn halt(&mut self, node: usize) {
         self.count("halts");
         // An error while the last process closes its files would stay unnoticed; docs/decisions/0009 describes
@@ -305,7 +305,7 @@ impl World {
             return;
         }
 
-        // If reads have no thread of their own, the log's thread does them.
+        // If reads have no thread of their own, the WAL's thread does them.
         let lane = if lane == Lane::Reads && !self.profile.storage.has_reader { Lane::Log } else { lane };
         let queue = storage.lane(lane);
         queue.effects.push(effect);
@@ -413,7 +413,7 @@ impl World {
     }
 }
 
-/// Size of the log's segments, in bytes. Small enough for every history to recycle some.
+/// Size of the WAL's segments, in bytes. Small enough for every history to recycle some.
 const SEGMENT_BYTES: u64 = 64 << 10;
 /// Size of redb's page cache, in bytes. Small databases fit into it.
 const CACHE_BYTES: usize = 256 << 10;

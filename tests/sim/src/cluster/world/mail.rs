@@ -1,4 +1,4 @@
-//! The questions and answers between the workers of one node. They take time, keep their order, and are lost only
+//! The requests and responses between the workers of one node. They take time, keep their order, and are lost only
 //! with the process.
 
 use shoal_core::node::{Addressed, Effect};

@@ -4,7 +4,7 @@
 //! can overlap, so they are counted for each pair. A node has its own connection to every other node for its
 //! requests. At each pulse a host dials nodes that it has no connection to. It notices soon that a process has
 //! ended, later that a link is silent, and it does not notice a short cut at all.
-//! Invariant: an answer arrives only on the connection of its request.
+//! Invariant: a response arrives only on the connection of its request.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The requests of other nodes that a process has neither answered nor dropped.
+//! The requests of other nodes that a process has neither served nor dropped.
 //!
 //! Rule: once the faults are over, no request stays open long after its deadline. On a real link it would keep its
 //! place for ever, and the link would fill up.

@@ -1,4 +1,4 @@
-//! A record of the requests between nodes and of their answers, for stories that show them.
+//! A record of the requests between nodes and of their responses, for stories that show them.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ pub struct Question {
     /// The sender and the receiver.
     pub pair: Pair,
     pub request: PeerRequest,
-    /// The last answer that was sent.
+    /// The last response that was sent.
     pub answer: Option<PeerResponse>,
 }
 

@@ -1,6 +1,6 @@
 //! The storage threads of one cell, in virtual time.
 //!
-//! Shape: each lane of the real engine has its own queue, and performs all or some of its effects at once (group
+//! Shape: each I/O thread of the real engine has its own queue, and performs all or some of its effects at once (group
 //! commit). Completions of one kind arrive in order. Those of different kinds can overtake each other, as the
 //! contract of `StoreEffect` allows. `Failed` is the last completion of its engine.
 
@@ -12,7 +12,7 @@ use shoal_storage::{LogEffect, ReadEffect, RepairEvent, RowsEffect, StoreDone, S
 
 use crate::cluster::disk::SimDisk;
 
-/// The engine of one cell, and the queues of its lanes.
+/// The engine of one cell, and the queues of its I/O threads.
 #[derive(Debug)]
 pub(super) struct Storage {
     /// `None` from a failure until it is reopened.
@@ -21,7 +21,7 @@ pub(super) struct Storage {
     last_done: BTreeMap<u8, Instant>,
 }
 
-/// A lane of the engine.
+/// An I/O thread of the engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lane {
     Log,
@@ -30,7 +30,7 @@ pub(super) enum Lane {
 }
 
 impl Lane {
-    /// Returns the lane that performs this effect; `None` for a reopening.
+    /// Returns the I/O thread that performs this effect; `None` for a reopening.
     pub(super) fn of(effect: &StoreEffect) -> Option<Self> {
         match effect {
             StoreEffect::Log(_) => Some(Self::Log),
@@ -41,7 +41,7 @@ impl Lane {
     }
 }
 
-/// The queue of one lane.
+/// The queue of one I/O thread.
 #[derive(Debug, Default)]
 pub(super) struct LaneQueue {
     pub(super) effects: Vec<StoreEffect>,
@@ -51,7 +51,7 @@ pub(super) struct LaneQueue {
 /// A step of the storage threads.
 #[derive(Debug)]
 pub(super) enum StorageStep {
-    /// A lane performs effects from its queue.
+    /// An I/O thread performs effects from its queue.
     Work(Lane),
     /// The node receives a completion.
     Done(Box<StoreDone>),
@@ -64,7 +64,7 @@ impl Storage {
         Self { engine: Some(engine), lanes: Default::default(), last_done: BTreeMap::new() }
     }
 
-    /// Returns the queue of a lane.
+    /// Returns the queue of an I/O thread.
     pub(super) fn lane(&mut self, lane: Lane) -> &mut LaneQueue {
         &mut self.lanes[lane as usize]
     }

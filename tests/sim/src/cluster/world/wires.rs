@@ -39,7 +39,7 @@ impl World {
         request
     }
 
-    /// Returns the answer to a probe; `None` if there is none yet.
+    /// Returns the response to a probe; `None` if there is none yet.
     pub fn probed(&mut self, request: RequestId) -> Option<PeerResponse> {
         self.probes.remove(&request)
     }
@@ -130,7 +130,7 @@ impl World {
         verdict
     }
 
-    /// Closes a node's connections with the other process of a node that it has admitted, as a real host does.
+    /// Closes a node's connections with the other process of a node that it has accepted, as a real host does.
     fn supersede(&mut self, node: usize, admitted: usize) {
         let is_other = |other: &usize| *other != admitted && self.id(*other) == self.id(admitted);
         if let Some(other) = (0..self.hosts.len()).find(is_other) {
@@ -285,14 +285,14 @@ impl World {
         }
     }
 
-    /// Returns the answer of a mutant that does not perform the request.
+    /// Returns the response of a mutant that does not perform the request.
     fn mutated(&self, node: usize, request: &PeerRequest) -> Option<PeerResponse> {
         let (place, delta, cause) = match request {
             PeerRequest::Replica(ReplicaRequest::Apply { place, delta, cause, .. }) => (place, delta, Some(*cause)),
             PeerRequest::Replica(ReplicaRequest::Admit { place, delta, .. }) => (place, delta, None),
             request => {
                 let refused = PeerResponse::Refused(Refusal::NotSynced);
-                // The node itself merges the objects that a comparison finds. So these mutants refuse comparisons.
+                // The node itself merges the objects that anti-entropy finds. So these mutants refuse its requests.
                 let is_deaf = matches!(self.mutant, Some(Mutant::NoRepair | Mutant::LimitInMerge));
                 return (is_deaf && is_repair(request)).then_some(refused);
             }
@@ -332,7 +332,7 @@ impl World {
     }
 }
 
-/// Whether a request compares replicas, or is about writes that a node has missed.
+/// Whether a request belongs to anti-entropy, or is about writes that a node has missed.
 const fn is_repair(request: &PeerRequest) -> bool {
     matches!(
         request,

@@ -50,7 +50,7 @@ fn a_second_crash_during_recovery_loses_nothing_synced() {
             let history = workload(&disk, seed, TURNS);
             let first = disk.crash(Survival::SomeSectors, seed + point);
 
-            // Recovery opens the store, replays the log and flushes the replayed records.
+            // Recovery opens the store, replays the WAL and flushes the replayed records.
             let recover = |disk: &SimDisk| {
                 if let Ok(mut rig) = Rig::open(disk) {
                     rig.store.flush(&mut rig.out);

@@ -14,7 +14,7 @@ use shoal_storage::{RowKey, StoreDone, StoreEvent, StoreFailure};
 /// The behaviour of a store with a flipped bit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
-    /// It did not open, or it reported lost log records.
+    /// It did not open, or it reported lost WAL records.
     Refused,
     /// It failed while reading.
     Failed,
@@ -124,7 +124,7 @@ fn store_with_a_damaged_row() -> (SimDisk, History, Object) {
     rig.store.flush(&mut rig.out);
     rig.settle();
     drop(rig);
-    // The log contains the text as well, but in segments that are free now.
+    // The WAL contains the text as well, but in segments that are free now.
     let bytes = disk.bytes("rows.redb");
     let needles: Vec<usize> = (0..bytes.len() - 6).filter(|at| &bytes[*at..at + 6] == b"needle").collect();
     assert!(!needles.is_empty());
@@ -210,7 +210,7 @@ fn files_of_different_stores_are_refused() {
     drop(Rig::open_with(&other, &OpenOptions { incarnation: Actor::incarnation(79), ..options() }).unwrap());
 }
 
-/// Returns a store with three records in its log and empty rows.
+/// Returns a store with three records in its WAL and empty rows.
 fn store_with_three_records() -> (SimDisk, [&'static str; 3]) {
     let disk = SimDisk::default();
     let mut rig = Rig::open(&disk).unwrap();
@@ -221,7 +221,7 @@ fn store_with_three_records() -> (SimDisk, [&'static str; 3]) {
         history.apply(&mut rig, key(0), delta);
         rig.settle();
     }
-    // A sealed log, as after a clean stop, makes damage in the last record distinguishable from an incomplete
+    // A sealed WAL, as after a clean stop, makes damage in the last record distinguishable from an incomplete
     // write.
     rig.engine.log.idle();
     drop(rig);

@@ -10,7 +10,7 @@ use shoal_storage::{DropId, Extent, RepairEvent, StoreBudget, StoreEvent};
 const EXTENT: Extent = Extent { partition: partition(), keyspace: Some(SIBLINGS) };
 /// This key is written again after the drop.
 const KEPT: u64 = 0;
-/// With this budget, a short delta for each key fits into one piece of a memtable, and a long one is flushed at once.
+/// With this budget, a small delta for each key fits into one piece of a memtable, and a large one is flushed at once.
 const ONE_PIECE: StoreBudget = StoreBudget { bytes: 128 << 10, ..BUDGET };
 
 /// The state at the moment when the disk stopped.
@@ -24,7 +24,7 @@ struct Done {
     later: Option<Object>,
 }
 
-/// Writes deltas to rows and log, then drops the extent and writes to it again at once.
+/// Writes deltas to rows and WAL, then drops the extent and writes to it again at once.
 fn workload(disk: &SimDisk, seed: u64) -> Done {
     let mut done = Done::default();
     let Ok(mut rig) = Rig::open(disk) else { return done };
@@ -152,7 +152,7 @@ fn a_drop_includes_memtables_and_raises_the_floor_of_the_feed() {
     assert_eq!(floor, Some(through));
 }
 
-/// Returns a store with a long set under each key, and a short delta for each that is synced and not flushed.
+/// Returns a store with a large set under each key, and a small delta for each that is synced and not flushed.
 fn with_short_deltas_for_long_rows(disk: &SimDisk) -> (Rig, History) {
     let (mut rig, mut history) = (Rig::open_within(disk, &options(), ONE_PIECE).unwrap(), History::default());
     for element in [Element::Text("x".repeat(200_000)), Element::Int(1)] {

@@ -18,7 +18,7 @@ struct Walk {
     expected: BTreeSet<RowKey>,
 }
 
-/// A store with an engine that performs effects at random times, and with answers that arrive at random
+/// A store with an engine that performs effects at random times, and with responses that arrive at random
 /// times.
 struct World {
     disk: SimDisk,
@@ -28,7 +28,7 @@ struct World {
     logs: VecDeque<StoreEffect>,
     rows: VecDeque<StoreEffect>,
     reads: VecDeque<StoreEffect>,
-    /// Answers by kind; answers of one kind arrive in order.
+    /// Responses by kind; responses of one kind arrive in order.
     done: BTreeMap<u8, VecDeque<StoreDone>>,
     /// The last durable record of the engine.
     logged: Lsn,
@@ -251,7 +251,7 @@ impl World {
         }
     }
 
-    /// The power fails between two calls of the engine. Completed but unreported work is lost, and answers to
+    /// The power fails between two calls of the engine. Completed but unreported work is lost, and responses to
     /// running reads arrive late.
     fn fail_and_reopen(&mut self) {
         self.failures += 1;

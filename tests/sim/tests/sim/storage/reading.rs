@@ -103,7 +103,7 @@ fn the_page_of_a_watch_that_has_ended_is_not_read_again() {
     assert!(!rig.out.iter().any(|effect| matches!(effect, StoreEffect::Reads(_))));
 }
 
-/// Returns a store with eight long rows, each between two short ones whose values have expired.
+/// Returns a store with eight large rows, each between two small ones whose values have expired.
 fn with_short_rows_beside_long_ones() -> Rig {
     let (mut rig, mut history) = (Rig::open(&SimDisk::default()).unwrap(), History::default());
     for (name, bytes) in [("a", 1), ("b", 1), ("c", 1), ("d", 20_000), ("b", 1_100_000)] {
@@ -119,7 +119,7 @@ fn named(name: String) -> RowKey {
     RowKey::new(partition(), &Place { keyspace: SIBLINGS, collection: "".into(), key: name.into() })
 }
 
-/// Writes a value. One that is longer than a memtable brings all values into the rows.
+/// Writes a value. One that is larger than a memtable brings all values into the rows.
 fn commit(rig: &mut Rig, history: &mut History, key: &RowKey, bytes: usize) {
     put(rig, history, key, text(bytes));
 }

@@ -15,7 +15,7 @@ fn space_is_scarce_before_a_flush_would_take_it() {
     let used: usize = disk.files().iter().map(|(_, bytes)| bytes).sum();
     disk.set_space(Space::Reserve(used as u64 + (18 << 20)));
 
-    // The log takes 5 MiB, which leaves more than twice the reserve. The rows can take 10 MiB more.
+    // The WAL takes 5 MiB, which leaves more than twice the reserve. The rows can take 10 MiB more.
     let record = LogRecord { lsn: Lsn(1), key: key(0), delta: vec![1; 5 << 20].into(), heals: false };
     let done = engine.perform(vec![StoreEffect::Log(LogEffect::Append(record))]);
     assert!(matches!(done[..], [StoreDone::Synced { .. }, StoreDone::Space(DiskSpace::Scarce), ..]), "{done:?}");

@@ -1,4 +1,4 @@
-//! Watches of a store: a watcher that asks again after each answer receives the last state of every key, and
+//! Watches of a store: a watcher that asks again after each response receives the last state of every key, and
 //! is not woken by other changes.
 
 use std::collections::BTreeMap;
@@ -49,7 +49,7 @@ impl Watcher {
         told
     }
 
-    /// Returns the position of the answer to the current watch.
+    /// Returns the position of the response to the current watch.
     fn told(&self, rig: &Rig) -> Option<usize> {
         let is_mine = |event: &StoreEvent| matches!(event, StoreEvent::Changed(c) if Some(c.id) == self.waiting);
         rig.events.iter().position(is_mine)

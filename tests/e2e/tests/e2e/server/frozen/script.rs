@@ -133,7 +133,7 @@ async fn write_and_read(app: &Keyspace, client: &Client) {
     assert!(all.register("counter").unwrap().update(|_: Vec<u8>| 1).await.is_err());
 }
 
-/// Keeps one request of each kind with its answers, one hello with its welcome, and gossip of each kind.
+/// Keeps one request of each kind with its responses, one hello with its welcome, and gossip of each kind.
 fn samples(nodes: Vec<Heard>) -> Vec<Line> {
     let mut seen = BTreeSet::new();
     let mut kept = BTreeMap::new();

@@ -82,15 +82,15 @@ pub(super) fn variant(mut bytes: &[u8]) -> String {
     names.join(".")
 }
 
-/// Ids, contexts and other long values that an earlier node has given out, each with the value of the present node.
+/// Ids, contexts and other large values that an earlier node has given out, each with the value of the present node.
 #[derive(Debug, Default)]
 pub(super) struct Learned(Vec<(Vec<u8>, Vec<u8>)>);
 
 impl Learned {
-    /// Compares two answers to the same request.
+    /// Compares two responses to the same request.
     pub(super) fn learn(&mut self, mut old: &[u8], mut new: &[u8]) {
         self.compare(&mut old, &mut new, 1);
-        // A long value may contain a shorter one.
+        // A large value may contain a smaller one.
         self.0.sort_by_key(|(old, _)| std::cmp::Reverse(old.len()));
     }
 
@@ -132,5 +132,5 @@ impl Learned {
     }
 }
 
-/// An id takes nine bytes. Shorter values can occur by chance.
+/// An id takes nine bytes. Smaller values can occur by chance.
 const LONG_BYTES: usize = 9;

@@ -50,7 +50,7 @@ impl Stock {
             key: key.into(),
         };
         let partition = |collection: &Bytes| place(keyspaces[0], collection, "k").partition(CLASS).index;
-        // Only a row of the same partition can get into an answer by a wrong bound.
+        // Only a row of the same partition can get into a response by a wrong bound.
         let neighbour = |start: &str| {
             let mut names = (0..).map(|number| Bytes::from(format!("{start}{number}")));
             names.find(|name| partition(name) == partition(&OWN.into())).unwrap()
@@ -175,7 +175,7 @@ async fn connect(server: &RunningServer) -> (Caller, Caller) {
     (Caller::with_token(address, operator_token).await, Caller::with_token(address, token).await)
 }
 
-/// Returns whether the encoded answer to the request contains the hidden text, and whether it contains the own value.
+/// Returns whether the encoded response to the request contains the hidden text, and whether it contains the own value.
 async fn shows(caller: &mut Caller, request: ClientRequest) -> (bool, bool) {
     caller.say(FrameKind::Request, 1, &ClientCall { deadline_ms: 5_000, request }).await;
     let answer = caller.frame().await.body;

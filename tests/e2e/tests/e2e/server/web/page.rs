@@ -126,7 +126,7 @@ async fn socket_over<S: Stream>(stream: S, url: &str, origin: Option<&str>) -> R
     Ok(client_async(request, stream).await?.0)
 }
 
-/// Sends a hello and requests in one message of at least `bytes_count` and returns the node's answer; `None`
+/// Sends a hello and requests in one message of at least `bytes_count` and returns the node's response; `None`
 /// if there is none.
 pub(super) async fn say_in_one_message(address: SocketAddr, bytes_count: usize) -> Option<Message> {
     let mut bytes = frame(FrameKind::Hello, 0, &client_hello(PROTOCOL_VERSIONS));
@@ -179,7 +179,7 @@ fn piped<S: Stream + Send + 'static>(socket: WebSocketStream<S>) -> Open {
 }
 
 /// The parts of a WebTransport session besides its stream: the connection, the settings of HTTP/3, and the
-/// request with its answer.
+/// request with its response.
 pub(super) type Session = (Endpoint, Connection, SendStream, (SendStream, RecvStream));
 
 /// Opens a connection for HTTP/3 as browsers do, except for the check of the certificate.
@@ -221,7 +221,7 @@ pub(super) async fn webtransport(address: SocketAddr, path: &str, origin: &str) 
     ))
 }
 
-/// An HTTP answer.
+/// An HTTP response.
 pub(in crate::server) struct Answer {
     pub(in crate::server) status: u16,
     headers: Vec<(String, String)>,
@@ -258,7 +258,7 @@ pub(in crate::server) async fn send_over(
     for (name, value) in headers {
         request += &format!("{name}: {value}\r\n");
     }
-    // The node may close the connection before it has read a request that is too long.
+    // The node may close the connection before it has read a request that is too large.
     let _ = stream.write_all(&[format!("{request}\r\n").as_bytes(), body].concat()).await;
     let mut answer = Vec::new();
     let _ = stream.read_to_end(&mut answer).await;
@@ -271,5 +271,5 @@ pub(in crate::server) async fn send_over(
     Answer { status, headers: headers.collect(), body: answer[end + 4..].to_vec() }
 }
 
-/// Longest message that a node accepts (docs/formats/web.md), in bytes.
+/// Largest message that a node accepts (docs/formats/web.md), in bytes.
 pub(super) const MESSAGE_BYTES_MAX: usize = 64 << 10;

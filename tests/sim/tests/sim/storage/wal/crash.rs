@@ -1,4 +1,4 @@
-//! Power loss at every write operation: while the log appends, creates, reuses and releases segments, and
+//! Power loss at every write operation: while the WAL appends, creates, reuses and releases segments, and
 //! during recovery.
 
 use shoal_protocol::id::Lsn;
@@ -19,7 +19,7 @@ fn work(disk: &SimDisk, point: u64, seed: u64, steps: usize) -> History {
     history
 }
 
-/// Opens the log after a crash, checks it, appends a record, and checks that everything is found again.
+/// Opens the WAL after a crash, checks it, appends a record, and checks that everything is found again.
 fn check(image: &SimDisk, history: &History, what: &str) {
     let (mut log, visited) = open_whole(image, history.replay_from, what);
     history.check(&visited, what);

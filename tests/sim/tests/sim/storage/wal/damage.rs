@@ -9,7 +9,7 @@ use shoal_storage::engine::wal::{Damaged, Log, LogOptions, SegmentState};
 use shoal_storage::{LogRecord, StoreFailure};
 
 /// Fills and reuses segments of four blocks, until three of them contain records above 40 that are followed by old
-/// groups, and seals the log. Returns the records above 40.
+/// groups, and seals the WAL. Returns the records above 40.
 fn sealed(disk: &SimDisk) -> Vec<LogRecord> {
     let options = LogOptions { segment_bytes: 4 * 4096, secret: 0 };
     let (mut log, _) = Log::open(disk, STORE_ID, Lsn(0), options, &mut |_| {}).unwrap();
@@ -220,7 +220,7 @@ fn groups_from_an_earlier_use_of_a_segment_are_never_read() {
     let reused = log.segments().into_iter().find(|segment| segment.state == SegmentState::Active).unwrap();
     assert_eq!(reused.name, "log-000001");
 
-    // Complete old groups follow the new one, but they do not belong to the log, whatever the rows contain.
+    // Complete old groups follow the new one, but they do not belong to the WAL, whatever the rows contain.
     let image = disk.crash(Survival::Nothing, 0);
     assert_eq!(open_whole(&image, 10, "old groups").1, [record(11, 10)]);
     let (_, visited, replayed) = open(&image, 0).unwrap();
