@@ -1,7 +1,7 @@
 //! Ids and numbers as separate types, so that two `u64` values cannot be confused.
 //!
 //! Text form: lower-case hex, fixed width.
-//! Sources: docs/design/data-model.md#actors, docs/design/security.md#the-cluster-secret, docs/design/storage.md#log.
+//! Sources: docs/design/data-model.md#actors, docs/design/security.md#the-cluster-secret, docs/design/storage.md#write-ahead-log.
 
 use std::fmt;
 

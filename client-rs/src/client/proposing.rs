@@ -2,7 +2,7 @@
 //!
 //! Shape: the request goes to the first replica in the order that all nodes use. If that one is silent, the next one is asked as
 //! well. All attempts of a write have one idempotency key, so the write counts once.
-//! Source: docs/design/conditional-writes.md#tickets.
+//! Source: docs/design/conditional-writes.md#idempotency-keys.
 //! Invariant: a write gets a new idempotency key only if no attempt with the old one can have been applied.
 
 use std::collections::BTreeMap;

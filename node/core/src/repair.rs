@@ -425,7 +425,7 @@ impl Repair {
     }
 }
 
-/// Most exchanges at a time. Source: docs/design/repair.md#exchange.
+/// Most exchanges at a time. Source: docs/design/repair.md#anti-entropy.
 const EXCHANGES_MAX: usize = 2;
 /// Longest wait for an answer. The other side may have to write its memtables to a slow disk first.
 const CALL_MAX: Duration = Duration::from_secs(15);

@@ -3,7 +3,7 @@
 //! Shape: code that keeps a rule first asks `is_broken`. With debug assertions, a test can break one
 //! rule for its thread, which is enough because one thread runs a whole simulated history. In a release
 //! build the check is compiled away.
-//! Source: docs/design/layouts.md#from-one-layout-to-the-next, docs/design/tombstone-gc.md,
+//! Source: docs/design/layouts.md#rebalancing, docs/design/tombstone-gc.md,
 //! docs/design/conditional-writes.md#rules.
 //! Invariant: only tests break rules.
 

@@ -8,7 +8,7 @@
 //! that the node gave away were compared with their owners, gossip spreads that it may be stopped (`Presence::Parted`).
 //!
 //! `returning` puts off comparisons with a peer that has come back.
-//! Source: docs/design/membership.md#drain-and-leave.
+//! Source: docs/design/membership.md#drain-and-decommission.
 //! Invariants: a restart ends a drain; nothing here changes which nodes hold a partition.
 
 mod receivers;

@@ -9,7 +9,7 @@
 //! node.
 //! Exchange: every change is sent to all reachable peers at once. Also, every `COMPARE_PERIOD` the node
 //! compares fingerprints with one peer in turn, and a node with a different state sends it.
-//! Source: docs/design/layouts.md#system-state.
+//! Source: docs/design/layouts.md#cluster-metadata.
 //! Invariants: at most one `Persist` is open; the durable state only grows.
 
 mod changes;

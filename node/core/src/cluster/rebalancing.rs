@@ -16,7 +16,7 @@
 //! the system state. Two stores have *met* when they have exchanged that state durably (`System::has_met`).
 //!
 //! `catching_up` decides which requests are served meanwhile, and `dropped` deletes the partitions that moved away.
-//! Source: docs/design/layouts.md#from-one-layout-to-the-next; the numbers are in `ring::numbers`.
+//! Source: docs/design/layouts.md#rebalancing; the numbers are in `ring::numbers`.
 //! Invariants: pulls for one target do not count for another; a node attests only what is durable.
 
 mod catching_up;

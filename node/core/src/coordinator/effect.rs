@@ -45,7 +45,7 @@ pub struct Ask<T> {
     pub caller: T,
 }
 
-/// `by` must deliver the changes of a partition since `lsn` to `target`. See docs/design/repair.md#handoff.
+/// `by` must deliver the changes of a partition since `lsn` to `target`. See docs/design/repair.md#hinted-handoff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MissedWrite {
     /// The primary that missed a write.

@@ -2,7 +2,7 @@
 //!
 //! Shape: each write that is made takes the next ballot of the proposer's epoch as its version. Every write, made or refused,
 //! leaves a receipt. Another attempt of it finds the receipt, and gets the same outcome.
-//! Source: docs/design/conditional-writes.md#tickets.
+//! Source: docs/design/conditional-writes.md#idempotency-keys.
 //! Invariant: a write without a receipt whose stamp is above `Ledger::dropped` has not been applied to this state.
 
 use shoal_protocol::conditional::{

@@ -5,7 +5,7 @@
 //! all receivers have synced their objects, it reads the next page. After the last page, a cursor in the feed is
 //! removed; hints are deleted up to the lsn at which the job began. A job that fails or makes no progress is dropped,
 //! and a new one begins later: delivering an object twice changes nothing.
-//! Source: Dynamo §4.6; docs/design/repair.md#handoff.
+//! Source: Dynamo §4.6; docs/design/repair.md#hinted-handoff.
 //! Invariants: all deliveries together keep to one rate. A hint is deleted only after its target, or another
 //! node that takes over the hint, has synced it. Writes that arrive while a job runs are left for the next
 //! one.

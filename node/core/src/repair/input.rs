@@ -25,7 +25,7 @@ pub struct RepairConfig {
 }
 
 impl Default for RepairConfig {
-    /// See docs/design/repair.md#exchange. The rate of objects is a guess.
+    /// See docs/design/repair.md#anti-entropy. The rate of objects is a guess.
     fn default() -> Self {
         Self {
             anti_entropy_period_ms: 600_000,

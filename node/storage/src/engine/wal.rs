@@ -6,7 +6,7 @@
 //! without newer records become free. After opening, the log continues in a free segment under a new epoch,
 //! never after the last group that was found. So remains of writes before a crash cannot be mistaken for new
 //! groups.
-//! Units: bytes, whole blocks of 4 KiB. Source: docs/design/storage.md#log; layout in docs/formats/wal.md.
+//! Units: bytes, whole blocks of 4 KiB. Source: docs/design/storage.md#write-ahead-log; layout in docs/formats/wal.md.
 //! Invariants:
 //! - A group is written only after the sync of the previous group returned, and a segment is used only after
 //!   its header was synced.

@@ -4,7 +4,7 @@
 //! does not show that.
 //! Shape: the first delta of a key counts with the weight of its object, if the object is cached. For the other keys
 //! a sample of the rows is read. A memtable is frozen when its *flush work* reaches a limit.
-//! Units: bytes of weight. Source: docs/design/storage.md#flush-work.
+//! Units: bytes of weight. Source: docs/design/storage.md#flush-debt.
 
 use crate::Store;
 use crate::effect::{ReadEffect, StoreEffect};

@@ -94,7 +94,7 @@ macro_rules! rules {
     };
 }
 
-// The rules of docs/design/layouts.md#from-one-layout-to-the-next and docs/design/layouts.md#catching-up.
+// The rules of docs/design/layouts.md#rebalancing and docs/design/layouts.md#catching-up.
 rules! {
     reads_that_lack_a_known_layout_are_seen:
         Mutant::ReadUnderAnyView, a_node_that_lacks_a_layout_neither_reads_nor_writes_under_the_previous_one;

@@ -8,7 +8,7 @@
 //! gone. Any two majorities share a member, so of two rivals at least one sees the other before it
 //! establishes.
 //! A change has a deadline, after which the caller is told what is true then.
-//! Source: docs/design/layouts.md#system-state.
+//! Source: docs/design/layouts.md#cluster-metadata.
 //! Invariants: at most one keyspace of a name is established; every change gets exactly one verdict.
 
 use std::collections::BTreeMap;

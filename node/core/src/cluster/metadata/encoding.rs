@@ -4,7 +4,7 @@
 //! is canonical: `decode` encodes the result again and rejects any difference. Ids that are hashes are
 //! computed, never read.
 //! Limits: `STATE_BYTES_MAX` for the whole, which also bounds every count and text inside.
-//! Source: docs/design/layouts.md#system-state.
+//! Source: docs/design/layouts.md#cluster-metadata.
 
 use std::collections::BTreeMap;
 

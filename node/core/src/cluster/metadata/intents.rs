@@ -8,7 +8,7 @@
 //! The verdict on a layout says that the change will happen, not that the transition is over. The verdict on
 //! a credential waits for every node that can be reached, so that a new token is good everywhere at once, and
 //! a revoked one nowhere.
-//! Sources: docs/design/layouts.md#system-state; for reading from a majority before writing to one, Attiya,
+//! Sources: docs/design/layouts.md#cluster-metadata; for reading from a majority before writing to one, Attiya,
 //! Bar-Noy, Dolev, "Sharing Memory Robustly in Message-Passing Systems" (1995).
 //! Invariants: every change gets exactly one verdict; a refused change has no effect.
 

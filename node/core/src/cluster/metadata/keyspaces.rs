@@ -5,7 +5,7 @@
 //! known. So at most one of two concurrent creations ever becomes visible, and no client writes into a
 //! keyspace that is withdrawn later. A drop is permanent and removes the record. Settings that can change are
 //! registers; their marker (hlc, store incarnation) is unique.
-//! Source: docs/design/layouts.md#system-state.
+//! Source: docs/design/layouts.md#cluster-metadata.
 //! Invariants: no id is in both maps; settings that are fixed at creation are the same in every record of an
 //! id (ids are random, drawn by one creator).
 

@@ -5,7 +5,7 @@
 //! Join is commutative, associative and idempotent; equal states have equal bytes (`encoding`).
 //! The newest store of a member is a register with a count as its marker. A store that finds another one
 //! under its node's name writes its own above it, so no clock decides which is newer.
-//! Source: docs/design/layouts.md#system-state.
+//! Source: docs/design/layouts.md#cluster-metadata.
 //! Invariant: the state never forgets, except the record of a dropped keyspace and the content of a retired
 //! layout.
 

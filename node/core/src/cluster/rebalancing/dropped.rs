@@ -6,7 +6,7 @@
 //! a write that only this node has acknowledged, would be lost. Then the partition is noted as lost, so that this
 //! store never continues its old dots there if the partition comes back (docs/design/data-model.md#actors).
 //! When that is durable, the rows are deleted. Hints have partitions of their own, which stay.
-//! Source: docs/design/layouts.md#from-one-layout-to-the-next.
+//! Source: docs/design/layouts.md#rebalancing.
 //! Invariant: a partition stays as long as any active layout lists this node as its holder.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -6,7 +6,7 @@
 //! The older layout can be retired when, for every partition, F old holders are fenced and S new ones are
 //! synced (see `Numbers`). Also, a majority of its members must be fenced: then the node that retires it
 //! knows every keyspace acknowledged under it.
-//! Source: docs/design/layouts.md#from-one-layout-to-the-next. A layout is retired as a whole
+//! Source: docs/design/layouts.md#rebalancing. A layout is retired as a whole
 //! (docs/decisions/0019).
 //! Invariant: reachability of nodes plays no role here.
 

@@ -1,7 +1,7 @@
 //! The rings of all active layouts. During a transition, a request needs its quorum in each of them.
 //!
 //! Shape: the ring of the target layout, then those of the older ones.
-//! Source: docs/design/layouts.md#from-one-layout-to-the-next. Invariant: there is at least one.
+//! Source: docs/design/layouts.md#rebalancing. Invariant: there is at least one.
 
 use shoal_protocol::id::{LayoutId, NodeId, Partition};
 use shoal_protocol::layout::Layout;

@@ -3,7 +3,7 @@
 //! Shape: this node asks the peer and itself the same questions. First come tree nodes, level by level, but
 //! only below nodes that differ; then the keys of buckets that differ; then the objects (`objects`). If this
 //! node lacks the partition or most of it, the rows are copied first (`stream`) and compared afterwards.
-//! Source: docs/design/repair.md#exchange.
+//! Source: docs/design/repair.md#anti-entropy.
 //! Invariants: after a successful descent, everything that the peer had synced when it was asked for its root
 //! is durable here, because each hash, key and object was compared with the peer's state at a later moment.
 //! An answer of the wrong shape ends the descent as failed.

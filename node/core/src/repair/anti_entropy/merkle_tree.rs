@@ -4,7 +4,7 @@
 //! 1, 16, 256 and 1,024 tree nodes; the other layers of the binary tree only connect them. Leaves are not
 //! hashed again, because sums of keyed digests are as good as hashes. Inner nodes are BLAKE3 hashes cut to 16
 //! bytes. Only the first 64 bits of a hash are sent.
-//! `rs_merkle` builds the tree when it is needed; docs/design/repair.md#exchange describes its pitfalls.
+//! `rs_merkle` builds the tree when it is needed; docs/design/repair.md#anti-entropy describes its pitfalls.
 //! Invariant: the number of leaves is always the full power of two, so every inner node has two children to
 //! hash.
 

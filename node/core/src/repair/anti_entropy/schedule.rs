@@ -4,7 +4,7 @@
 //! partitions that are compared earlier, because another part of the node has asked for that or because they
 //! failed. The schedule also keeps the wanted pulls, which are comparisons that a transition waits for.
 //! Units: µs of `Instant`.
-//! Source: docs/design/repair.md#exchange.
+//! Source: docs/design/repair.md#anti-entropy.
 //! Invariants: no exchange is due with a peer that cannot be reached. A pull is done only by an exchange that
 //! began after the pull was first wanted.
 

@@ -5,7 +5,7 @@
 //! damage. Every group and every header names the last lsn before it. So the next group after a gap shows
 //! whether records are missing, and only then the gap is damage. After a torn write there is no group, or a
 //! header that continues from the last good group.
-//! Units: lsns; a loss is a range of them. Source: docs/design/storage.md#log.
+//! Units: lsns; a loss is a range of them. Source: docs/design/storage.md#write-ahead-log.
 //! Invariants: only groups with a correct checksum are visited, in the order in which they were written.
 //! Records at or below `replay_from` are in the rows; they are neither visited nor reported as missing. Two
 //! kinds of damage cannot be detected: in the very last group while nothing follows it (see `Log::seal`), and
