@@ -42,7 +42,7 @@ pub(crate) struct Args {
     #[arg(long, default_value = "cache", value_parser = name)]
     keyspace: KeyspaceName,
     /// Start this many operations per second, even if earlier ones are unfinished; latency counts from the
-    /// planned start. Without it, each client starts its next operation after the answer to the last.
+    /// planned start. Without it, each client starts its next operation after the response to the last.
     #[arg(long, value_name = "PER_SECOND", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
     /// Number of concurrent requests.

@@ -300,7 +300,7 @@ fn no_cluster() -> Failure {
 pub(crate) const DEV_DIR_DEFAULT: &str = "shoal-dev";
 /// One day; no request takes longer.
 const SECONDS_MAX: Duration = Duration::from_secs(86_400);
-/// Guess: a node that runs answers sooner, also from another continent.
+/// Guess: a node that runs responds sooner, also from another continent.
 const VIA_PATIENCE: Duration = Duration::from_secs(1);
 const SOFTWARE: &str = concat!("shoal/", env!("CARGO_PKG_VERSION"));
 

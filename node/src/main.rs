@@ -1,6 +1,6 @@
 //! The `shoal` command line.
 //!
-//! Shape: one subcommand gives one answer. Standard output carries data only (with `--json`, one JSON
+//! Shape: one subcommand gives one result. Standard output carries data only (with `--json`, one JSON
 //! document per line); notes and progress go to standard error. Exit codes: 0 ok, 1 failure, 2 usage, 3 not
 //! found, 4 unavailable, 5 conflict, 6 timeout or unknown outcome, 7 auth. Errors read `error[code]: ...`.
 //! Lists of codes: docs/errors.md and, for errors that only the command line meets, docs/cli.md.
@@ -107,7 +107,7 @@ enum Command {
     Status(cluster::status::StatusArgs),
     /// Print the members as one node sees them, or as every node sees them.
     Members(cluster::members::Args),
-    /// Choose the nodes that hold data: join, leave or remove nodes, and follow the transition.
+    /// Choose the nodes that hold data: join, leave or remove nodes, and follow the rebalancing.
     #[command(subcommand)]
     Cluster(cluster::layout::Command),
     /// Prepare a node for a pause: it keeps its data, takes no more requests and delivers the writes it holds

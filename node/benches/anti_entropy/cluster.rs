@@ -1,6 +1,6 @@
 //! Clients of a cluster in this process, which put and get in closed loops.
 //!
-//! Shape: each loop sends a request for a random key, waits for the answer and continues until it is told to
+//! Shape: each loop sends a request for a random key, waits for the response and continues until it is told to
 //! stop. Units: latencies in µs.
 
 use std::cell::Cell;
@@ -136,7 +136,7 @@ pub(crate) async fn status(cluster: &Cluster, index: usize) -> Outcome<Status> {
     Ok(running.status().await.ok_or("a node has ended")?)
 }
 
-/// Returns one of the figures in a status.
+/// Returns one of the metrics in a status.
 pub(crate) fn figure(status: &Status, name: &str) -> Outcome<u64> {
     let found = status.figures.iter().find(|(of, _)| of == name);
     Ok(found.ok_or_else(|| format!("metric `{name}` not found"))?.1)

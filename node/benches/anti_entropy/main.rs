@@ -1,9 +1,9 @@
-//! Benchmark of repair: the costs of comparisons, transfers and the loss of a node.
+//! Benchmark of repair: the costs of anti-entropy, transfers and the loss of a node.
 //!
-//! Shape: *differences* compares two stores with real engines, each with its repair room and server,
+//! Shape: *differences* compares two stores with real engines, each with its repair module and server,
 //! connected without a network. Their messages are encoded, so that the bytes are those of a real connection.
 //! *Transfer* and *outage* run clusters of real nodes in this process, with the clients on this thread.
-//! Figures that are compared are measured alternately in one run. The benchmark has no limits on time.
+//! Results that are compared are measured alternately in one run. The benchmark has no limits on time.
 //!
 //!     cargo bench -p shoal-node --all-features --bench exchange               all parts
 //!     cargo bench -p shoal-node --all-features --bench exchange -- --quick    few keys, to check that it works
@@ -52,7 +52,7 @@ struct Options {
     /// Run only these parts.
     #[arg(long, value_delimiter = ',')]
     only: Vec<Part>,
-    /// Use few keys and little time; the figures are meaningless.
+    /// Use few keys and little time; the results are meaningless.
     #[arg(long)]
     quick: bool,
     /// Passed by cargo.

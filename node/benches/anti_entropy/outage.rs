@@ -2,8 +2,8 @@
 //!
 //! Shape: each round measures puts three times: while all nodes run, from the moment at which one is killed,
 //! and once the others have noticed that. Then the node is restarted. The next round begins when the node has
-//! received all missed writes and no comparison is running. Ratios are computed within a round, and all
-//! figures are medians over the rounds. CPU time is that of the running nodes, per put.
+//! received all pending handoffs and no anti-entropy exchange is running. Ratios are computed within a round, and all
+//! results are medians over the rounds. CPU time is that of the running nodes, per put.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ use crate::{Options, Outcome};
 /// The measurements of one round.
 struct Round {
     phases: [Measured; 3],
-    /// Time from the restart until no writes are owed.
+    /// Time from the restart until no handoffs are pending.
     healed: Duration,
 }
 
@@ -97,7 +97,7 @@ async fn measure(cluster: &mut Cluster, keys: &Keys, index: usize, options: &Opt
     }
 }
 
-/// Returns the bytes that the nodes have sent for comparisons.
+/// Returns the bytes that the nodes have sent for anti-entropy.
 async fn compared(cluster: &Cluster) -> Outcome<u64> {
     let mut sum = 0;
     for index in 0..3 {
@@ -106,7 +106,7 @@ async fn compared(cluster: &Cluster) -> Outcome<u64> {
     Ok(sum)
 }
 
-/// Whether no writes are owed between the nodes.
+/// Whether no handoffs are pending between the nodes.
 async fn is_healed(cluster: &Cluster) -> Outcome<bool> {
     for index in 0..3 {
         let status = status(cluster, index).await?;
@@ -117,7 +117,7 @@ async fn is_healed(cluster: &Cluster) -> Outcome<bool> {
     Ok(true)
 }
 
-/// If no bytes were compared for this long, no comparison is running.
+/// If anti-entropy has sent no bytes for this long, no anti-entropy exchange is running.
 const QUIET: Duration = Duration::from_secs(2);
-/// Interval between questions about the progress.
+/// Interval between requests about the progress.
 const LOOK_EVERY: Duration = Duration::from_millis(50);

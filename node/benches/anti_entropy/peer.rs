@@ -1,4 +1,4 @@
-//! The stores, repair rooms and servers of two nodes, connected without a network.
+//! The stores, repair modules and servers of two nodes, connected without a network.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -23,7 +23,7 @@ use shoal_storage::{
 
 use crate::Outcome;
 
-/// Bytes of requests and answers between the nodes, by subject.
+/// Bytes of requests and responses between the nodes, by subject.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Traffic {
     pub(crate) roots: u64,
@@ -49,7 +49,7 @@ struct Side {
     server: RowServer<Asker>,
     flushes: BTreeMap<QuestionId, Lsn>,
     ingests: BTreeMap<IngestId, RequestId>,
-    /// Effects for the engine, performed together so that their log records are synced together.
+    /// Effects for the engine, performed together so that their WAL records are synced together.
     effects: Vec<StoreEffect>,
 }
 
@@ -81,7 +81,7 @@ impl Pair {
         Ok(pair)
     }
 
-    /// Loads rows into both nodes, bypassing the log.
+    /// Loads rows into both nodes, bypassing the WAL.
     pub(crate) fn load(&mut self, rows: &[(RowKey, Bytes)]) -> Outcome<()> {
         for side in &mut self.sides {
             side.replica.store_mut().ingest(rows.to_vec(), &mut side.effects).ok_or("no store")?;
@@ -348,7 +348,7 @@ fn node(index: usize) -> NodeId {
     NodeId(index as u64 + 1)
 }
 
-/// The class of all keys: two replicas.
+/// The replication class of all keys: two replicas.
 pub(crate) const CLASS: Class = Class { n: 2, r: 0, w: 0 };
 /// Writes per sync.
 const GROUP: usize = 1_000;

@@ -2,7 +2,7 @@
 //!
 //! Shape: a fourth node joins with an unlimited rate and without clients; this gives the speed. A fifth joins
 //! at the default rate while clients put and get, and their latencies are compared with those just before.
-//! For comparison, rows are loaded in order into an engine, bypassing the log. Time counts from the first
+//! For comparison, rows are loaded in order into an engine, bypassing the WAL. Time counts from the first
 //! received row: before that, the holders write the data in their memory to their rows, which has its own
 //! column. Units: rows and bytes of keys and objects per second.
 
@@ -140,5 +140,5 @@ impl Moved {
     }
 }
 
-/// Interval between questions about a node's progress.
+/// Interval between requests about a node's progress.
 const LOOK_EVERY: Duration = Duration::from_millis(10);

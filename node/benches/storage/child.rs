@@ -1,7 +1,7 @@
 //! Tasks that need a process of their own.
 //!
 //! Shape: the benchmark starts itself with `--child TASK DIR`. The child works, prints one number and waits
-//! until its standard input closes. `write` fills the log and is killed; `touch` reads and writes everywhere
+//! until its standard input closes. `write` fills the WAL and is killed; `touch` reads and writes everywhere
 //! and prints its memory use. Invariant: no child outlives the benchmark, because its input closes then.
 
 use std::io::{BufRead, BufReader, Read, Write};
@@ -72,7 +72,7 @@ pub(crate) fn run(task: &str, directory: &Path, options: &Options) -> Outcome<()
     wait(number)
 }
 
-/// Writes records of different keys to the log without a flush.
+/// Writes records of different keys to the WAL without a flush.
 fn write(directory: &Path, options: &Options) -> Outcome<()> {
     let memory = Memory { budget: StoreBudget { bytes: 8 << 30, log_bytes: 8 << 30 }, cache_bytes: 64 << 20 };
     let mut keys = Keys::new(options.keys, options.value_bytes, options.generation);

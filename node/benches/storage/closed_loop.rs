@@ -1,7 +1,7 @@
-//! Closed loops: each writer or reader sends its next request after the answer to the last.
+//! Closed loops: each writer or reader sends its next request after the response to the last.
 //!
 //! Shape: all writers live in this thread, like requests in a node's event loop. A system reports the highest
-//! durable ticket. If it holds back an answer to slow down writers, the writer waits for that too. Units: µs.
+//! durable sequence number. If it holds back a response to slow down writers, the writer waits for that too. Units: µs.
 //! Invariant: the same code drives every system, so its own cost is equal for all; `key_making` measures it.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -16,13 +16,13 @@ use crate::meter::Usage;
 
 /// A system that makes puts durable.
 pub(crate) trait System {
-    /// Accepts a put. Its ticket is higher than all earlier ones.
+    /// Accepts a put. Its sequence number is higher than all earlier ones.
     fn put(&mut self, put: Put) -> Outcome<Taken>;
 
     /// Starts the work on all accepted puts.
     fn submit(&mut self);
 
-    /// Waits for progress, at most until `until`, and returns the highest durable ticket.
+    /// Waits for progress, at most until `until`, and returns the highest durable sequence number.
     fn durable(&mut self, until: Option<Instant>) -> Outcome<u64>;
 
     /// Waits until no background work is left.
@@ -32,10 +32,10 @@ pub(crate) trait System {
     fn written(&self) -> WrittenBytes;
 }
 
-/// The answer to a put.
+/// The response to a put.
 pub(crate) struct Taken {
     pub(crate) ticket: u64,
-    /// The minimum delay of the answer.
+    /// The minimum delay of the response.
     pub(crate) hold: Duration,
 }
 

@@ -1,7 +1,7 @@
 //! A disk that counts the bytes written to it.
 //!
 //! Shape: a wrapper of the real disk. Each write adds its length to the counter for the kind of file. Units:
-//! bytes passed to write calls, including the padding of blocks and the zeros in new log segments. Invariant:
+//! bytes passed to write calls, including the padding of blocks and the zeros in new WAL segments. Invariant:
 //! the wrapper only counts.
 
 use std::io;
@@ -30,7 +30,7 @@ pub(crate) struct Counters {
 /// Written bytes by kind of file.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct WrittenBytes {
-    /// Segments of the log.
+    /// Segments of the WAL.
     pub(crate) log: u64,
     /// Files of redb.
     pub(crate) databases: u64,

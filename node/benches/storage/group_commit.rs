@@ -1,8 +1,8 @@
-//! The systems for comparison with Shoal's store: redb alone, and the log alone, each with group commit.
+//! The systems for comparison with Shoal's store: redb alone, and the WAL alone, each with group commit.
 //!
-//! Shape: one thread commits all pending puts together while the next group gathers, as in Shoal's log. redb
+//! Shape: one thread commits all pending puts together while the next group gathers, as in Shoal's WAL. redb
 //! gets one transaction per group with `Durability::Immediate` (its default), the row key as key and the
-//! delta as value: a write of the same bytes without a read. The log gets the same records as Shoal's log,
+//! delta as value: a write of the same bytes without a read. The WAL gets the same records as Shoal's WAL,
 //! and its segments are released at once.
 
 use std::sync::Arc;
@@ -88,7 +88,7 @@ fn insert<'a>(database: &Database, pairs: impl Iterator<Item = (&'a [u8], &'a [u
     Ok(transaction.commit()?)
 }
 
-/// Opens the log without rows, which shows the limit of this machine.
+/// Opens the WAL without rows, which shows the limit of this machine.
 pub(crate) fn raw_log(disk: &CountedDisk) -> Outcome<GroupCommit> {
     let options = LogOptions::default();
     let (mut log, _) = Log::open(disk, 1, Lsn(0), options, &mut |_| {})?;
@@ -138,7 +138,7 @@ impl System for GroupCommit {
     }
 
     fn durable(&mut self, _until: Option<Instant>) -> Outcome<u64> {
-        // No answer is held back here, so there is no time limit.
+        // No response is held back here, so there is no time limit.
         self.durable.recv()?
     }
 

@@ -1,7 +1,7 @@
 //! Long-term costs: loading, overwriting, restarting, memory.
 //!
-//! Shape: one store is loaded in row order, bypassing the log, another by random puts until all data is in
-//! the rows. The first is overwritten in random order, killed with an empty and then with a full log, and
+//! Shape: one store is loaded in row order, bypassing the WAL, another by random puts until all data is in
+//! the rows. The first is overwritten in random order, killed with an empty and then with a full WAL, and
 //! reopened each time. Then it grows to twice the number of keys, and a separate process measures the memory
 //! use before and after. Units: as named.
 
@@ -33,7 +33,7 @@ pub(crate) struct Lasting {
 
 /// Loading every key into an empty store.
 pub(crate) struct Load {
-    /// Keys per second, in row order and bypassing the log.
+    /// Keys per second, in row order and bypassing the WAL.
     pub(crate) sorted_per_second: f64,
     pub(crate) sorted_written: WrittenBytes,
     /// Keys per second with puts in random order, until all are in the rows.
@@ -66,11 +66,11 @@ pub(crate) struct Restart {
 
 /// The duration of a start.
 pub(crate) struct Opening {
-    /// Time until the store answered.
+    /// Time until the store responded.
     pub(crate) open: Duration,
     /// Time until the first put was durable, from the same start.
     pub(crate) first_put: Duration,
-    /// CPU time until the store answered.
+    /// CPU time until the store responded.
     pub(crate) cpu: Duration,
 }
 
@@ -158,7 +158,7 @@ fn restart(path: &Path, options: &Options) -> Outcome<Restart> {
     Ok(Restart { wal_records: options.wal_records, empty, full })
 }
 
-/// Opens a store after a kill, puts once, and flushes the log.
+/// Opens a store after a kill, puts once, and flushes the WAL.
 fn open(path: &Path, options: &Options) -> Outcome<Opening> {
     let mut keys = Keys::new(options.keys, options.value_bytes, options.generation);
     let usage = Usage::now();

@@ -1,4 +1,4 @@
-//! Benchmark of the storage engine, compared with redb alone and with the log alone.
+//! Benchmark of the storage engine, compared with redb alone and with the write-ahead log alone.
 //!
 //! Shape: first an alternating run (`rounds`), in which each system is measured with each number of writers
 //! in every round, so that a slow moment of the machine affects all of them. Then long-term costs
@@ -66,7 +66,7 @@ struct Options {
     /// Number of times that every key is overwritten.
     #[arg(long, default_value_t = 10)]
     overwrites: usize,
-    /// Records in the log when the process is killed.
+    /// Records in the WAL when the process is killed.
     #[arg(long, default_value_t = 500_000)]
     wal_records: usize,
     /// Parent of a temporary directory for all files.
@@ -75,7 +75,7 @@ struct Options {
     /// Run only these parts.
     #[arg(long, value_delimiter = ',')]
     only: Vec<Part>,
-    /// Use few keys and little time; the figures are meaningless.
+    /// Use few keys and little time; the results are meaningless.
     #[arg(long)]
     quick: bool,
     /// Number of the run over the same store.

@@ -1,6 +1,6 @@
 //! The alternating run: puts and reads of all systems in turn.
 //!
-//! Shape: four systems hold the same keys: the log alone, redb alone, Shoal with a node's memory, and Shoal
+//! Shape: four systems hold the same keys: the WAL alone, redb alone, Shoal with a node's memory, and Shoal
 //! with a quarter of the data's size. Each measurement begins and ends without background work. Later
 //! flushes, and the bytes and CPU time of the rows, count for the whole run (`Totals`).
 //! Units: as in `closed_loop`.
@@ -22,7 +22,7 @@ use crate::{Options, Outcome, disk};
 /// A measured system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Who {
-    /// The log alone.
+    /// The WAL alone.
     RawLog,
     /// redb alone.
     Redb,
@@ -73,7 +73,7 @@ pub(crate) fn run(directory: &Path, options: &Options) -> Outcome<Rounds> {
         readers: options.readers,
     };
     for who in ALL {
-        // The warm-up creates and fills the first segment of each log.
+        // The warm-up creates and fills the first segment of each WAL.
         let (system, keys) = systems.turn(who);
         puts(system, WARM_UP_WRITERS, End::Count(WARM_UP_COUNT), || Some(keys.random_put()))?;
     }

@@ -1,7 +1,7 @@
 //! Shoal's store, used as a replica uses it.
 //!
 //! Shape: the core runs in this thread, its engine in `StorageThreads` with a real directory. A put is
-//! decoded, joined, and answered when it is synced and the current slowdown has passed. A read is answered
+//! decoded, joined, and served when it is synced and the current slowdown has passed. A read is served
 //! with the digest and the encoded object.
 //! Invariant: the code is that of a node, except that the disk counts bytes.
 
@@ -52,7 +52,7 @@ pub(crate) struct ShoalStore {
 /// The measurements of a loop of reads.
 pub(crate) struct Reads {
     pub(crate) count: u64,
-    /// Reads answered from memory.
+    /// Reads served from memory.
     pub(crate) hits: u64,
     pub(crate) time: Duration,
     pub(crate) usage: Usage,
@@ -101,7 +101,7 @@ impl ShoalStore {
         Ok(Self { store, threads, done, runtime, counters, out, events, flushes_under_way: 0, flushed })
     }
 
-    /// Loads these keys, which must be in row order, bypassing the log.
+    /// Loads these keys, which must be in row order, bypassing the WAL.
     pub(crate) fn load(&mut self, keys: &mut Keys, order: &[usize]) -> Outcome<()> {
         let mut under_way: Vec<IngestId> = Vec::new();
         for chunk in order.chunks(INGEST_ROWS) {
@@ -180,7 +180,7 @@ impl ShoalStore {
         Ok(Reads { count, hits, time: start.elapsed(), usage: Usage::now().since(before) })
     }
 
-    /// Creates the answer to a read; false if the row must be read from disk first.
+    /// Creates the response to a read; false if the row must be read from disk first.
     fn answer(&mut self, key: &RowKey) -> Outcome<bool> {
         match self.store.visible(key, &mut self.out) {
             Visible::Ready(mut visible) => std::hint::black_box((visible.digest(), visible.bytes())),

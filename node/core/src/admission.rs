@@ -1,12 +1,12 @@
-//! Limits the memory that a node uses for its clients, and the share of each client.
+//! Admission control: limits the memory that a node uses for its clients, and the share of each client.
 //!
-//! Shape: a `Budget` counts the bytes held for all clients: requests, answers of replicas, and answers that
+//! Shape: a `Budget` counts the bytes held for all clients: requests, responses of replicas, and responses that
 //! clients have not read yet. Each principal has an `Account` in it. A `Hold` counts the bytes of one request
 //! or connection. It travels with the data and releases the bytes when it is dropped, also after an error.
 //! All pools that clients share use the rule `admits`: a single client can use the whole pool, and a further
 //! quarter is reserved for clients that hold little, so that no client is locked out. Units: bytes.
 //! `pauses` shares the time of the event loop.
-//! Invariant: the counters equal the sums of the existing holds.
+//! Invariant: the counters equal the sums of the existing reservations.
 
 mod buckets;
 mod throttle;
@@ -28,9 +28,10 @@ pub struct Budget(Arc<BudgetCounters>);
 struct BudgetCounters {
     bytes_max: usize,
     held: AtomicUsize,
-    /// The bytes by which accounts are above the whole limit. Answers to writes are never refused, so that can happen.
+    /// The bytes by which accounts are above the whole limit. Responses to writes are never refused, so that can
+    /// happen.
     excess: AtomicUsize,
-    /// The accounts in which one hold has an overdraft.
+    /// The accounts in which one reservation has an overdraft.
     overdrawn: Mutex<BTreeSet<PrincipalId>>,
     accounts: Mutex<BTreeMap<Arc<str>, Weak<Balance>>>,
 }
@@ -54,7 +55,7 @@ struct Balance {
 pub struct Hold {
     account: Account,
     bytes: usize,
-    /// The bytes up to which this hold may grow without room; 0 unless it has its account's overdraft.
+    /// The bytes up to which this reservation may grow without free capacity; 0 unless it has its account's overdraft.
     overdraft_bytes: usize,
 }
 
@@ -130,15 +131,15 @@ impl Budget {
         self.0.held.load(Relaxed)
     }
 
-    /// Returns the approximate limit for the objects in one answer. It is low enough that a client that holds
-    /// little always has room for one answer.
+    /// Returns the approximate limit for the objects in one response. It is low enough that a client that holds
+    /// little always has capacity for one response.
     #[must_use]
     pub fn answer_bytes_max(&self) -> usize {
         (self.0.bytes_max / (2 * RESERVE_PART * SMALL_PART)).clamp(ANSWER_BYTES_MIN, ANSWER_BYTES_MAX)
     }
 
-    /// Returns the bytes to reserve for one answer and for the rows of replicas from which it is merged. A client that
-    /// holds little has room for them beside its requests.
+    /// Returns the bytes to reserve for one response and for the rows of replicas from which it is merged. A client
+    /// that holds little has capacity for them beside its requests.
     #[must_use]
     pub fn merged_answer_bytes(&self) -> usize {
         self.answer_bytes_max() / 4 * 7
@@ -164,7 +165,7 @@ impl Account {
         self.0.held.load(Relaxed)
     }
 
-    /// Returns the number of unanswered requests, without watches.
+    /// Returns the number of pending requests, without watches.
     #[must_use]
     pub fn requests_count(&self) -> usize {
         self.0.requests_count.load(Relaxed)
@@ -192,20 +193,20 @@ impl Account {
         self.has_room(Budget(Arc::clone(&self.0.budget)).merged_answer_bytes())
     }
 
-    /// Returns whether this principal holds so much more than the limit that its unread answers must be dropped.
+    /// Returns whether this principal holds so much more than the limit that its unread responses must be dropped.
     #[must_use]
     pub fn is_far_above_limit(&self) -> bool {
         let bytes_max = self.0.budget.bytes_max;
         self.held().saturating_sub(bytes_max) > EXCESS_BYTES_MIN.max(bytes_max / 2)
     }
 
-    /// Creates an empty hold.
+    /// Creates an empty reservation.
     #[must_use]
     pub fn hold(&self) -> Hold {
         Hold { account: self.clone(), bytes: 0, overdraft_bytes: 0 }
     }
 
-    /// Holds `bytes`, or returns `None` if there is no room.
+    /// Holds `bytes`, or returns `None` if there is no capacity.
     #[must_use]
     pub fn reserve(&self, bytes: usize) -> Option<Hold> {
         let mut hold = self.hold();
@@ -251,7 +252,7 @@ impl Hold {
         &self.account
     }
 
-    /// Grows the hold to at least `bytes`. Returns false, without a change, if there is no room.
+    /// Grows the reservation to at least `bytes`. Returns false, without a change, if there is no capacity.
     #[must_use]
     pub fn grow_to(&mut self, bytes: usize) -> bool {
         let more = bytes.saturating_sub(self.bytes);
@@ -262,8 +263,9 @@ impl Hold {
         has_room
     }
 
-    /// Like `grow_to`, but one hold of each account at a time may exceed the room by `OVERDRAFT_BYTES`. This is for the
-    /// page or the text of an answer that was admitted: without it, a client that holds little could never read some objects.
+    /// Like `grow_to`, but one reservation of each account at a time may exceed the free capacity by `OVERDRAFT_BYTES`.
+    /// This is for the page or the text of a response that was admitted: without it, a client that holds little could
+    /// never read some objects.
     #[must_use]
     pub fn overdraw_to(&mut self, bytes: usize) -> bool {
         if self.grow_to(bytes) {
@@ -279,7 +281,7 @@ impl Hold {
         is_allowed
     }
 
-    /// Sets the hold to exactly `bytes`, even if there is no room.
+    /// Sets the reservation to exactly `bytes`, even if there is no capacity.
     pub fn set(&mut self, bytes: usize) {
         let Balance { held: own, budget, .. } = &*self.account.0;
         // The additions wrap around, so they also subtract.
@@ -307,15 +309,15 @@ impl Drop for Hold {
 const RESERVE_PART: usize = 4;
 /// A holder counts as small up to the reserve divided by this, so that eight small holders always fit.
 const SMALL_PART: usize = 8;
-/// An excess that is allowed however small the limit is: two of the longest answers.
+/// An excess that is allowed however small the limit is: two of the largest responses.
 const EXCESS_BYTES_MIN: usize = 32 << 20;
-/// The JSON of the longest answer: a control character takes six bytes there.
+/// The JSON of the largest response: a control character takes six bytes there.
 const OVERDRAFT_BYTES: usize = 6 * ANSWER_BYTES_MAX;
 /// Overdrafts that can exist however small the limit is, so that one client cannot take all.
 const OVERDRAFTS_COUNT_MIN: usize = 2;
 /// Ended accounts are removed only above this number.
 const ACCOUNTS_COUNT_MIN: usize = 1_024;
-/// Limits for one answer on nodes with little and with enough memory; estimates.
+/// Limits for one response on nodes with little and with enough memory; estimates.
 const ANSWER_BYTES_MIN: usize = 64 << 10;
 const ANSWER_BYTES_MAX: usize = 4 << 20;
 

@@ -1,15 +1,15 @@
-//! Coordinator: turns one client request into questions to replicas, and their answers into one answer.
+//! Coordinator: turns one client request into requests to replicas, and their responses into one response.
 //!
 //! Any node can coordinate: the node that a client asks does so for that request (Dynamo §4.5). It checks the
-//! request, asks the replicas, counts their answers and answers the client. Its own replica gets the same
+//! request, asks the replicas, counts their responses and responds to the client. Its own replica gets the same
 //! messages as the replicas on other nodes.
 //! Shape: the node calls `start`, `start_batch`, `answered`, `peer_down`, `view_changed` and `tick`. After each call it
-//! sends the questions of `poll_ask`, and performs the `Effect`s that were appended.
+//! sends the replica requests of `poll_ask`, and performs the `Effect`s that were appended.
 //! `admission` starts a request, at once or when there is time and memory for it, and `validate` checks it. From then
 //! on it is an `Op`, one of `read`, `write`, `scan`, `watch`, `proposing` and `batch`, and `Coordinator::step` calls it for every
 //! event.
-//! Invariants: every request gets exactly one answer, at its deadline at the latest. If some replica may have
-//! stored a write, the answer is success or `unknown`, never a failure. The coordinator uses no sockets and
+//! Invariants: every request gets exactly one response, at its deadline at the latest. If some replica may have
+//! stored a write, the response is success or `unknown`, never a failure. The coordinator uses no sockets and
 //! no storage; all it knows about other nodes is in `ClusterView`.
 
 mod admission;
@@ -73,7 +73,7 @@ use crate::admission::{Budget, Hold};
 #[derive(Debug)]
 pub struct Coordinator<T> {
     ops: Table<OpId, RunningOp<T>>,
-    /// Questions to replicas that are not answered yet.
+    /// Requests to replicas that have no response yet.
     asks: Table<RequestId, OpenAsk>,
     /// When to call each operation again: at its deadline, and before that if it has asked for it.
     timers: BTreeSet<(Instant, OpId)>,
@@ -81,35 +81,35 @@ pub struct Coordinator<T> {
     hedge: Hedge,
     figures: CoordinatorFigures,
     hot: HotCollections,
-    /// Writes that were answered and still wait for acks of some replicas.
+    /// Writes that have their response and still wait for acks of some replicas.
     lingering_count: usize,
     watches_count: usize,
-    /// Answers that wait for the reads of their rows.
+    /// Responses that wait for the reads of their rows.
     confirming_count: usize,
     budget: Budget,
-    /// Requests that wait for their turn to start.
+    /// Requests that are queued to start.
     backlog: Backlog<T>,
     heaviest: HeaviestWork,
-    /// Scans that wait until the budget has room for a page.
+    /// Scans that wait until the budget has capacity for a page.
     waiting: Waiting,
     abandoned: AbandonedPages,
     deferred: DeferredAnswers,
     flow: Flow<T>,
-    /// Questions that the node has not fetched with `poll_ask` yet.
+    /// Replica requests that the node has not fetched with `poll_ask` yet.
     unsent: VecDeque<Ask<T>>,
-    /// Questions with an answer that several watches share.
+    /// Replica requests with a response that several watches share.
     shows: Shows,
-    /// Rows that watches share while one answer is handed to them; empty between answers.
+    /// Rows that watches share while one response is handed to them; empty between responses.
     shared_rows: SharedRows,
     full_replicas: FullReplicas,
-    /// A reused buffer for the questions of one step; empty between steps.
+    /// A reused buffer for the replica requests of one step; empty between steps.
     questions: Vec<(Ask<()>, bool)>,
 }
 
 /// An operation in flight, with the data that every kind of operation needs.
 #[derive(Debug)]
 pub(crate) struct RunningOp<T> {
-    /// Where the answer goes; `None` once it was sent.
+    /// Where the response goes; `None` once it was sent.
     origin: Option<Origin<T>>,
     /// The client's request. The items of a batch all have the request that brought the batch.
     caller: T,
@@ -119,7 +119,7 @@ pub(crate) struct RunningOp<T> {
     deadline: Instant,
     /// When the operation wants to be called before its deadline.
     wake: Option<Instant>,
-    /// The ids of its open questions in ascending order, and those of some answered ones.
+    /// The ids of its open replica requests in ascending order, and those of some completed ones.
     asked: SmallVec<[RequestId; 4]>,
     /// Whether the operation is counted in `lingering_count`.
     lingers: bool,
@@ -128,20 +128,20 @@ pub(crate) struct RunningOp<T> {
     op: Op,
 }
 
-/// A question to a replica that is not answered yet.
+/// A request to a replica that has no response yet.
 #[derive(Clone, Copy, Debug)]
 struct OpenAsk {
     op: OpId,
     to: NodeId,
     at: Instant,
     horizon: Day,
-    /// Whether this is a watch's question for changes, which must be cancelled when the watch ends.
+    /// Whether this is a watch's replica request for changes, which must be cancelled when the watch ends.
     waits_for_changes: bool,
 }
 
 impl<T: Copy> Coordinator<T> {
-    /// Creates a coordinator that numbers its questions from `first_id`. An earlier process of this node must
-    /// not have used the same ids: a late answer to one of its questions would be taken for the answer to a
+    /// Creates a coordinator that numbers its replica requests from `first_id`. An earlier process of this node must
+    /// not have used the same ids: a late response to one of its requests would be taken for the response to a
     /// new one.
     #[must_use]
     pub fn new(first_id: u64, budget: Budget) -> Self {
@@ -171,20 +171,20 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
-    /// Returns the number of unanswered requests. A batch counts as one request in addition to its items;
-    /// watches do not count, and an answer that is being confirmed counts by its reads.
+    /// Returns the number of pending requests. A batch counts as one request in addition to its items;
+    /// watches do not count, and a response that is being confirmed counts by its reads.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.backlog.len() + self.ops.len() - self.lingering_count - self.watches_count - self.confirming_count
     }
 
-    /// Returns whether requests wait for the next turn.
+    /// Returns whether requests wait for the next loop iteration.
     #[must_use]
     pub fn has_backlog(&self) -> bool {
         self.backlog.is_behind() || self.shows.has_due_answers() || self.has_due_answers()
     }
 
-    /// Returns the number of answered writes that still wait for acks of some replicas.
+    /// Returns the number of completed writes that still wait for acks of some replicas.
     #[must_use]
     pub const fn lingering_count(&self) -> usize {
         self.lingering_count
@@ -207,12 +207,12 @@ impl<T: Copy> Coordinator<T> {
         self.admit(around, reply, call, out);
     }
 
-    /// Returns the next question to send to a replica.
+    /// Returns the next request to send to a replica.
     pub fn poll_ask(&mut self) -> Option<Ask<T>> {
         self.unsent.pop_front()
     }
 
-    /// Takes a replica's answer to the question `ask`.
+    /// Takes a replica's response to the request `ask`.
     pub fn answered(
         &mut self,
         around: ClusterView<'_>,
@@ -220,7 +220,7 @@ impl<T: Copy> Coordinator<T> {
         response: PeerResponse,
         out: &mut Vec<Effect<T>>,
     ) {
-        // `Admitted` is not the last answer to its question: `Applied` follows.
+        // `Admitted` is not the last response to its replica request: `Applied` follows.
         if !matches!(response, PeerResponse::Admitted) {
             self.flow.answered(around.now.instant, ask, &response, &mut self.unsent);
         }
@@ -247,14 +247,14 @@ impl<T: Copy> Coordinator<T> {
         if matches!(response, PeerResponse::State { .. } | PeerResponse::Same) && asked.to != around.me {
             self.hedge.record(asked.to, took);
         }
-        // The replica may be behind the new horizon, and show a value whose removal the others have forgotten.
+        // The replica may be behind the new horizon, and show a value whose removal the others have purged.
         let is_outdated = asked.horizon != around.calendar.horizon && response.shows_objects();
         let response = if is_outdated { PeerResponse::Refused(Refusal::UnknownView) } else { response };
         self.weigh_answer(asked.op, &response);
         self.step(around, asked.op, out, |op, cx| op.answered(cx, asked.to, response));
     }
 
-    /// Gives up the questions that `node` has not answered, because it cannot be reached any more.
+    /// Gives up the replica requests that `node` has not responded to, because it cannot be reached any more.
     pub fn peer_down(&mut self, around: ClusterView<'_>, node: NodeId, out: &mut Vec<Effect<T>>) {
         self.flow.lost(node);
         self.shows.lost(node);
@@ -304,7 +304,7 @@ impl<T: Copy> Coordinator<T> {
         queues.into_iter().chain(answers).chain([timer, self.abandoned.next_deadline()]).flatten().min()
     }
 
-    /// Starts waiting requests when it is their turn, wakes operations, and ends those that are at their
+    /// Starts waiting requests when they are due, wakes operations, and ends those that are at their
     /// deadline.
     pub fn tick(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
         self.abandoned.tick(around.now.instant);
@@ -346,7 +346,7 @@ impl<T: Copy> Coordinator<T> {
         id
     }
 
-    /// Calls an operation, and carries out what it asks for: questions, handoffs, timers and its answer.
+    /// Calls an operation, and carries out what it asks for: replica requests, handoffs, timers and its response.
     fn step(
         &mut self,
         around: ClusterView<'_>,
@@ -372,7 +372,7 @@ impl<T: Copy> Coordinator<T> {
             full_replicas: &mut self.full_replicas,
         };
 
-        // If the view has changed, the operation must know its new quorums before it counts another answer.
+        // If the view has changed, the operation must know its new quorums before it counts another response.
         if std::mem::replace(&mut entry.view, around.view) != around.view {
             entry.op.view_changed(&mut cx);
         }
@@ -426,10 +426,10 @@ impl<T: Copy> Coordinator<T> {
         self.answer_once(around, id, step, out);
     }
 
-    /// Drops an operation that has answered and waits for no more replicas.
+    /// Drops an operation that has responded and waits for no more replicas.
     fn retire(&mut self, now: Instant, id: OpId) {
         let Some(entry) = self.ops.get(&id) else { return };
-        // An answered read keeps its object for the repair of late replicas, and no share counts that.
+        // A completed read keeps its object for the repair of late replicas, and no share counts that.
         let is_answered_read = matches!(entry.op, Op::Read(_)) && entry.origin.is_none();
         if entry.op.is_finished() || (is_answered_read && self.in_flight() > LATE_READS_MAX) {
             self.remove(now, id);
@@ -459,19 +459,19 @@ const fn overloaded() -> Step {
 /// The error for a client that uses all memory it may have, and for a request that could not start in time.
 const OVERLOADED: RequestError = RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS };
 
-/// With more open requests, a read does not wait for late replicas after its answer.
+/// With more open requests, a read does not wait for late replicas after its response.
 const LATE_READS_MAX: usize = 256;
-/// Bytes counted for a request before replicas have answered: about what the coordinator stores for it.
+/// Bytes counted for a request before replicas have responded: about what the coordinator stores for it.
 const OP_BYTES: usize = 1 << 10;
-/// Pause suggested to a client after `OVERLOADED`. Guess: the time in which it reads an answer, which frees
+/// Delay suggested to a client after `OVERLOADED`. Guess: the time in which it reads a response, which frees
 /// memory.
 const RETRY_AFTER_MS: u32 = 1_000;
 
-/// Number of answered writes that may wait for further acks at the same time. Beyond it, the missing acks of a
-/// write are noted for handoff as soon as it is answered. Guess: the writes that a node answers in the second or so
+/// Number of completed writes that may wait for further acks at the same time. Beyond it, the missing acks of a
+/// write are noted for handoff as soon as it completes. Guess: the writes that a node completes in the second or so
 /// before a hung replica is noticed.
 const LINGERING_MAX: usize = 10_000;
-/// Pause before a question is repeated that was refused because of a differing view. Guess: a few round
+/// Delay before a replica request is repeated that was refused because of a differing view. Guess: a few round
 /// trips, in which the two nodes exchange their views.
 pub(crate) const VIEW_RETRY: Duration = Duration::from_millis(25);
 

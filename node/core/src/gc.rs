@@ -1,12 +1,15 @@
-//! Decides when this node's stores may forget the actors that have ended, and with them their tombstones.
+//! Tombstone garbage collection (tombstone GC): decides when this node's stores may purge the actors that have ended,
+//! and with them their tombstones.
 //!
-//! Shape: a *check* runs when the system state has changed, and at regular times. It takes every step that is possible:
+//! Shape: a *check* runs when the cluster metadata has changed, and at regular times. It takes every step that is
+//! possible:
 //!
 //! - begin the next day (`days`);
 //! - *close* the day before: replicas refuse the actors that ended with it, and their hints are delivered;
-//! - *settle* that day: compare every partition with its other holders in the *round* (`round`, `settling`);
+//! - *settle* that day: run anti-entropy on every partition with its other holders in the *round* (`round`,
+//!   `settling`);
 //! - move the *horizon* to a day that all stores of a round have settled;
-//! - follow a new horizon: *take over* the partitions that this store has not settled, then let the stores forget
+//! - follow a new horizon: *take over* the partitions that this store has not settled, then let the stores purge
 //!   (`following`).
 //!
 //! Source: docs/design/tombstone-gc.md.
@@ -38,7 +41,7 @@ use shoal_storage::rules::Rule;
 
 use crate::cluster::metadata::{RoundId, Stability};
 
-/// The settings of forgetting.
+/// The settings of tombstone GC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ForgettingConfig {
     /// Length of a day, in ms. Only tests make it shorter.
@@ -54,7 +57,7 @@ impl Default for ForgettingConfig {
     }
 }
 
-/// This node's part in forgetting.
+/// This node's part in tombstone GC.
 #[derive(Debug)]
 pub(crate) struct Forgetting {
     config: ForgettingConfig,
@@ -118,12 +121,12 @@ impl Forgetting {
         }
     }
 
-    /// Returns when the room needs the next `Changed`.
+    /// Returns when the module needs the next `Changed`.
     pub(crate) const fn next_deadline(&self) -> Instant {
         self.next_at
     }
 
-    /// Returns whether the rows of a partition may contain values whose removal the other holders have forgotten.
+    /// Returns whether the rows of a partition may contain values whose removal the other holders have purged.
     pub(crate) fn is_behind(&self, partition: Partition) -> bool {
         self.following.is_behind(partition) && !Rule::BehindWaits.is_broken()
     }
@@ -198,5 +201,5 @@ const IDLE_PERIOD: Duration = Duration::from_secs(60);
 const BUSY_PERIOD: Duration = Duration::from_millis(500);
 /// Fewest checks in a day, however short it is.
 const CHECKS_PER_DAY_MIN: u32 = 16;
-/// Time after which comparisons that a step waits for are requested again.
+/// Time after which anti-entropy exchanges that a step waits for are requested again.
 const COMPARE_AGAIN_AFTER: Duration = Duration::from_secs(10);

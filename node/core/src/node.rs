@@ -1,11 +1,11 @@
 //! A node of a cluster: takes one input at a time, and returns the effects that follow from it.
 //!
 //! Shape: the host (or the simulated world) calls `handle` with each `Input` and the time, and performs the
-//! `Effect`s in order. Inside the node, a queue carries messages between the rooms (`work`). The
+//! `Effect`s in order. Inside the node, a queue carries messages between the modules (`work`). The
 //! coordinator asks this node's own replica with the same messages as replicas on other nodes. Requests for data are
 //! handled by *workers*, one for each event loop (`worker`).
 //! Invariants: the node uses no clock, sockets, files or ambient randomness, so one seed and one sequence of
-//! inputs give one sequence of effects. Until the cluster has a layout, every request for data is answered
+//! inputs give one sequence of effects. Until the cluster has a layout, every request for data is refused
 //! with `not_serving`.
 
 mod access;
@@ -106,7 +106,7 @@ impl PeerTag {
         Effect::AnswerPeer { link: self.link, request: self.request, response }
     }
 
-    /// Returns the origin of the request's questions to this node's replicas.
+    /// Returns the origin under which the request reaches this node's replicas.
     const fn asker(self, call: &PeerCall) -> Asker {
         Asker::Peer {
             link: self.link,
@@ -117,7 +117,7 @@ impl PeerTag {
     }
 }
 
-/// The origin of a question to this node's replica.
+/// The origin of a request to this node's replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Asker {
     Coordinator {
@@ -144,7 +144,7 @@ pub(crate) enum Asker {
 }
 
 impl Asker {
-    /// Returns whether the question names no view, and its answer counts towards no quorum.
+    /// Returns whether the request names no view, and its response counts towards no quorum.
     const fn is_repair(self) -> bool {
         match self {
             Self::Coordinator { .. } | Self::Proposer { .. } => false,
@@ -153,7 +153,7 @@ impl Asker {
         }
     }
 
-    /// Returns the client that the question is asked for.
+    /// Returns the client that the request is made for.
     const fn principal(self) -> Option<PrincipalId> {
         match self {
             Self::Coordinator { principal, .. }
@@ -182,7 +182,7 @@ pub enum StoredError {
     Forgetting(#[from] RecordError),
 }
 
-/// One node: its rooms, and the messages between them.
+/// One node: its modules, and the messages between them.
 ///
 /// # How to call it
 ///
@@ -217,12 +217,12 @@ pub struct Node {
     departure: Departure,
     gatherings: Gatherings<ClientTag>,
     routing: Routing,
-    /// Whether `Effect::Traced` reports the questions to other nodes.
+    /// Whether `Effect::Traced` reports the requests to other nodes.
     is_traced: bool,
 }
 
 impl Node {
-    /// Returns how much the writers of a cell must be slowed down; 1 is fully. The higher it is, the shorter
+    /// Returns how much backpressure the writers of a cell get; 1 is the most. The higher it is, the shorter
     /// are the pauses between flushes.
     #[must_use]
     pub fn storage_pressure(&self, cell: CellId) -> f32 {
@@ -266,7 +266,7 @@ impl Node {
         };
         let stores = (0..).map(CellId).zip(recovered).map(open).collect();
 
-        // Create the rooms.
+        // Create the modules.
         let mut gossip_seed = [0; 32];
         rng.fill_bytes(&mut gossip_seed);
         let mut repair_seed = [0; 32];
@@ -365,7 +365,7 @@ impl Node {
             out.push(Effect::TimeJumped);
         }
 
-        // One check of the transition covers everything that this input has changed.
+        // One check of rebalancing covers everything that this input has changed.
         if self.transition.next_deadline().is_some() {
             self.run_transition(now, crate::cluster::rebalancing::Input::Tick, out);
         }
@@ -377,7 +377,8 @@ impl Node {
         &self.budget
     }
 
-    /// Returns whether requests wait for the next turn of the event loop. Then the host must send a `Tick` at once.
+    /// Returns whether requests wait for the next iteration of the event loop. Then the host must send a `Tick` at
+    /// once.
     #[must_use]
     pub fn is_behind(&self) -> bool {
         self.workers.iter().any(|(id, worker)| worker.is_behind(self.cells.of_worker(id)))
@@ -393,7 +394,7 @@ impl Node {
     /// Returns when the node needs a `Tick` for something else than its workers, also while they are lent.
     #[must_use]
     pub fn rooms_deadline(&self) -> Option<Instant> {
-        // The transition is missing here, because `handle` checks it after each input.
+        // Rebalancing is missing here, because `handle` checks it after each input.
         let deadlines = [
             self.lookups.next_deadline(),
             self.cluster.system.next_deadline(),
@@ -420,10 +421,10 @@ impl Node {
         self.cluster.peers.has_left
     }
 
-    /// Lets each room do the work that is due.
+    /// Lets each module do the work that is due.
     fn tick(&mut self, now: Now, out: &mut Vec<Effect>) {
         self.worker_ids().for_each(|id| self.handle_in_worker(id, now, Input::Tick, out));
-        // A tick makes the system state check everything, and other rooms cause many ticks. So it
+        // A tick makes the cluster metadata check everything, and other modules cause many ticks. So it
         // only gets those that it asked for.
         if self.cluster.system.next_deadline().is_some_and(|at| at <= now.instant) {
             self.notify_system(now, SystemInput::Tick, out);
@@ -476,7 +477,7 @@ fn system_config(config: &NodeConfig, incarnation: Actor, rng: &mut ChaCha8Rng) 
     }
 }
 
-/// Returns the digest key of the cluster, if a store's blobs contain the system state.
+/// Returns the digest key of the cluster, if a store's blobs contain the cluster metadata.
 #[must_use]
 pub fn stored_digest_key(blobs: &BTreeMap<String, Bytes>) -> Option<DigestKey> {
     let state = SystemState::decode(blobs.get(SYSTEM_BLOB)?).ok()?;
@@ -488,7 +489,7 @@ fn role(zone: String, weight: u32) -> NodeRole {
     NodeRole { weight, ..NodeRole::active(zone) }
 }
 
-/// The name of the blob that holds the system state.
+/// The name of the blob that holds the cluster metadata.
 pub(crate) const SYSTEM_BLOB: &str = "system";
 /// The name of the blob for `SystemEffect::NoteSpreading`.
 const SPREADING_BLOB: &str = "spreading";

@@ -1,12 +1,12 @@
-//! Proposer: decides the reads and writes of keys in consistent keyspaces, by CASPaxos on each key's replicas.
+//! Paxos proposer: decides the reads and writes of keys in consistent keyspaces, by CASPaxos on each key's replicas.
 //!
 //! Shape: requests wait in a `queue` for each key. One *round* takes all that wait, applies them to the newest state (`ledger`),
 //! and has the result accepted by a majority. `rounds` leads a round through its phases, and `poll` counts the votes of one phase.
 //! A proposer that has written a key keeps its epoch, so its next round needs one phase only.
 //! Any node may propose for any key at any time. Coordinators choose the same one only because that is faster.
 //! Source: docs/design/conditional-writes.md.
-//! Invariants: every request gets one answer, by its deadline. A write that was part of an `Accept` is answered with its
-//! outcome or with `unknown`. Nothing here needs to survive a restart.
+//! Invariants: every request gets one response, by its deadline. A write that was part of an `Accept` completes with
+//! its outcome or with `unknown`. Nothing here needs to survive a restart.
 
 mod fair_cache;
 mod in_flight;
@@ -54,9 +54,9 @@ pub struct Proposer<T> {
 pub enum ProposerInput<T> {
     /// A coordinator asks for a decision. It has checked the request.
     Proposed(ProposalRequest<T>),
-    /// A replica has answered `ProposerEffect::Ask`.
+    /// A replica has responded to `ProposerEffect::Ask`.
     Answered { ask: RequestId, response: PeerResponse },
-    /// A node will answer no open question.
+    /// A node will respond to no open request.
     PeerDown(NodeId),
     /// The time of `Proposer::next_deadline` has come.
     Tick,
@@ -84,20 +84,20 @@ pub enum ProposerEffect<T> {
     },
     /// Note for handoff that a replica lacks an accepted state.
     MissedWrite(MissedWrite),
-    /// Exchange system state, because views differ.
+    /// Exchange cluster metadata, because views differ.
     Exchange {
         with: NodeId,
     },
 }
 
-/// A question to a replica.
+/// A request to a replica.
 #[derive(Debug)]
 pub struct VoteQuestion {
     pub to: NodeId,
     pub ask: RequestId,
     pub deadline: Instant,
     pub partition: Partition,
-    /// The client whose shares at the replica the question counts for.
+    /// The client whose shares at the replica the request counts for.
     pub principal: PrincipalId,
     pub request: ReplicaRequest,
 }
@@ -105,13 +105,13 @@ pub struct VoteQuestion {
 /// Counts since the process began.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ProposerFigures {
-    /// Rounds that have answered their requests.
+    /// Rounds that have responded to their requests.
     pub rounds: u64,
     /// Epochs that were asked for. Each costs a round trip and a sync.
     pub prepares: u64,
-    /// Rounds that had to begin again, because of a rival, a lost message or a new view.
+    /// Rounds that had to begin again, because of a competing proposer, a lost message or a new view.
     pub retries: u64,
-    /// Writes that were answered with `unknown`.
+    /// Writes that ended with `unknown`.
     pub unknown: u64,
 }
 
@@ -133,7 +133,7 @@ struct Moment<'a, T> {
 }
 
 impl<T> Proposer<T> {
-    /// Creates a proposer that numbers its questions from `first_id`, which no earlier process of this node has used.
+    /// Creates a proposer that numbers its requests from `first_id`, which no earlier process of this node has used.
     #[must_use]
     pub fn new(first_id: u64, limits: ReceiptLimits, seed: [u8; 32]) -> Self {
         Self {
@@ -186,7 +186,7 @@ impl<T> Proposer<T> {
             return at.out.push(ProposerEffect::Answer { to: from, response: refused(overloaded) });
         }
 
-        // The coordinator must get the answer before its own deadline.
+        // The coordinator must get the response before its own deadline.
         let now = at.around.now.instant;
         let left = deadline.since(now);
         let deadline = now + left.saturating_sub((left / 10).min(ANSWER_TRAVELS));
@@ -239,7 +239,7 @@ impl<T> Proposer<T> {
         self.put_back(place, queue);
     }
 
-    /// Gives a queue its next turn and its timer, or drops it.
+    /// Gives a queue its next permit and its timer, or drops it.
     fn put_back(&mut self, place: Place, mut queue: Box<KeyQueue<T>>) {
         queue.wait_for_turn(&mut self.shares);
 
@@ -273,7 +273,7 @@ const fn refused(error: RequestError) -> PeerResponse {
 
 /// Memory of a waiting request without its value, in bytes: its places in the queues.
 const REQUEST_BYTES: usize = 1 << 10;
-/// Pause suggested to a client that has too many requests waiting. Guess: some dozen rounds.
+/// Delay suggested to a client that has too many requests waiting. Guess: some dozen rounds.
 const RETRY_AFTER_MS: u32 = 50;
-/// Time reserved for the way of an answer to the coordinator.
+/// Time reserved for the way of a response to the coordinator.
 const ANSWER_TRAVELS: Duration = Duration::from_millis(100);

@@ -1,11 +1,11 @@
-//! Repair: compares this node's data with other replicas, makes both sides equal, and restores rows that cannot
-//! be read.
+//! Anti-entropy repair: compares this node's data with other replicas, makes both sides equal, and restores rows that
+//! cannot be read.
 //!
 //! Shape: `Repair` begins exchanges, on a schedule or when another part of the node asks for one. An exchange
 //! compares partitions with one peer: first the roots of Merkle trees, then, where they differ, smaller and
 //! smaller parts, down to objects, which both sides merge (`exchange`, `descent`, `objects`). If this node lacks
-//! a partition, its rows are copied as a stream. `RowServer` answers the questions of comparisons. `Handoff` is
-//! separate: it delivers writes that other nodes missed, from the change feed or from hints.
+//! a partition, its rows are copied as a stream. `RowServer` responds to the requests of anti-entropy exchanges.
+//! `Handoff` is separate: it delivers writes that other nodes missed, from the change feed or from hints.
 //! Source: docs/design/repair.md.
 //! Invariants: this node's own replica is asked with the same messages as a peer. There is at most one exchange
 //! with each peer, and none begins while `EXCHANGES_MAX` are at work. Repair keeps to its budget. Every step can be repeated safely,
@@ -52,7 +52,7 @@ pub(crate) use self::hinted_handoff::notices::{MissedWritesNotice, Notices};
 pub use self::input::{HeldData, NoSource, PullProgress, RepairConfig, RepairEffect, RepairFigures, RepairInput};
 pub use self::rate_limit::Moved;
 
-/// Plans and performs comparisons, the scrub, and the restoring of damaged rows.
+/// Plans and performs anti-entropy exchanges, the scrub, and the restoring of damaged rows.
 #[derive(Debug)]
 pub struct Repair {
     me: NodeId,
@@ -67,7 +67,7 @@ pub struct Repair {
     alive: BTreeSet<NodeId>,
     budget: RateLimit,
     yielding: Yielding,
-    /// When questions may be sent again, if the budget is exceeded or clients come first.
+    /// When requests may be sent again, if the budget is exceeded or clients come first.
     blocked_until: Option<Instant>,
     scrub: Scrub,
     heals: Heals,
@@ -230,7 +230,7 @@ impl Repair {
         self.calls.take(|call| matches!(call.purpose, CallPurpose::Fetch(_)));
         self.heals.restart();
         self.give_up_exchanges(out);
-        // The next comparisons look at all rows, and not only at those that have changed.
+        // The next anti-entropy exchanges look at all rows, and not only at those that have changed.
         self.equal.clear();
     }
 
@@ -358,7 +358,7 @@ impl Repair {
         }
     }
 
-    /// Returns whether another exchange may begin. Peers that answer late or never must not keep out the others.
+    /// Returns whether another exchange may begin. Peers that respond late or never must not keep out the others.
     fn has_room(&self) -> bool {
         self.exchanges.len() < EXCHANGES_MAX || self.exchanges.len() < EXCHANGES_MAX + self.calls.long_waits_count()
     }
@@ -427,6 +427,6 @@ impl Repair {
 
 /// Most exchanges at a time. Source: docs/design/repair.md#anti-entropy.
 const EXCHANGES_MAX: usize = 2;
-/// Longest wait for an answer. The other side may have to write its memtables to a slow disk first.
+/// Longest wait for a response. The other side may have to write its memtables to a slow disk first.
 const CALL_MAX: Duration = Duration::from_secs(15);
 const NEVER: Instant = Instant(u64::MAX);

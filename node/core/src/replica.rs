@@ -1,14 +1,14 @@
-//! A replica: the code that answers requests for the partitions of one store.
+//! A replica: the code that responds to requests for the partitions of one store.
 //!
 //! The replica checks the operations of clients (`Admit`), merges deltas, binds operations of clients without
-//! a session, and answers reads and scans. Together with its `Store` it is a *cell*. The node changes the store, too
+//! a session, and serves reads and scans. Together with its `Store` it is a *cell*. The node changes the store, too
 //! (`store_mut`), but only between calls of the replica. So nothing comes between a check and its change, and no lock
 //! is needed.
-//! Shape: `ask` takes a `ReplicaRequest`, `stored` takes a completion of the storage engine. Both append answers
+//! Shape: `ask` takes a `ReplicaRequest`, `stored` takes a completion of the storage engine. Both append responses
 //! to `out`. After each call, the node fetches the work for the engine with `store_effects`.
 //! Invariants:
-//! - Every request is answered or reported as dropped, because its connection counts it as open until then.
-//! - An ack, or an answer that shows an object, leaves only when the store has synced everything in it.
+//! - Every request is served or reported as dropped, because its connection counts it as open until then.
+//! - An ack, or a response that shows an object, leaves only when the store has synced everything in it.
 //! - A delta that another replica has accepted is merged, unless memory or disk are full or the store has failed.
 //!   Only `Admit`, `Mint` and `Bind` refuse a delta for its type or size, and a client's write to an oversized object.
 //!   Repair is never refused for that (docs/design/data-model.md#limits).
@@ -83,7 +83,7 @@ pub enum ReplicaEffect<T> {
         /// The delta's canonical bytes, if this replica minted it.
         minted: Option<Bytes>,
     },
-    /// Answer with a vote, which is synced now. The node adds what it adds to an ack.
+    /// Respond with a vote, which is synced now. The node adds what it adds to an ack.
     Voted {
         to: T,
         partition: Partition,
@@ -91,7 +91,7 @@ pub enum ReplicaEffect<T> {
         lsn: Lsn,
         vote: Vote,
     },
-    /// The request gets no answer, because its caller no longer waits or its outcome is unknown.
+    /// The request gets no response, because its caller no longer waits or its outcome is unknown.
     Dropped {
         to: T,
     },
@@ -103,7 +103,7 @@ pub enum ReplicaEffect<T> {
     Failed(StoreFailure),
     /// The store works again.
     Reopened {
-        /// Number of acknowledged writes that the log has lost. If it is not 0, the store must continue under
+        /// Number of acknowledged writes that the WAL has lost. If it is not 0, the store must continue under
         /// a new incarnation.
         damaged_records: usize,
     },
@@ -111,7 +111,7 @@ pub enum ReplicaEffect<T> {
     Damaged(Vec<RowKey>),
     /// All refill counts and floors noted so far are durable.
     Refilled,
-    /// The store's answer to a request of `repair` (digests, keys, feeds, pages of hints and so on), or the
+    /// The store's response to a request of `repair` (digests, keys, feeds, pages of hints and so on), or the
     /// news that rows have changed.
     Repair(RepairEvent),
 }
@@ -215,14 +215,14 @@ impl<T: Clone> Replica<T> {
         self.store_effects.drain(..)
     }
 
-    /// Returns how many requests wait for their turn, a row, a sync, an author, a lease, a page or a delayed ack.
+    /// Returns how many requests wait for their quantum, a row, a sync, an author, a lease, a page or a delayed ack.
     #[must_use]
     pub fn waiting_count(&self) -> usize {
         let unserved = self.turns.len() + self.parked.len() + self.unleased.len();
         unserved + self.unsynced.len() + self.slowed.len() + self.scans.len()
     }
 
-    /// Returns how many requests of a principal wait for their turn.
+    /// Returns how many requests of a principal wait in its queue.
     #[must_use]
     pub fn queued_count(&self, principal: PrincipalId) -> usize {
         self.turns.len_of(principal)
@@ -245,7 +245,7 @@ impl<T: Clone> Replica<T> {
         self.turns.pause(now, principal, until);
     }
 
-    /// Returns whether answers wait for the disk, and it has synced nothing for long.
+    /// Returns whether responses wait for the disk, and it has synced nothing for long.
     #[must_use]
     pub fn is_stalled(&self, now: Instant) -> bool {
         self.unsynced.is_stalled(now)
@@ -266,7 +266,7 @@ impl<T: Clone> Replica<T> {
     }
 
     /// Sends the acks that were delayed to slow down writers, ends watches and mints that have waited long enough, and
-    /// serves the requests whose turn has come.
+    /// serves the requests that are due.
     pub fn tick(&mut self, now: Now, out: &mut Vec<ReplicaEffect<T>>) {
         let expired = self.unleased.extract_if(.., |question| question.deadline < now.instant);
         let expired = expired.chain(self.parked.take_expired(now.instant));
@@ -284,7 +284,7 @@ impl<T: Clone> Replica<T> {
         self.resume_unleased(now, out);
     }
 
-    /// Sets the day and the horizon of the durable system state.
+    /// Sets the day and the horizon of the durable cluster metadata.
     pub const fn set_calendar(&mut self, calendar: Calendar) {
         self.calendar = calendar;
     }
@@ -370,7 +370,7 @@ impl<T: Clone> Replica<T> {
         }
     }
 
-    /// Refuses all requests that were not applied. Writes that were applied but not synced get no answer,
+    /// Refuses all requests that were not applied. Writes that were applied but not synced get no response,
     /// because their outcome is unknown.
     fn failed(&mut self, failure: StoreFailure, out: &mut Vec<ReplicaEffect<T>>) {
         for answer in self.unsynced.take_all().chain(self.slowed.take_all()) {
@@ -399,7 +399,7 @@ impl<T: Clone> Replica<T> {
         }
     }
 
-    /// Sends an answer once everything up to `lsn` is synced.
+    /// Sends a response once everything up to `lsn` is synced.
     fn leave_at(&mut self, lsn: Lsn, answer: ReplicaEffect<T>, out: &mut Vec<ReplicaEffect<T>>) {
         if lsn <= self.store.synced() {
             out.push(answer);
@@ -420,7 +420,7 @@ impl<T: Clone> Replica<T> {
 }
 
 /// Checks a delta against the stored object. `Behind`: the delta removes additions to a counter that this
-/// replica does not know yet, and another replica may admit it.
+/// replica does not know yet, and another replica may validate it.
 fn check(current: &Object, delta: &Object, limits: &Limits, wall: WallTime, calendar: Calendar) -> Result<(), Refusal> {
     check_actor(delta, calendar)?;
     if !floors_known(current, delta, calendar.horizon) {
@@ -429,7 +429,7 @@ fn check(current: &Object, delta: &Object, limits: &Limits, wall: WallTime, cale
     admit(current, delta, limits, wall).map_err(|refusal| Refusal::Request(refusal.into()))
 }
 
-/// Checks that the actor of a client's write has not ended. Other replicas may forget it as soon as its day is settled.
+/// Checks that the actor of a client's write has not ended. Other replicas may purge it as soon as its day is settled.
 fn check_actor(delta: &Object, calendar: Calendar) -> Result<(), Refusal> {
     let has_ended = !calendar.closed().is_none() && delta.is_of_ended_actor(calendar.closed());
     if has_ended && !Rule::ActorsEnd.is_broken() { Err(Refusal::Request(RequestError::SessionExpired)) } else { Ok(()) }
@@ -443,8 +443,8 @@ fn is_near_limit(object: &Object, limits: &Limits) -> bool {
         || is_most(object.context().ranges_count(), limits.session_actors_max)
 }
 
-/// Returns the answer to a scan. A page with damaged rows is refused: without these rows it would look
-/// complete. A page ends before a row that is too long for it, and such a row is only named.
+/// Returns the response to a scan. A page with damaged rows is refused: without these rows it would look
+/// complete. A page ends before a row that is too large for it, and such a row is only named.
 fn rows(mut page: ScanPage) -> PeerResponse {
     if !page.damaged.is_empty() || page.nameless_count > 0 {
         return PeerResponse::Refused(Refusal::NotSynced);

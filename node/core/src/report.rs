@@ -1,9 +1,9 @@
-//! Reports for operators: the status and figures of this node, and the answers of all nodes side by side.
+//! Reports for operators: the status and metrics of this node, and the responses of all nodes side by side.
 //!
-//! Shape: `Gatherings` turns a client's request into a question to every node that can be reached, this one
-//! included. The client gets the answers when all have arrived, or after half the time to its deadline. All other
+//! Shape: `Gatherings` turns a client's request into a peer request to every node that can be reached, this one
+//! included. The client gets the responses when all have arrived, or after half the time to its deadline. All other
 //! reports are pure functions of an `OperatorView` or a `ReportView`.
-//! Invariant: a node that did not answer is listed without an answer, never left out.
+//! Invariant: a node that did not respond is listed without a response, never left out.
 
 mod explain;
 mod key_reads;
@@ -31,19 +31,19 @@ pub(crate) use self::topic::{NodeQuery, Topic};
 pub(crate) use self::view::{NodeHealth, OperatorView, OwnSettings, OwnState, ReportView, StoreFigures};
 use crate::admission::{Hold, LeakyBuckets};
 
-/// Requests that wait for the answers of nodes. `T` is the caller's name for a request.
+/// Requests that wait for the responses of nodes. `T` is the caller's name for a request.
 #[derive(Debug)]
 pub(crate) struct Gatherings<T> {
     open: Vec<Gathering<T>>,
     key_reads: KeyReads,
     confirmations: LeakyBuckets,
-    /// The number of the last question to a node.
+    /// The number of the last request to a node.
     asks_count: u64,
 }
 
 #[derive(Debug)]
 pub(crate) enum Input<T> {
-    /// The time of `Gatherings::next_deadline` has come, or the questions of a new request were sent.
+    /// The time of `Gatherings::next_deadline` has come, or the peer requests of a new request were sent.
     Tick,
     Gather(GatherRequest<T>),
     Answered {
@@ -59,7 +59,7 @@ pub(crate) enum Input<T> {
 pub(crate) enum Effect<T> {
     /// Ask a node, which can be this one. `Input::Answered` follows with this number.
     Ask { to: NodeId, number: u64, deadline: Instant, principal: Option<PrincipalId>, query: NodeQuery },
-    /// Answer a client.
+    /// Respond to a client.
     Answer { to: T, response: ClientResponse, held: Option<Hold> },
 }
 
@@ -69,7 +69,7 @@ pub(crate) struct GatherRequest<T> {
     pub(crate) tag: T,
     pub(crate) deadline: Instant,
     pub(crate) topic: Topic,
-    /// The memory that the objects in the answers take of the client's share; `None` if they contain no objects.
+    /// The memory that the objects in the responses take of the client's share; `None` if they contain no objects.
     pub(crate) held: Option<Hold>,
 }
 
@@ -100,7 +100,7 @@ impl<T> Gatherings<T> {
             Input::PeerDown(node) => self.lose(node),
         }
 
-        // Answer the requests that have all answers, or have waited long enough.
+        // Respond to the requests that have all responses, or have waited long enough.
         for done in self.open.extract_if(.., |open| open.waiting.is_empty() || open.until <= now) {
             let GatherRequest { tag, topic, held, .. } = done.request;
             out.push(Effect::Answer { to: tag, response: view.combine(&topic, &done.answers), held });
@@ -132,7 +132,7 @@ impl<T> Gatherings<T> {
     }
 
     fn gather(&mut self, now: Instant, view: &OperatorView<'_>, request: GatherRequest<T>, out: &mut Vec<Effect<T>>) {
-        // The answer must reach the client before the deadline.
+        // The response must reach the client before the deadline.
         let until = now + request.deadline.since(now) / 2;
         let principal = request.held.as_ref().map(|held| held.account().id());
         let mut waiting = BTreeMap::new();
@@ -157,7 +157,7 @@ impl<T> Gatherings<T> {
         self.open.push(Gathering { request, until, waiting, answers: Answers::new() });
     }
 
-    /// Notes an answer, if it belongs to one of these questions.
+    /// Notes a response, if it belongs to one of these peer requests.
     fn answered(&mut self, from: NodeId, number: u64, response: PeerResponse) {
         self.key_reads.answered(number);
         let is_asked = |open: &&mut Gathering<T>| open.waiting.get(&number).is_some_and(|asked| asked.node == from);
@@ -166,7 +166,7 @@ impl<T> Gatherings<T> {
         open.answers.extend(respondent.map(|respondent| (respondent, response)));
     }
 
-    /// Gives up the questions to a node that cannot be reached any more.
+    /// Gives up the requests to a node that cannot be reached any more.
     fn lose(&mut self, node: NodeId) {
         for gathering in &mut self.open {
             gathering.waiting.retain(|_, asked| asked.node != node);

@@ -1,12 +1,12 @@
 //! Authentication: finds the principal behind an access token.
 //!
 //! Shape: there are three kinds of tokens. An *operator's* token is derived from the cluster secret. For a
-//! *registered* token, the system state contains its hash. A *signed* token (`signed`) comes from an
-//! application's backend, and the system state contains the backend's public key. The node checks what each
+//! *registered* token, the cluster metadata contains its hash. A *signed* token (`signed`) comes from an
+//! application's backend, and the cluster metadata contains the backend's public key. The node checks what each
 //! principal may do.
 //! Source: docs/design/security.md#access.
 //! Invariants: tokens are never logged. Without access control a node listens on loopback only. Each
-//! connection's or HTTP request's token is verified once. A token longer than `TOKEN_BYTES_MAX` is refused
+//! connection's or HTTP request's token is verified once. A token larger than `TOKEN_BYTES_MAX` is refused
 //! without being verified.
 
 pub(crate) mod origins;
@@ -227,7 +227,7 @@ impl Authenticator {
     }
 }
 
-/// Longest token that is verified, in bytes. Most proxies accept headers up to this length.
+/// Largest token that is verified, in bytes. Most proxies accept headers up to this length.
 const TOKEN_BYTES_MAX: usize = 8 << 10;
 
 #[cfg(test)]

@@ -101,7 +101,7 @@ pub struct Settings {
     /// `host:port` at which clients reach this node, comma-separated [default: the same as for nodes].
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub advertise_client: Option<Vec<String>>,
-    /// Number of stores that share the node's data, each with its own log. It is fixed when the data
+    /// Number of stores that share the node's data, each with its own write-ahead log. It is fixed when the data
     /// directory is created, and can be omitted later [default: 1].
     #[arg(long, value_name = "COUNT")]
     pub stores: Option<u8>,
@@ -397,7 +397,7 @@ pub const LISTEN_DEFAULT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCA
 pub const PORT_DEFAULT: u16 = 7400;
 /// Default of `expect`: the smallest cluster that survives the loss of a node.
 const EXPECT_DEFAULT: u16 = 3;
-/// Default weight. Only the ratio between nodes matters; 100 leaves room for smaller nodes.
+/// Default weight. Only the ratio between nodes matters; 100 leaves space for smaller nodes.
 const WEIGHT_DEFAULT: u32 = 100;
 /// Longest host name in bytes (RFC 1035 §2.3.4).
 const HOST_BYTES_MAX: usize = 255;

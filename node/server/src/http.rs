@@ -97,7 +97,7 @@ pub(crate) struct HttpSetup {
     pub(crate) access: AccessConfig,
     /// The files of the browser client.
     pub(crate) files: Files,
-    /// The metrics of the host.
+    /// The metrics of the server.
     pub(crate) measured: Registry,
     /// Most WebSockets, and most other connections.
     pub(crate) connections_max: usize,
@@ -204,9 +204,9 @@ async fn converse(
 }
 
 fn set_options(socket: &SockRef<'_>) {
-    // Each answer is written as a whole, so waiting for more data would only delay it.
+    // Each response is written as a whole, so waiting for more data would only delay it.
     let _ = socket.set_tcp_nodelay(true);
-    // An answer counts in its client's share only until the kernel takes it, and the kernel would take megabytes.
+    // A response counts in its client's share only until the kernel takes it, and the kernel would take megabytes.
     #[cfg(target_os = "linux")]
     let _ = socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
 }
@@ -263,9 +263,9 @@ const LONG_WORK_COUNT_MAX: usize = 2;
 /// Most connections that are not WebSockets, if the process can open four times as many files. Guess: a page opens up to six,
 /// and a busy program hundreds.
 const CONNECTIONS_COUNT_MAX: usize = 4_096;
-/// Bytes that the kernel keeps for a connection, beyond those that are under way.
+/// Bytes that the kernel keeps for a connection, beyond those that are in flight.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 32 << 10;
-/// Pause after a connection could not be accepted. The usual reason is a lack of file descriptors, and other
+/// Delay after a connection could not be accepted. The usual reason is a lack of file descriptors, and other
 /// connections must end first.
 const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(100);

@@ -8,7 +8,7 @@
 //! Invariants:
 //! - Certificate and hello must belong to the node for which a link is meant.
 //! - A seed that is this node itself is recognized, and no link to it is kept.
-//! - A known node is dialed again and again. The pauses are random and grow from 20 ms to 2 s.
+//! - A known node is dialed again and again. The delays are random and grow from 20 ms to 2 s.
 //! - An error that does not end by itself, such as another secret or cluster, is logged once, and the node is
 //!   still dialed.
 
@@ -60,7 +60,7 @@ struct KnownPeer {
     member: RefCell<Option<Member>>,
     /// Its addresses in the address book, until this process learns newer ones.
     remembered: RefCell<Vec<String>>,
-    /// The seed at which the node answered, in case the node does not know its own address.
+    /// The seed at which the node responded, in case the node does not know its own address.
     found_at: RefCell<Option<String>>,
     /// Notified when there is a reason to dial now.
     wake: Notify,
@@ -353,7 +353,7 @@ impl Complaint {
     }
 }
 
-/// Pauses between attempts. They grow and are random.
+/// Delays between attempts. They grow and are random.
 struct Waits {
     next: Duration,
     rng: ChaCha8Rng,
@@ -364,7 +364,7 @@ impl Waits {
         self.next = WAIT_MIN;
     }
 
-    /// Returns a duration between half of the current pause and all of it, and doubles the pause.
+    /// Returns a duration between half of the current delay and all of it, and doubles the delay.
     fn next(&mut self) -> Duration {
         let wait = self.next;
         self.next = (wait * 2).min(WAIT_MAX);
@@ -373,14 +373,14 @@ impl Waits {
     }
 }
 
-/// Pause after the first failed attempt.
+/// Delay after the first failed attempt.
 const WAIT_MIN: Duration = Duration::from_millis(20);
-/// Longest pause. A node that returns dials all others itself, so this only matters if that fails.
+/// Longest delay. A node that returns dials all others itself, so this only matters if that fails.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// Longest time of an attempt. A handshake takes one round trip; its first packet is repeated after 0.3, 0.9
 /// and 2.1 s.
 const DIAL_WITHIN: Duration = Duration::from_secs(3);
-/// Pause after all addresses of a seed have answered. Its name may have more addresses by then.
+/// Delay after all addresses of a seed have responded. Its name may have more addresses by then.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(30);
 
 #[cfg(test)]

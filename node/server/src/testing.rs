@@ -345,7 +345,7 @@ fn random_secret() -> io::Result<ClusterSecret> {
 
 /// How long `settled` waits: far longer than any healthy start, link or detection of a loss takes.
 const SETTLED_WITHIN: Duration = Duration::from_secs(30);
-/// Pause between two checks of `settled`.
+/// Interval between two checks of `settled`.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
 /// Returns limits with small files, which are created quickly: a test cluster holds little data.

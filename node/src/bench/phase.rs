@@ -1,6 +1,6 @@
 //! One phase: clients run one mix concurrently for a limited time.
 //!
-//! Shape: without a rate, each client starts its next operation after the answer to the last. With a rate,
+//! Shape: without a rate, each client starts its next operation after the response to the last. With a rate,
 //! operations are due at equal intervals, however slow earlier ones are. If no client was free, latency
 //! counts from the due time, so that waiting behind slow operations is measured (Tene, "How NOT to Measure
 //! Latency"). Each client is a task of its own, as in `bench/compare/load`.

@@ -94,7 +94,7 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     }
 }
 
-/// Names a row that is too long for a page.
+/// Names a row that is too large for a page.
 pub(crate) fn note_left_out(collection: &[u8], key: &[u8]) {
     let name = if collection.is_empty() { String::new() } else { encode_part(collection) + "/" } + &encode_part(key);
     note(format_args!("note: {name} is too large to be read and was left out; `shoal del --blind` deletes it"));

@@ -2,7 +2,7 @@
 //!
 //! Shape: `input` converts the file into lines of NDJSON. Lines are parsed and grouped into chunks of at most `CHUNK_LINES` different keys. `IN_FLIGHT`
 //! chunks are applied concurrently, and their outcomes are processed in file order. An invalid or refused
-//! line is reported with its number, and the import continues. If the cluster does not answer for
+//! line is reported with its number, and the import continues. If the cluster does not respond for
 //! `RETRY_FOR`, the import ends, and the same command continues it.
 //! Invariants: lines of one key are applied in file order; repeating an import, interrupted or not, counts
 //! nothing twice (see `ledger`).
@@ -377,11 +377,11 @@ fn another(path: &Path) -> Failure {
         .hint("choose another file with --resume, or delete this one")
 }
 
-/// Lines per request: enough to share its cost, few enough for an answer within milliseconds.
+/// Lines per request: enough to share its cost, few enough for a response within milliseconds.
 const CHUNK_LINES: usize = 100;
 /// A chunk is closed after this many bytes; even with the longest line it fits into a frame of 16 MiB.
 const CHUNK_BYTES: usize = 1 << 20;
 /// Number of chunks applied concurrently.
 const IN_FLIGHT: usize = 4;
-/// The longest time that the import retries without an answer from the cluster.
+/// The longest time that the import retries without a response from the cluster.
 const RETRY_FOR: Duration = Duration::from_secs(60);

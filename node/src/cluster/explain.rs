@@ -36,7 +36,7 @@ pub(crate) async fn run(args: Args, connect: &Connect, out: &mut Output) -> Resu
     let client = connect.open().await?;
     let explanation = client.explain(&args.address).await?;
     let repair = match client.repair().await {
-        // A token that can read the key may lack the right to see the writes that nodes owe each other.
+        // A token that can read the key may lack the right to see pending handoffs between nodes.
         Err(error) if error.code() == "forbidden" => Vec::new(),
         views => views?,
     };

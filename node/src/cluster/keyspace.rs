@@ -61,8 +61,8 @@ pub(crate) struct CreateArgs {
     /// Acks that a write waits for [default: a majority].
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
     w: Option<u8>,
-    /// Which acks count: strict, only those of the key's replicas; sloppy, also those of other nodes that
-    /// stand in.
+    /// Which acks count: strict, only those of the key's replicas; sloppy, also those of fallback
+    /// nodes.
     #[arg(long, value_enum, default_value_t = QuorumArg::Strict)]
     quorum: QuorumArg,
     /// Seconds until a register's value expires, unless the write sets its own expiry [default: never].
@@ -81,8 +81,8 @@ pub(crate) struct SetArgs {
     /// Name of the keyspace.
     #[arg(value_parser = name, group = "named")]
     name: KeyspaceName,
-    /// Which acks count: strict, only those of the key's replicas; sloppy, also those of other nodes that
-    /// stand in.
+    /// Which acks count: strict, only those of the key's replicas; sloppy, also those of fallback
+    /// nodes.
     #[arg(long, value_enum)]
     quorum: Option<QuorumArg>,
     /// Seconds until a register's value expires, unless the write sets its own expiry; `none` for never.

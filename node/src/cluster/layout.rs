@@ -1,4 +1,4 @@
-//! `shoal cluster`: chooses the nodes that hold data, and follows the transition.
+//! `shoal cluster`: chooses the nodes that hold data, and follows the rebalancing.
 //!
 //! A change is accepted once a majority of the nodes stored it. The data moves afterwards, while all requests
 //! are served. `--wait` waits for that, with a bar on a terminal. Source: docs/cli.md#members.
@@ -26,7 +26,7 @@ use crate::terminal::progress;
 /// Choose the nodes that hold data.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Print the layouts, each node's share, and what a transition is waiting for.
+    /// Print the layouts, each node's share, and what rebalancing is waiting for.
     Status,
     /// Make a node a member that holds data, or cancel its leaving.
     Join(RoleArgs),
@@ -36,7 +36,7 @@ pub(crate) enum Command {
     Leave(Leave),
     /// Replace a node that will not return; its data is copied from the other replicas.
     Remove(Remove),
-    /// Print how the staged or running transition changes each node's share, and how much data moves.
+    /// Print how the staged or running rebalancing changes each node's share, and how much data moves.
     Plan,
     /// Apply the staged changes.
     Commit(Wait),
@@ -206,7 +206,7 @@ async fn settled(client: &Client) -> Result<Layouts, Failure> {
 }
 
 /// Returns whether a node has a partition that it has never found equal to that of another holder which runs. A layout
-/// is retired as soon as a quorum has its data, and the last holder then gets it by comparing.
+/// is retired as soon as a quorum has its data, and the last holder then gets it by anti-entropy.
 fn lacks_partitions(views: &[RepairView]) -> bool {
     let runs = |node: NodeId| views.iter().any(|view| view.node == node && view.report.is_some());
     views.iter().filter_map(|view| view.report.as_ref()).any(|report| {
@@ -331,7 +331,7 @@ fn table(layouts: &Layouts) -> Vec<Vec<String>> {
         .collect()
 }
 
-/// Formats a value before and after the transition; once if both are equal.
+/// Formats a value before and after the rebalancing; once if both are equal.
 fn change(before: impl ToString, after: impl ToString) -> String {
     let (before, after) = (before.to_string(), after.to_string());
     if before == after { after } else { format!("{before} -> {after}") }
@@ -348,7 +348,7 @@ fn name(layouts: &Layouts, node: NodeId) -> String {
 
 /// Position of the column with the size of the data.
 const BYTES_COLUMN: usize = 6;
-/// Interval between checks whether the transition is over.
+/// Interval between checks whether the rebalancing is over.
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
 /// Time in which a new node joins, unless the cluster waits for something. Guess: a multiple of the usual time.
 const JOINED_WITHIN: Duration = Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! `shoal ring` prints the nodes of a keyspace, `shoal locate` those of a key. One node answers, from its
+//! `shoal ring` prints the nodes of a keyspace, `shoal locate` those of a key. One node responds, from its
 //! routing table and its view of the other nodes.
 
 use std::collections::BTreeMap;

@@ -2,8 +2,8 @@
 //! them.
 //!
 //! The state of a member is `alive`, `suspect`, `down` or `left`, according to gossip. `, no link` means that
-//! the answering node has no connection for requests to it. `--all` asks every node and prints a column for
-//! each, with `?` if it did not answer; this shows a path that fails in one direction only. The state is
+//! the responding node has no connection for requests to it. `--all` asks every node and prints a column for
+//! each, with `?` if it did not respond; this shows a path that fails in one direction only. The state is
 //! followed by the round-trip time of a probe.
 
 use shoal_protocol::client::{MemberStatus, MemberView};
@@ -64,7 +64,7 @@ pub(crate) fn table(viewer: NodeId, members: &[MemberStatus]) -> Vec<Vec<String>
     std::iter::once(head.map(str::to_owned).to_vec()).chain(members.iter().map(row)).collect()
 }
 
-/// Returns one row per member, with one column per answering node.
+/// Returns one row per member, with one column per responding node.
 fn views_table(views: &[MemberView]) -> Vec<Vec<String>> {
     let name = |view: &MemberView| if view.name.is_empty() { view.node.to_string() } else { view.name.clone() };
     let head = std::iter::once("MEMBER".to_owned()).chain(views.iter().map(|view| format!("SEEN BY {}", name(view))));

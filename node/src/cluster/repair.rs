@@ -1,7 +1,7 @@
 //! `shoal repair status`: shows the repair of replicas, node by node.
 //!
-//! It answers four questions: how long ago was each partition last equal on two of its holders (*compared*);
-//! which writes does a node still have to deliver (*owed*: hints, and writes that another node missed); which
+//! It reports four things: how long ago each partition was last equal on two of its holders (*anti-entropy*);
+//! which writes a node still has to deliver (*pending handoffs*: hints, and writes that another node missed); which
 //! writes were missing on a node, and which mechanism found them (*repaired*); which partitions are moving
 //! because the layout changed (*pulling*).
 
@@ -18,8 +18,8 @@ use crate::terminal::progress::span;
 /// Show the repair of replicas.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Print when partitions were last compared, which writes are still owed, what was repaired, and which
-    /// data is moving.
+    /// Print when partitions were last checked by anti-entropy, which hinted handoffs are pending, what was repaired,
+    /// and which data is moving.
     Status(Args),
 }
 
@@ -65,7 +65,7 @@ pub(crate) async fn run(command: Command, connect: &Connect, out: &mut Output) -
     lines.iter().try_for_each(|line| out.line(line))
 }
 
-/// Formats the line for the case that no node reports owed writes; it says so if nodes did not answer.
+/// Formats the line for the case that no node reports pending handoffs; it says so if nodes did not respond.
 fn nothing_owed(views: &[RepairView]) -> String {
     let silent: Vec<&str> = views.iter().filter(|view| view.report.is_none()).map(|view| view.name.as_str()).collect();
     let unsettled: u64 = reports(views).map(|(_, report)| report.unsettled_count).sum();
@@ -79,7 +79,7 @@ fn nothing_owed(views: &[RepairView]) -> String {
     }
 }
 
-/// Returns the reports of the nodes that answered.
+/// Returns the reports of the nodes that responded.
 fn reports(views: &[RepairView]) -> impl Iterator<Item = (&str, &RepairReport)> {
     views.iter().filter_map(|view| Some((view.name.as_str(), view.report.as_ref()?)))
 }

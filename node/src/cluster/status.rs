@@ -27,7 +27,7 @@ pub(crate) struct ConnectInfoArgs {
 /// Arguments of `shoal status`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct StatusArgs {
-    /// Also print the node's figures, such as its open requests and hints.
+    /// Also print the node's metrics, such as its open requests and hints.
     #[arg(long)]
     all: bool,
 }

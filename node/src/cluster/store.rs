@@ -21,7 +21,7 @@ use crate::terminal::progress;
 /// Inspect the data directory of a stopped node.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Print file sizes, log segments, and the numbers of rows and digests.
+    /// Print file sizes, write-ahead log segments, and the numbers of rows and digests.
     Inspect(Args),
     /// Read and check all data; fail with the first damage.
     Verify(Args),

@@ -30,7 +30,7 @@ pub(crate) struct AckArgs {
     /// Acks to wait for [default: the keyspace's].
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
     w: Option<u8>,
-    /// Count acks of other nodes that stand in for unreachable replicas [default: the keyspace's setting].
+    /// Count acks of fallbacks for unreachable replicas [default: the keyspace's setting].
     #[arg(long)]
     sloppy: bool,
 }

@@ -69,7 +69,7 @@ impl Child {
         let log = log.map_err(|error| Failure::file(&self.log, &error))?;
         let mut command = Command::new(&self.program);
         for (name, _) in std::env::vars_os() {
-            // Short days let a user watch how deleted keys are forgotten.
+            // Short days let a user watch how deleted keys are purged.
             if name.to_string_lossy().starts_with("SHOAL_") && name != "SHOAL_DAY_MS" {
                 command.env_remove(name);
             }

@@ -1,8 +1,8 @@
 //! The port on which `shoal dev` takes orders, from `shoal dev stop` and its like, and from the demo page.
 //!
-//! Shape: `POST /` on a free port of 127.0.0.1, with a `NodeOrder` as JSON and `Authorization: Bearer SECRET`. The answer
-//! is an `OrderOutcome`. Port and secret are new at each start. Commands find them in `connect-info`; the page finds the port and
-//! a weaker secret in the link that `shoal dev` prints.
+//! Shape: `POST /` on a free port of 127.0.0.1, with a `NodeOrder` as JSON and `Authorization: Bearer SECRET`. The
+//! response is an `OrderOutcome`. Port and secret are new at each start. Commands find them in `connect-info`; the page
+//! finds the port and a weaker secret in the link that `shoal dev` prints.
 //! Invariants: nodes have no such port. An order needs the secret and this port's own `Host`. A page must come from
 //! this machine. Its secret cannot add or remove nodes.
 
@@ -37,13 +37,13 @@ pub(super) enum NodeOrder {
     List,
     Stop(String),
     Start(String),
-    /// Start a new node, which is the last one in the answer.
+    /// Start a new node, which is the last one in the response.
     Add,
     /// Stop a node and delete its data. The caller has taken it out of the layout before.
     Remove(String),
 }
 
-/// The answer to an order.
+/// The response to an order.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum OrderOutcome {
@@ -109,7 +109,7 @@ pub(super) async fn give(access: &ControlAccess, order: &NodeOrder) -> Result<Ve
     let (address, secret, length) = (address(access), &access.secret, body.len());
     let head = format!("Host: {address}\r\nAuthorization: Bearer {secret}\r\nContent-Length: {length}");
 
-    // HTTP/1.0 has no chunks, and ends the connection after the answer.
+    // HTTP/1.0 has no chunks, and ends the connection after the response.
     let mut stream = TcpStream::connect(address).await.map_err(|_| dev_does_not_run())?;
     stream.write_all(format!("POST / HTTP/1.0\r\n{head}\r\n\r\n{body}").as_bytes()).await?;
     let mut answer = String::new();

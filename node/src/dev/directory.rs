@@ -1,7 +1,7 @@
 //! The directory of a development cluster: its secret, size, data, logs and running processes.
 //!
 //! Shape: the file `nodes` counts the nodes that the cluster has ever had, and `n3.removed` says that n3 is gone.
-//! Invariants: a lock admits one `shoal dev` at a time; the system releases it when the process ends. The name of a
+//! Invariants: a lock allows one `shoal dev` at a time; the system releases it when the process ends. The name of a
 //! removed node is not used again, because the cluster remembers that node.
 
 use std::fs::{File, TryLockError};

@@ -4,7 +4,7 @@
 //! Clients would be refused by one node and served by the others.
 //! Invariants: only the default of `auth` is replaced, never a setting. Access control goes off only for a node that no
 //! other machine or proxy can reach, and only if seeds that prove the cluster secret belong to a development cluster and
-//! all of those that answer need no token.
+//! all of those that respond need no token.
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ pub(crate) async fn fit(config: &mut ServerConfig, is_auth_set: bool) -> Result<
     Ok(())
 }
 
-/// Asks each seed for its cluster with this token. Seeds that do not answer are left out.
+/// Asks each seed for its cluster with this token. Seeds that do not respond are left out.
 async fn ask_seeds(config: &ServerConfig, token: &str) -> Result<Vec<Result<ClusterId, Error>>, Failure> {
     let ca = &config.ca_pin()?;
     let ask = async |seed: &String| {

@@ -60,7 +60,7 @@ pub(super) async fn of_node(
 }
 
 /// Returns `None` if the node at `url` serves and reaches all others, otherwise what is missing. A node that
-/// has just restarted serves before it has found the others, and would then answer from one replica.
+/// has just restarted serves before it has found the others, and would then respond from one replica.
 async fn missing(url: &str, token: &str, nodes_count: usize) -> Result<Option<String>, Error> {
     let client = Client::builder().deadline(ASK_WITHIN).access_token(token).connect(url).await?;
     let status = client.status().await?;

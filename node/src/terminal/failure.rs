@@ -207,7 +207,7 @@ pub(crate) const SYSTEM: FailureCode = FailureCode { name: "system", exit: 1 };
 pub(crate) const ENDED: FailureCode = FailureCode { name: "node_ended", exit: 1 };
 /// A node runs, but takes no requests yet. The cluster uses the same code.
 pub(crate) const NOT_SERVING: FailureCode = FailureCode { name: "not_serving", exit: 4 };
-/// Too few replicas answered, so rows may be missing.
+/// Too few replicas responded, so rows may be missing.
 pub(crate) const INCOMPLETE: FailureCode = FailureCode { name: "incomplete", exit: 4 };
 /// The input of an import does not have its format, or does not fit the options.
 pub(crate) const INPUT: FailureCode = FailureCode { name: "input", exit: 1 };

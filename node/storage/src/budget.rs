@@ -1,4 +1,4 @@
-//! Memory and log space of a store.
+//! Memory and write-ahead log space of a store, and the write backpressure that follows from them.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ pub struct StoreBudget {
     /// Bytes for memtables and the cache of decoded objects together. The memtables may take seven eighths;
     /// the cache gets the rest.
     pub bytes: usize,
-    /// Bytes of the log. When half of it is used the memtable is flushed, however small it is: each write
-    /// takes at least one block of the log.
+    /// Bytes of the WAL. When half of it is used the memtable is flushed, however small it is: each write
+    /// takes at least one block of the WAL.
     pub log_bytes: usize,
 }
 
@@ -26,7 +26,7 @@ impl StoreBudget {
         self.bytes / 8 * 5
     }
 
-    /// Size at which both memtables together are full. Writers are slowed down between `memtable_bytes_max`
+    /// Size at which both memtables together are full. Writers get backpressure between `memtable_bytes_max`
     /// and this.
     pub(crate) const fn memtables_bytes_max(self) -> usize {
         self.bytes / 8 * 7 + 1
@@ -40,7 +40,7 @@ impl StoreBudget {
         if left > least { left } else { least }
     }
 
-    /// Flush work at which the active memtable is frozen. Objects that fit into the cache together never reach it.
+    /// Flush debt at which the active memtable is frozen. Objects that fit into the cache together never reach it.
     pub(crate) fn flush_work_max(self) -> usize {
         self.bytes.max(FLUSH_WORK_MIN)
     }
@@ -57,15 +57,15 @@ impl Default for StoreBudget {
     }
 }
 
-/// Returns how long to delay the answer to a write at this pressure. The delay is 0 at pressure 0 and rises
-/// smoothly. So writers that wait for their answers slow down to the speed of the flush before any write is
+/// Returns how long to delay the response to a write at this pressure. The delay is 0 at pressure 0 and rises
+/// smoothly. So writers that wait for their responses slow down to the speed of the flush before any write is
 /// refused.
 #[must_use]
 pub fn slowdown(pressure: f32) -> Duration {
     SLOWDOWN_MAX.mul_f32(pressure.clamp(0.0, 1.0).powi(2))
 }
 
-/// Least flush work of a full memtable: sixteen objects of the largest size.
+/// Least flush debt of a full memtable: sixteen objects of the largest size.
 const FLUSH_WORK_MIN: usize = 64 << 20;
 /// Delay at full pressure. Guess: 64 writers then make 1,280 writes per second, far below the speed of a
 /// flush.

@@ -1,7 +1,7 @@
 //! Messages of a store: effects to its engine, completions from it, and events for the replica.
 //!
-//! Rule: each effect belongs to a lane. A lane performs its effects in order; the lanes work in parallel.
-//! Completions of one kind arrive in the order of their effects. Completions of different kinds may arrive in
+//! Rule: each effect belongs to an I/O thread. An I/O thread performs its effects in order; the I/O threads work in
+//! parallel. Completions of one kind arrive in the order of their effects. Completions of different kinds may arrive in
 //! any order and with any delay.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,36 +25,36 @@ use crate::rowset::{
     BucketKeys, FeedRow, FeedRows, IngestRow, LoadedRow, PartitionDigests, ScannedRows, VerifyReport, WriteVolume,
 };
 
-/// Work for the engine, grouped by lane.
+/// Work for the engine, grouped by I/O thread.
 #[derive(Clone, Debug)]
 pub enum StoreEffect {
-    /// Work of the lane that writes the log and the meta file.
+    /// Work of the I/O thread that writes the WAL and the meta file.
     Log(LogEffect),
-    /// Work of the lane that writes rows.
+    /// Work of the I/O thread that writes rows.
     Rows(RowsEffect),
-    /// Work of the lane that reads rows.
+    /// Work of the I/O thread that reads rows.
     Reads(ReadEffect),
     /// For the owner of the engine: drop the failed engine and all its pending effects, and open another one,
-    /// until that succeeds. `Reopened` answers.
+    /// until that succeeds. `Reopened` follows.
     Reopen,
 }
 
-/// Work on the log and the meta file.
+/// Work on the WAL and the meta file.
 #[derive(Clone, Debug)]
 pub enum LogEffect {
-    /// Write this record to the log, after those before it, and sync. `Synced` answers, once for all records
+    /// Write this record to the WAL, after those before it, and sync. `Synced` follows, once for all records
     /// synced together.
     Append(LogRecord),
-    /// Drop log records that are in the rows. There is no answer.
+    /// Drop WAL records that are in the rows. There is no response.
     Trim {
         /// Records up to here are not needed any more.
         replay_from: Lsn,
     },
-    /// Make a lease durable. `Leased` answers.
+    /// Make a lease durable. `Leased` follows.
     Lease(StoreLeases),
-    /// Store a small named blob in the meta file. `Persisted` answers.
+    /// Store a small named blob in the meta file. `Persisted` follows.
     Persist {
-        /// Repeated in the answer.
+        /// Repeated in the response.
         ticket: PersistTicket,
         name: String,
         bytes: Bytes,
@@ -64,42 +64,43 @@ pub enum LogEffect {
 /// Work that writes rows, or needs them unchanged while it runs.
 #[derive(Clone, Debug)]
 pub enum RowsEffect {
-    /// Join a piece of a frozen memtable into the rows. All its records are synced. `Flushed` answers.
+    /// Join a piece of a frozen memtable into the rows. All its records are synced. `Flushed` follows.
     Flush(Flush),
-    /// Join sorted objects that are not in the log into the rows. `Ingested` answers.
+    /// Join sorted objects that are not in the WAL into the rows. `Ingested` follows.
     Ingest(Ingest),
-    /// Remove rows for good, with their digests and feed entries. `Dropped` answers.
+    /// Remove rows for good, with their digests and feed entries. `Dropped` follows.
     Drop(DropRows),
-    /// Remove rows of dropped keyspaces, find expired values, and count the rows. `Swept` answers.
+    /// Remove rows of dropped keyspaces, find expired values, and count the rows. `Swept` follows.
     Sweep(Sweep),
-    /// Verify the next chunk of a partition's rows. `PartlyVerified` answers, or `RepairEvent::Verified` after the last.
+    /// Verify the next chunk of a partition's rows. `PartlyVerified` follows, or `RepairEvent::Verified` after the
+    /// last.
     Verify { partition: Partition, digest_key: DigestKey },
 }
 
 /// Work that reads rows.
 #[derive(Clone, Debug)]
 pub enum ReadEffect {
-    /// Read rows. `Loaded` answers.
+    /// Read rows. `Loaded` follows.
     Load { keys: Vec<RowKey> },
-    /// Read a page of rows in key order. `Scanned` answers.
+    /// Read a page of rows in key order. `Scanned` follows.
     Scan(ScanRequest),
-    /// Read a page of a partition's change feed. `FeedRead` answers.
+    /// Read a page of a partition's change feed. `FeedRead` follows.
     Feed(FeedRequest),
-    /// Read the digests of a partition's rows. `RepairEvent::Digests` answers.
+    /// Read the digests of a partition's rows. `RepairEvent::Digests` follows.
     Digests {
         partition: Partition,
         /// Changes that are not durable yet have a higher lsn.
         limit: Lsn,
     },
-    /// List the partitions that have rows. `RepairEvent::Partitions` answers.
+    /// List the partitions that have rows. `RepairEvent::Partitions` follows.
     Partitions,
-    /// List the rows of some buckets. `RepairEvent::Keys` answers.
+    /// List the rows of some buckets. `RepairEvent::Keys` follows.
     Keys(KeysRequest),
-    /// Decode the row of a delta of `bytes`, as a sample of `rows_count` rows of the next flush. `Weighed` answers.
+    /// Decode the row of a delta of `bytes`, as a sample of `rows_count` rows of the next flush. `Weighed` follows.
     Weigh { key: RowKey, bytes: usize, rows_count: usize },
 }
 
-/// One delta in the log, as received.
+/// One delta in the WAL, as received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogRecord {
     pub lsn: Lsn,
@@ -118,7 +119,7 @@ pub struct Flush {
     /// Set with the last piece: afterwards every record up to here is in the rows.
     pub replay_from: Option<Lsn>,
     pub is_first: bool,
-    /// Whether so much flush work waits that the flush must not rest.
+    /// Whether so much flush debt waits that the flush must not rest.
     pub is_urgent: bool,
     /// Keyspaces that keep only the last writer's value.
     pub lww: Arc<LwwKeyspaces>,
@@ -128,7 +129,7 @@ pub struct Flush {
     pub room: DiskSpace,
 }
 
-/// Sorted objects that go into the rows without the log: transfers and restores.
+/// Sorted objects that go into the rows without the WAL: transfers and restores.
 #[derive(Clone, Debug)]
 pub struct Ingest {
     /// Repeated in the completion.
@@ -188,11 +189,11 @@ pub struct ScanRequest {
 /// A completion from the engine.
 #[derive(Clone, Debug)]
 pub enum StoreDone {
-    /// Log records are on stable storage.
+    /// WAL records are on stable storage.
     Synced {
         /// The last one.
         through: Lsn,
-        /// Bytes written to the log since it was opened. The size of the log decides when a memtable is
+        /// Bytes written to the WAL since it was opened. The size of the WAL decides when a memtable is
         /// frozen.
         log_end: u64,
     },
@@ -207,7 +208,7 @@ pub enum StoreDone {
     Scanned(ScannedRows),
     /// A page of a change feed was read.
     FeedRead { id: FeedId, read: FeedRows },
-    /// The estimated flush work for the rows that a sample stands for.
+    /// The estimated flush debt for the rows that a sample stands for.
     Weighed { weight: usize },
     /// A chunk of the partition was verified, and more are left.
     PartlyVerified { partition: Partition },
@@ -228,7 +229,7 @@ pub enum StoreDone {
     Swept(Box<Swept>),
     /// Digests, partitions or keys were read, or a partition was verified. The store passes the result on.
     Repair(RepairEvent),
-    /// The room left on the disk changed.
+    /// The free space left on the disk changed.
     Space(DiskSpace),
     /// The store's part of the free space above the reserve has changed. It is rounded down to a power of two.
     Spare { bytes: u64 },
@@ -257,7 +258,7 @@ pub enum StoreDone {
 pub enum StoreEvent {
     /// `synced()` has grown.
     Synced,
-    /// The reads of these keys have ended. `visible` now answers for them, or reads again those that were left out.
+    /// The reads of these keys have ended. `visible` now returns them, or reads again those that were left out.
     Ready {
         /// In the order of the requests.
         keys: Vec<RowKey>,
@@ -272,7 +273,7 @@ pub enum StoreEvent {
     },
     /// The blob is durable.
     Persisted {
-        /// The ticket that `persist` returned.
+        /// The id that `persist` returned.
         ticket: PersistTicket,
     },
     /// A watched key or collection changed.
@@ -283,8 +284,8 @@ pub enum StoreEvent {
     Room,
     /// A lease became durable: `leases()` changed, and `mint` may succeed now.
     Leased,
-    /// The store acknowledges and answers nothing until `Reopened`. Pending loads, scans, persists and leases
-    /// are dropped. For every delta above `synced()` it is unknown whether it was stored. Callers must forget
+    /// The store acknowledges and serves nothing until `Reopened`. Pending loads, scans, persists and leases
+    /// are dropped. For every delta above `synced()` it is unknown whether it was stored. Callers must discard
     /// the lsns of these deltas: they are never used again, so a later, higher `synced()` says nothing about
     /// them.
     Failed(StoreFailure),
@@ -295,7 +296,7 @@ pub enum StoreEvent {
     },
 }
 
-/// An event for repair and handoff: the answer to one of their requests, or the news that rows have changed.
+/// An event for repair and handoff: the response to one of their requests, or the news that rows have changed.
 #[derive(Clone, Debug)]
 pub enum RepairEvent {
     /// A page of a scan that the replica did not begin: a scan of hints.
@@ -361,7 +362,7 @@ pub struct FeedPage {
     pub finished: bool,
 }
 
-/// The room left on a disk.
+/// The free space left on a disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiskSpace {
     /// Enough for all writes.
@@ -423,13 +424,13 @@ pub struct Recovered {
     pub cluster: Option<ClusterId>,
     /// Incarnation and lease ends.
     pub leases: StoreLeases,
-    /// The replayed log.
+    /// The replayed WAL.
     pub memtable: Memtable,
-    /// The room left on the disk.
+    /// The free space left on the disk.
     pub room: DiskSpace,
     pub rows: RowsAt,
     pub blobs: BTreeMap<String, Bytes>,
-    /// Log records that are missing or unreadable: acknowledged writes are lost here. The caller must begin a
+    /// WAL records that are missing or unreadable: acknowledged writes are lost here. The caller must begin a
     /// new incarnation and catch up before it serves requests.
     pub damaged_records: usize,
 }

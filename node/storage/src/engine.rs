@@ -1,12 +1,12 @@
-//! The storage engine: performs a store's effects on a log and on redb, with blocking calls.
+//! The storage engine: performs a store's effects on a write-ahead log (WAL) and on redb, with blocking calls.
 //!
 //! Shape: the files are `log-*` (every change is synced here first), `rows.redb` (rows, digests, change feed)
-//! and `meta.redb` (identity, leases, blobs). All `Append`s of one call become one group of the log (group
+//! and `meta.redb` (identity, leases, blobs). All `Append`s of one call become one group of the WAL (group
 //! commit). A `Flush` joins a frozen memtable into the rows in sorted chunks. The work is divided into three
-//! lanes, which the host runs in separate threads.
+//! I/O threads, which the host runs in separate threads.
 //! Source: docs/design/storage.md.
 //! Invariants: every value is sealed by `row` and checked when read; redb runs under `catch_unwind`; after
-//! the first error or panic in a lane, the engine must be opened again; everything reported as done stays
+//! the first error or panic in an I/O thread, the engine must be opened again; everything reported as done stays
 //! done.
 
 pub mod cells;
@@ -31,7 +31,7 @@ pub use disk::{Disk, LogMode};
 pub use io_threads::{Lane, LogLane, ReadLane, Rest, RowsLane};
 pub use open::{Doubt, OpenError, OpenOptions};
 
-/// An open store, as its lanes.
+/// An open store, as its I/O threads.
 #[derive(Debug)]
 pub struct Engine<D: Disk> {
     pub log: LogLane<D>,
@@ -41,9 +41,9 @@ pub struct Engine<D: Disk> {
 }
 
 impl<D: Disk> Engine<D> {
-    /// Performs `effects`, lane by lane, and returns the completions. `Failed` is always the last completion;
-    /// after it, the engine performs nothing. The store then asks for `Reopen`: the engine's owner must drop
-    /// it and open another one.
+    /// Performs `effects`, I/O thread by I/O thread, and returns the completions. `Failed` is always the last
+    /// completion; after it, the engine performs nothing. The store then asks for `Reopen`: the engine's owner must
+    /// drop it and open another one.
     pub fn perform(&mut self, effects: Vec<StoreEffect>) -> Vec<StoreDone> {
         let (mut log, mut rows, mut reads) = (Vec::new(), Vec::new(), Vec::new());
         for effect in effects {
@@ -69,7 +69,7 @@ impl<D: Disk> Engine<D> {
         done
     }
 
-    /// Returns the lanes, so that they can run in parallel.
+    /// Returns the I/O threads, so that they can run in parallel.
     #[must_use]
     pub fn into_lanes(self) -> (LogLane<D>, RowsLane, ReadLane) {
         (self.log, self.rows, self.reads)

@@ -1,9 +1,9 @@
-//! Joining a new delta into cache, memtable and log.
+//! Joining a new delta into cache, memtable and WAL.
 //!
 //! Shape: if the object is cached and not much larger than the delta, the memtable takes the whole object, which
-//! avoids decoding and joining its own entry. Otherwise the delta is joined into the memtable's entry. The log
-//! gets the delta. If values of an `lww` keyspace lost, the log also gets their removal. When an entry first takes the whole
-//! object, so does the log: a replay reads no rows, and would keep all parts of later deltas that the row covers.
+//! avoids decoding and joining its own entry. Otherwise the delta is joined into the memtable's entry. The WAL
+//! gets the delta. If values of an `lww` keyspace lost, the WAL also gets their removal. When an entry first takes the
+//! whole object, so does the WAL: a replay reads no rows, and would keep all parts of later deltas that the row covers.
 //! Source: docs/decisions/0036.
 //! Invariant: a memtable's entry contains every change of the object that was logged since the last freeze, and
 //! no change that was not logged.

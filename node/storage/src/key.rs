@@ -1,6 +1,6 @@
-//! Row keys: the place of an object as bytes. Rows, log and memtables sort by them.
+//! Row keys: the place of an object as bytes. Rows, WAL and memtables sort by them.
 //!
-//! Shape: class (n, r, w: 1 byte each), partition index (2, big-endian), keyspace id (8, big-endian), the
+//! Shape: replication class (n, r, w: 1 byte each), partition index (2, big-endian), keyspace id (8, big-endian), the
 //! collection with 0x00 written as 0x00 0xff and closed by 0x00 0x00, then the key as it is.
 //! Invariant: byte order of row keys = (partition, keyspace id, collection, key) order, so a partition, a
 //! keyspace in it and a collection in that are each one contiguous range. Source: docs/design/storage.md#rows.

@@ -37,7 +37,7 @@ pub(crate) struct LeaseBook {
 
 impl LeaseBook {
     /// Continues above all numbers that may have been used: the leases' ends, and `last`, the last lsn in the
-    /// log.
+    /// WAL.
     pub(crate) fn new(durable: StoreLeases, last: Lsn) -> Self {
         let dot_next = durable.dots_end.max(1);
         let lsn_next = durable.lsns_end.max(last.0 + 1);

@@ -1,6 +1,6 @@
 //! Storage of one cell: its objects, in memory and on disk.
 //!
-//! `Store` is the core without I/O: memtables, object cache, log sequence numbers (lsns), leases. It says
+//! `Store` is the core without I/O: memtables, object cache, WAL sequence numbers (lsns), leases. It says
 //! what to write and read (`StoreEffect`) and is told when that is done (`StoreDone`). `engine::Engine` does
 //! the work with blocking calls, on redb over a byte-level disk. The host runs an engine in threads; the
 //! simulator runs it in virtual time.
@@ -8,7 +8,7 @@
 //! Shape: **visible object = row ⊔ frozen memtable ⊔ active memtable**, where ⊔ (*join*) merges objects. Storing
 //! a delta joins it into the active memtable without reading its row; only `visible` and `scan` read rows. A full
 //! active memtable is frozen and joined into the rows piece by piece (`Flush`). Each piece is dropped from memory
-//! once it is in the rows, and after the last piece the memtable's log records are dropped, too.
+//! once it is in the rows, and after the last piece the memtable's WAL records are dropped, too.
 //! Units: bytes of one budget; see `StoreBudget`. Source: docs/design/storage.md#the-visible-object,
 //! docs/decisions/0015.
 //! Invariants:
@@ -20,7 +20,7 @@
 //!   the winning one. So the visible object is the join of row and memtables after a crash, too.
 //! - A damaged row is never shown, neither as data nor as absent.
 //! - After a failure the store reports nothing as synced, ready or scanned until the engine was reopened and
-//!   its log replayed.
+//!   its WAL replayed.
 
 mod budget;
 mod cell;
@@ -124,7 +124,7 @@ pub struct Store {
     flush_to: Lsn,
 }
 
-/// Settings from the system state that affect rows.
+/// Settings from the cluster metadata that affect rows.
 #[derive(Debug, Default)]
 struct StoreRules {
     digest_key: Option<DigestKey>,
@@ -284,7 +284,7 @@ impl Store {
         }
     }
 
-    /// Stores `bytes` as the blob `name`; `StoreEvent::Persisted` follows with this ticket. The last blob of
+    /// Stores `bytes` as the blob `name`; `StoreEvent::Persisted` follows with this id. The last blob of
     /// a name is kept.
     pub fn persist(&mut self, name: &str, bytes: Bytes, out: &mut Vec<StoreEffect>) -> PersistTicket {
         let ticket = PersistTicket(self.persists_count);
@@ -295,7 +295,7 @@ impl Store {
         ticket
     }
 
-    /// Returns how much writers must be slowed down (see `slowdown`): 0 until the memtables or the log are
+    /// Returns the write backpressure (see `slowdown`): 0 until the memtables or the WAL are
     /// half full, 1 when they are full. At 1 the caller must refuse client writes; it still stores deltas
     /// from peers.
     #[must_use]
@@ -303,19 +303,19 @@ impl Store {
         self.memtables.pressure(self.room())
     }
 
-    /// Returns the memory of the log's records that wait for the disk.
+    /// Returns the memory of the WAL's records that wait for the disk.
     #[must_use]
     pub const fn unsynced_bytes(&self) -> usize {
         self.memtables.unsynced_bytes()
     }
 
-    /// Returns the lsn of the log's last record, synced or not.
+    /// Returns the lsn of the WAL's last record, synced or not.
     #[must_use]
     pub const fn last_appended(&self) -> Lsn {
         self.progress.appended()
     }
 
-    /// Returns the room left on the disk. Below `Enough`, the caller must refuse client writes, except those
+    /// Returns the free space left on the disk. Below `Enough`, the caller must refuse client writes, except those
     /// that shrink an object.
     #[must_use]
     pub fn room(&self) -> DiskSpace {
@@ -343,7 +343,7 @@ impl Store {
             StoreDone::Reopened(recovered) => {
                 let (durable, damaged_count) = (self.progress.durable(), recovered.damaged_records);
                 self.recover(*recovered, out);
-                // A disk can come back in an earlier state, which its own log does not show.
+                // A disk can come back in an earlier state, which its own WAL does not show.
                 let is_earlier = self.progress.durable() < durable;
                 events.push(StoreEvent::Reopened { damaged_records: damaged_count.max(is_earlier.into()) });
             }

@@ -307,7 +307,7 @@ const JOINED_BYTES_MAX: usize = 6 << 20;
 /// Flat cost of an entry in bytes: a slot of 88 in a map that is two thirds full, and the allocator's
 /// overhead, less the length of short keys, which is counted separately although they are in the slot.
 const ENTRY_BYTES: usize = 128;
-/// Memory of a decoded object beyond its weight, in bytes: the struct, a tree for its context, and room for
+/// Memory of a decoded object beyond its weight, in bytes: the struct, a tree for its context, and space for
 /// four register values.
 pub(crate) const DECODED_BYTES: usize = size_of::<Object>() + 208 + 400;
 

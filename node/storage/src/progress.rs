@@ -11,9 +11,9 @@ use shoal_protocol::id::Lsn;
 #[derive(Debug)]
 pub(crate) struct StoreProgress {
     pub(crate) serving: bool,
-    /// The last record passed to the log.
+    /// The last record passed to the WAL.
     appended: Lsn,
-    /// The last object ingested without the log.
+    /// The last object ingested without the WAL.
     ingested: Lsn,
     /// First and last lsn of each running ingestion, in order.
     ingesting: VecDeque<(Lsn, Lsn)>,
@@ -68,7 +68,7 @@ impl StoreProgress {
         self.idle();
     }
 
-    /// Notes that objects with these lsns are being ingested without the log.
+    /// Notes that objects with these lsns are being ingested without the WAL.
     pub(crate) fn ingest(&mut self, first: Lsn, last: Lsn) {
         self.ingesting.push_back((first, last));
     }

@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SealedKind {
     Row = 1,
-    // 2 was the kind of log records before the log had its own format. It stays unused.
+    // 2 was the kind of WAL records before the WAL had its own format. It stays unused.
     State = 3,
     Meta = 4,
     Digests = 5,

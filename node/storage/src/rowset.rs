@@ -153,7 +153,7 @@ pub struct VerifyReport {
     pub digests_wrong: Vec<(Partition, u16)>,
     /// Partitions with unreadable or wrong counts.
     pub counts_wrong: Vec<Partition>,
-    /// Partitions with wrong tallies or missing expiries. This is not damage: version 0.1.0 keeps neither.
+    /// Partitions with wrong row counts or missing expiries. This is not damage: version 0.1.0 keeps neither.
     pub uncounted: Vec<Partition>,
     /// Number of entries in the change feeds, including outdated ones.
     pub feed_entries: u64,
@@ -182,7 +182,7 @@ pub struct WriteVolume {
     /// The weight of the objects that were merged.
     pub weight: u64,
     pub digests_bytes: u64,
-    /// Bytes of the change feed, counts, tallies and expiries.
+    /// Bytes of the change feed, counts, row counts and expiries.
     pub feed_bytes: u64,
 }
 

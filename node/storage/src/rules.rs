@@ -1,4 +1,5 @@
-//! Safety rules for the transition between layouts, for forgetting and for conditional writes, each of which a test can switch off.
+//! Safety rules for rebalancing between layouts, for tombstone GC and for conditional writes, each of which a test can
+//! switch off.
 //!
 //! Shape: code that keeps a rule first asks `is_broken`. With debug assertions, a test can break one
 //! rule for its thread, which is enough because one thread runs a whole simulated history. In a release
@@ -28,11 +29,11 @@ pub enum Rule {
     NamedStore,
     /// A node that lost a partition pulls it from N - W + 1 others.
     RecoversFromEnough,
-    /// A node that is catching up never answers that a key is absent.
+    /// A node that is catching up never responds that a key is absent.
     NeverAbsent,
     /// A former owner keeps a partition while any active layout lists it as a holder.
     PastOwner,
-    /// A former owner ends its comparisons of a partition when it drops the partition.
+    /// A former owner ends its anti-entropy exchanges of a partition when it drops the partition.
     CopiesNothingBack,
     /// All members of a first layout vote for it.
     AllVote,
@@ -40,7 +41,7 @@ pub enum Rule {
     ActorsEnd,
     /// A store closes a day only when it has delivered the hints from before.
     HintsFirst,
-    /// A store settles a day only when it has compared its partitions with the other holders in the round.
+    /// A store settles a day only when it has run anti-entropy on its partitions with the other holders in the round.
     SettlesByComparing,
     /// A round has enough holders of every partition.
     EnoughHolders,
@@ -66,11 +67,11 @@ pub enum Rule {
     ReadsNeedVotes,
     /// The vote of a store that was replaced since does not count.
     ReplacedStoresDoNotVote,
-    /// A write that finds its receipt is not made again.
+    /// A write that finds its stored result is not made again.
     ReceiptsAreRead,
-    /// A refused write gets a receipt, too.
+    /// A refused write gets a stored result, too.
     RefusalsGetReceipts,
-    /// A write is not made if its receipt may have been dropped.
+    /// A write is not made if its stored result may have been dropped.
     DroppedReceiptsCount,
     /// The age of a lease counts from its latest renewal.
     RenewalsResetAges,
@@ -91,7 +92,7 @@ impl Rule {
         Self::RenewalsResetAges,
     ];
 
-    /// The rules of forgetting.
+    /// The rules of tombstone GC.
     pub const FORGETTING: [Self; 9] = [
         Self::ActorsEnd,
         Self::HintsFirst,
@@ -103,7 +104,7 @@ impl Rule {
         Self::RemoversEnd,
         Self::HintsAreSifted,
     ];
-    /// The rules of transitions and of formation.
+    /// The rules of rebalancing and of formation.
     pub const LAYOUTS: [Self; 11] = [
         Self::EveryQuorum,
         Self::PullsFromEnough,

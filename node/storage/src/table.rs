@@ -89,7 +89,7 @@ impl<K: Hash + Ord, V> Table<K, V> {
     }
 }
 
-/// A table with room for up to this many entries never shrinks. Guess: the requests in flight at a busy node.
+/// A table with capacity for up to this many entries never shrinks. Guess: the requests in flight at a busy node.
 const KEPT_COUNT: usize = 256;
 
 #[cfg(test)]

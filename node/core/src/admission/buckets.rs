@@ -22,7 +22,7 @@ impl LeakyBuckets {
         Self { burst, empty_at: BTreeMap::new() }
     }
 
-    /// Checks that a principal's bucket has room.
+    /// Checks that a principal's bucket has capacity.
     ///
     /// # Errors
     /// `overloaded`, with the time until it has.

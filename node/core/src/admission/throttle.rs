@@ -1,10 +1,11 @@
-//! Shares the time of the event loop: a principal whose requests are costly pauses while others use the node.
+//! Throttling of costly clients: a principal whose requests are costly is throttled while others use the node.
 //!
-//! Shape: the node reports each request and the processor time of each input. During a pause the coordinator starts no
-//! request of the principal, and those that other nodes send for it wait here. After the pause one of them is served in
-//! each turn of the event loop, so that the next pause can begin in between.
-//! During a turn the node hears no other client. So the rest of a very long turn is a pause, too.
-//! Source: docs/decisions/0043. Invariant: a principal that is alone on the node pauses only until the next turn.
+//! Shape: the node reports each request and the processor time of each input. During a throttle the coordinator starts
+//! no request of the principal, and those that other nodes send for it wait here. After the throttle one of them is
+//! served in each iteration of the event loop, so that the next throttle can begin in between.
+//! During an iteration the node hears no other client. So the rest of a very long iteration is a throttle, too.
+//! Source: docs/decisions/0043. Invariant: a principal that is alone on the node is throttled only until the next
+//! iteration.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -14,7 +15,7 @@ use shoal_protocol::time::Instant;
 
 use super::admits;
 
-/// The principals that pause. `T` is a request of another node.
+/// The principals that are throttled. `T` is a request of another node.
 #[derive(Debug)]
 pub(crate) struct Pauses<T> {
     pausing: BTreeMap<PrincipalId, Pause<T>>,
@@ -26,7 +27,7 @@ pub(crate) struct Pauses<T> {
     shared_at: Option<Instant>,
     /// When `pop` last returned a request to serve.
     served_at: Instant,
-    /// The `now` of the current turn, and the time of its inputs that were not short.
+    /// The `now` of the current loop iteration, and the time of its inputs that were not short.
     turn: (Instant, Duration),
 }
 
@@ -65,7 +66,8 @@ impl<T> Pauses<T> {
         self.shared_at.is_some_and(|at| now.since(at) < SHARED_FOR)
     }
 
-    /// Takes the time of the input that began at `now`. Returns the end of its principal's pause, if it must pause.
+    /// Takes the time of the input that began at `now`. Returns the end of its principal's throttle, if it must be
+    /// throttled.
     pub(crate) fn took(&mut self, now: Instant, input: InputTime) -> Option<Instant> {
         let InputTime { time, principal, is_heavy } = input;
         if time < NOTICED_INPUT {
@@ -87,12 +89,12 @@ impl<T> Pauses<T> {
         Some(pause.until)
     }
 
-    /// Returns whether a principal pauses now.
+    /// Returns whether a principal is throttled now.
     pub(crate) fn is_pausing(&self, now: Instant, principal: PrincipalId) -> bool {
         self.pausing.get(&principal).is_some_and(|pause| pause.until > now)
     }
 
-    /// Lets a request of a pausing principal wait.
+    /// Lets a request of a throttled principal wait.
     ///
     /// # Errors
     /// Too many requests wait. The request is returned.
@@ -107,7 +109,7 @@ impl<T> Pauses<T> {
         }
     }
 
-    /// Removes and returns the request to serve in this turn, with the time that it has waited.
+    /// Removes and returns the request to serve in this loop iteration, with the time that it has waited.
     pub(crate) fn pop(&mut self, now: Instant) -> Option<(Duration, T)> {
         let ended = self.pausing.values_mut().filter(|pause| pause.until <= now && !pause.waiting.is_empty());
         let pause = ended.min_by_key(|pause| pause.until).filter(|_| self.served_at < now)?;
@@ -117,7 +119,7 @@ impl<T> Pauses<T> {
         Some((now.since(arrived), request))
     }
 
-    /// Removes and returns a request that has waited too long. It takes room on its link, which others need.
+    /// Removes and returns a request that has waited too long. It takes capacity on its link, which others need.
     pub(crate) fn pop_overdue(&mut self, now: Instant) -> Option<T> {
         let is_overdue = |(arrived, _): &mut (Instant, T)| now.since(*arrived) >= WAIT_MAX;
         let (_, request) = self.pausing.values_mut().find_map(|pause| pause.waiting.pop_front_if(is_overdue))?;
@@ -125,7 +127,7 @@ impl<T> Pauses<T> {
         Some(request)
     }
 
-    /// Returns whether a request waits only for the next turn.
+    /// Returns whether a request waits only for the next loop iteration.
     pub(crate) fn is_behind(&self) -> bool {
         self.count > 0 && self.pausing.values().any(|pause| pause.until <= self.served_at && !pause.waiting.is_empty())
     }
@@ -138,18 +140,19 @@ impl<T> Pauses<T> {
     }
 }
 
-/// Time of the event loop that counts as long. A short request takes a fiftieth of it.
+/// Time of the event loop that counts as long. A small request takes a fiftieth of it.
 pub(crate) const LONG_INPUT: Duration = Duration::from_millis(2);
-/// Length of the pause after a long input, compared with that input. The other replicas spend as much time on the
+/// Length of the throttle after a long input, compared with that input. The other replicas spend as much time on the
 /// principal's requests, and it can send them through every node.
 const LONG_FACTOR: u32 = 8;
-/// From this time on, work on a large object is followed by a pause of the same length. Guess: five short requests.
+/// From this time on, work on a large object is followed by a throttle of the same length. Guess: five small requests.
 const NOTICED_INPUT: Duration = Duration::from_micros(200);
-/// Time after which a turn takes no further costly input. Guess: far less than a member waits for an answer to its probe.
+/// Time after which a loop iteration takes no further costly input. Guess: far less than a member waits for a response
+/// to its probe.
 const TURN_MAX: Duration = Duration::from_millis(50);
-/// Longest pause. It is shorter than the usual deadline of a request.
+/// Longest throttle. It is shorter than the usual deadline of a request.
 const PAUSE_MAX: Duration = Duration::from_millis(1_500);
-/// Longest time that another node's request waits: the longest pause, and some time for the requests before it.
+/// Longest time that another node's request waits: the longest throttle, and some time for the requests before it.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long a node counts as shared after requests of two principals.
 const SHARED_FOR: Duration = Duration::from_secs(1);

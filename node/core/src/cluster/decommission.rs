@@ -1,13 +1,14 @@
-//! Departure: a node that drains or leaves passes its hints on before it is stopped.
+//! Drain and decommission: a node that drains or leaves passes its hints on before it is stopped.
 //!
-//! Shape: a node departs when it is told to *drain*, or when it was told to *leave* and no active layout lists it any
-//! more. A draining node refuses clients' reads and writes, but still answers other nodes and remains a holder.
+//! Shape: a node begins this when it is told to *drain*, or when it was told to *leave* and no active layout lists it
+//! any more. A draining node refuses clients' reads and writes, but still responds to other nodes and remains a holder.
 //!
-//! A departing node takes no more hints. Each of its hints goes to its target if that can be reached, otherwise to
-//! another fallback, otherwise to the holders of the partition (`receivers`). When no hint is left, and the partitions
-//! that the node gave away were compared with their owners, gossip spreads that it may be stopped (`Presence::Parted`).
+//! A draining or leaving node takes no more hints. Each of its hints goes to its target if that can be reached,
+//! otherwise to another fallback, otherwise to the holders of the partition (`receivers`). When no hint is left, and
+//! the partitions that the node gave away were compared with their owners, gossip spreads that it may be stopped
+//! (`Presence::Parted`).
 //!
-//! `returning` puts off comparisons with a peer that has come back.
+//! `returning` puts off anti-entropy with a peer that has come back.
 //! Source: docs/design/membership.md#drain-and-decommission.
 //! Invariants: a restart ends a drain; nothing here changes which nodes hold a partition.
 
@@ -28,7 +29,7 @@ use self::returning::Returning;
 use crate::cluster::ring::Rings;
 use crate::repair::Handoff;
 
-/// The departure of this node, and the return of other nodes.
+/// The decommission of this node, and the return of other nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Departure {
     is_draining: bool,
@@ -43,9 +44,9 @@ pub(crate) enum Input {
     Changed,
     PeerReachable(NodeId),
     PeerUnreachable(NodeId),
-    /// A peer begins a comparison.
+    /// A peer begins an anti-entropy exchange.
     RootsAsked(NodeId),
-    /// Handoff may have begun or finished the delivery of missed writes.
+    /// Handoff may have begun or finished the delivery of pending handoffs.
     HandoffAdvanced,
 }
 
@@ -55,7 +56,7 @@ pub(crate) enum Effect {
     PassHintsOn(bool),
     /// Spread this node's description, if its presence has changed.
     Describe,
-    /// Let repair begin no comparison with these peers.
+    /// Let repair begin no anti-entropy exchange with these peers.
     PutOff(BTreeSet<NodeId>),
 }
 
@@ -102,7 +103,7 @@ impl Departure {
         }
     }
 
-    /// Returns `None`, because the room needs no tick of its own. Handoff advances on each tick of the node.
+    /// Returns `None`, because the module needs no tick of its own. Handoff advances on each tick of the node.
     pub(crate) const fn next_deadline(&self) -> Option<Instant> {
         None
     }
@@ -112,7 +113,7 @@ impl Departure {
         self.is_draining
     }
 
-    /// Returns whether this node stays, is departing, or may be stopped.
+    /// Returns whether this node stays, is draining or leaving, or may be stopped.
     pub(crate) fn presence(&self, view: &DepartureView<'_>) -> Presence {
         if !self.is_draining && !view.rings.is_some_and(|rings| has_left_all_layouts(rings, view.me)) {
             Presence::Stays
@@ -123,12 +124,12 @@ impl Departure {
         }
     }
 
-    /// Returns whether a peer has to begin its comparison again later.
+    /// Returns whether a peer has to begin its anti-entropy exchange again later.
     pub(crate) fn is_put_off(&self, now: Instant, view: &DepartureView<'_>, peer: NodeId) -> bool {
         self.returning.put_off(now, view).contains(&peer)
     }
 
-    /// Passes the hints on if this node is departing, and updates its description.
+    /// Passes the hints on if this node is draining or leaving, and updates its description.
     fn announce(&self, view: &DepartureView<'_>, out: &mut Vec<Effect>) {
         out.extend([Effect::PassHintsOn(self.presence(view) != Presence::Stays), Effect::Describe]);
     }

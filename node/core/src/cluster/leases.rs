@@ -1,9 +1,9 @@
 //! Leases of dots: confirms those of this node's stores, and notes those of other nodes.
 //!
 //! A *lease* is a block of dots that a store may mint. The store first makes it durable, and then asks the
-//! other nodes to confirm it. Each of them notes the lease durably and answers with its note. The store uses
+//! other nodes to confirm it. Each of them notes the lease durably and responds with its note. The store uses
 //! the lease when a majority of the layout's members, this node included, has noted it, and when all other
-//! reachable nodes have answered or have taken too long.
+//! reachable nodes have responded or have taken too long.
 //! The request for confirmation is a *claim*, and a node that notes it is a *witness*.
 //!
 //! An outdated copy of a data directory is detected before it mints a dot twice, if a reachable witness
@@ -15,9 +15,9 @@
 //! The store then continues as a new incarnation.
 //!
 //! Source: docs/design/data-model.md#actors; docs/decisions/0016 lists the cases that are not detected.
-//! Shape: `confirmation` asks about this node's leases. `witness` answers other nodes from the `notes`. `doubles`
+//! Shape: `confirmation` asks about this node's leases. `witness` responds to other nodes from the `notes`. `doubles`
 //! refuses a second process of a node when it connects.
-//! Invariants: an answer contains only durable notes. A noted lease is replaced only by a further one of the
+//! Invariants: a response contains only durable notes. A noted lease is replaced only by a further one of the
 //! same process or of a later one. No other node notes a process before the list in its directory is durable.
 
 mod acked;
@@ -45,7 +45,7 @@ use self::notes::LeaseNotes;
 pub use self::notes::LeasesError;
 use self::witness::Witness;
 
-/// The noted leases of other nodes, and the question about this node's own. `T` is the caller's name for a request
+/// The noted leases of other nodes, and the request about this node's own. `T` is the caller's name for a request
 /// of another node.
 #[derive(Debug)]
 pub(crate) struct Leases<T> {
@@ -58,7 +58,7 @@ pub(crate) struct Leases<T> {
     is_proven: bool,
     rivals: Rivals<T>,
     doubles: Doubles,
-    /// The number of the last question to another node.
+    /// The number of the last request to another node.
     asks_count: u64,
 }
 
@@ -149,7 +149,7 @@ impl<T: Copy> Leases<T> {
         self.doubles.is_refused(now) && !self.is_proven
     }
 
-    /// Asks the connected process of a node whether it still runs. Returns the number of the question.
+    /// Asks the connected process of a node whether it still runs. Returns the number of the request.
     fn ask_if_running(&mut self, check: LeaseCheck, to: NodeId, out: &mut Vec<Effect<T>>) -> u64 {
         // A claim without stores asks only this.
         let request = NodeRequest::ConfirmLeases {
@@ -169,6 +169,6 @@ impl<T: Copy> Leases<T> {
     }
 }
 
-/// How long a process may take to answer before it counts as ended. Guess: many round trips, and shorter than a
-/// claimant waits for its own answer.
+/// How long a process may take to respond before it counts as ended. Guess: many round trips, and shorter than a
+/// claimant waits for its own response.
 const GONE_AFTER: Duration = Duration::from_secs(1);

@@ -1,10 +1,10 @@
-//! System state: the description of the cluster that all nodes share.
+//! Cluster metadata: the description of the cluster that all nodes share.
 //!
 //! What: `System` holds one node's copy of `SystemState`. It joins the states that peers send, forms the
 //! first layout by votes, and brings changes of keyspaces, roles and credentials to a majority.
 //! Shape: `handle(now, SystemInput, &mut Vec<SystemEffect>)` and `next_deadline`; no I/O.
 //! There are two copies of the state. The *working* copy has everything joined so far. The *durable* copy is
-//! the one that the host has confirmed to be on disk. Queries, answers and questions to peers use only the
+//! the one that the host has confirmed to be on disk. Queries, responses and requests to peers use only the
 //! durable copy. So a vote, a proposal or a keyspace that another node has seen survives any crash of this
 //! node.
 //! Exchange: every change is sent to all reachable peers at once. Also, every `COMPARE_PERIOD` the node
@@ -76,7 +76,7 @@ pub struct SystemConfig {
     pub seed: [u8; 32],
 }
 
-/// The system state of one node.
+/// The cluster metadata of one node.
 #[derive(Debug)]
 pub struct System {
     node: NodeId,
@@ -95,13 +95,14 @@ pub struct System {
     met: BTreeMap<NodeId, u64>,
     rng: ChaCha8Rng,
     copies: Copies,
-    /// Peers to answer once a version is durable.
+    /// Peers to respond to once a version is durable.
     waiting: Vec<(NodeId, RequestId, u64)>,
     next_compare: Instant,
 }
 
 impl System {
-    /// Opens the system state of a node from the bytes of the last `Persist` and of the last `NoteSpreading`, if there were any.
+    /// Opens the cluster metadata of a node from the bytes of the last `Persist` and of the last `NoteSpreading`, if
+    /// there were any.
     ///
     /// # Errors
     /// These bytes are damaged, or of a newer version.
@@ -211,7 +212,7 @@ impl System {
         &self.copies.active
     }
 
-    /// Returns the target layout. It is the only active one unless a transition is running.
+    /// Returns the target layout. It is the only active one unless rebalancing is running.
     #[must_use]
     pub fn target(&self) -> Option<&Layout> {
         self.copies.active.first()
@@ -327,13 +328,13 @@ impl System {
     fn answered(&mut self, from: NodeId, round: u64, answer: SystemAnswer, out: &mut Vec<SystemEffect>) {
         let Some(peer) = self.peers.by_id.get_mut(&from) else { return };
         match answer {
-            // The question stays open until its timeout, which delays the next attempt.
+            // The request stays open until its timeout, which delays the next attempt.
             SystemAnswer::Malformed | SystemAnswer::NotYet => {}
             SystemAnswer::State(bytes) => {
                 peer.asked = None;
                 self.learn(from, Some(round), &bytes, out);
             }
-            // A late answer may belong to an earlier question, so it proves nothing. It may only avoid
+            // A late response may belong to an earlier request, so it proves nothing. It may only avoid
             // sending the state again. It must not do that while a change waits for acks, nor before the
             // peer's state was read.
             SystemAnswer::Same => {
@@ -348,7 +349,7 @@ impl System {
         }
     }
 
-    /// Joins a peer's durable state. `asked_in` is the round of the question that it answers, if any. Returns
+    /// Joins a peer's durable state. `asked_in` is the round of the request that it responds to, if any. Returns
     /// false for malformed bytes.
     fn learn(&mut self, from: NodeId, asked_in: Option<u64>, bytes: &Bytes, out: &mut Vec<SystemEffect>) -> bool {
         let state = match SystemState::decode(bytes) {
@@ -361,7 +362,7 @@ impl System {
 
         if let Some(peer) = self.peers.by_id.get_mut(&from) {
             peer.has_answered = true;
-            // While a change waits for answers of a new round, only such an answer may mark the peer as up to
+            // While a change waits for responses of a new round, only such a response may mark the peer as up to
             // date. Otherwise the peer would not be asked.
             if !self.intents.is_hearing() || asked_in == Some(self.intents.round()) {
                 peer.known = Some(SystemState::fingerprint_of(bytes));
@@ -499,6 +500,6 @@ impl System {
     }
 }
 
-/// Time between two comparisons with a peer. They only catch changes that were lost, because every change is
+/// Time between two fingerprint exchanges with a peer. They only catch changes that were lost, because every change is
 /// also sent at once.
 const COMPARE_PERIOD: Duration = Duration::from_secs(1);

@@ -1,7 +1,7 @@
-//! Takes this node from one layout to the next, and lets it catch up after a loss.
+//! Rebalancing: takes this node from one layout to the next, and lets it catch up after a loss.
 //!
 //! Shape: a *check* (`steps`) runs when views or connections have changed, and when the last pull that a
-//! step needs is done. It takes every step that the durable system state allows:
+//! step needs is done. It takes every step that the durable cluster metadata allows:
 //!
 //! - attest that this store knows the active layouts (it is *fenced*);
 //! - choose the partitions to pull, and the nodes to pull them from;
@@ -13,7 +13,7 @@
 //! is pulled from P fenced holders of that layout. It is *recovered* if an active layout names an earlier
 //! store of this node: then it is pulled from P other holders that have met this store.
 //! P is N - W + 1: so many holders have every acknowledged write among them. To *attest* a step is to record it in
-//! the system state. Two stores have *met* when they have exchanged that state durably (`System::has_met`).
+//! the cluster metadata. Two stores have *met* when they have exchanged that state durably (`System::has_met`).
 //!
 //! `catching_up` decides which requests are served meanwhile, and `dropped` deletes the partitions that moved away.
 //! Source: docs/design/layouts.md#rebalancing; the numbers are in `ring::numbers`.
@@ -84,7 +84,7 @@ impl Transition {
         }
     }
 
-    /// Returns a time in the past if a check is due. The room has no timers: it only defers a check until the node
+    /// Returns a time in the past if a check is due. The module has no timers: it only defers a check until the node
     /// has handled its current input.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.is_due.then_some(Instant(0))

@@ -1,10 +1,10 @@
 //! Placement: which nodes hold which partition under a layout.
 //!
-//! Everything here is a pure function of a layout: the preference lists, the quorum numbers of a class, and
+//! Everything here is a pure function of a layout: the preference lists, the quorum numbers of a replication class, and
 //! what must move from one layout to the next. There are no messages, no time and no randomness.
 //! Shape: `Ring::new(layout)`, then `placement`, `preference`, `numbers`. Placement tables are computed at
 //! first use and cached by number of replicas (at most `REPLICAS_MAX` tables). `Rings` has the rings of all
-//! active layouts, the target's first. `TransitionStep` is the transition from an older layout to the target.
+//! active layouts, the target's first. `TransitionStep` is the rebalancing from an older layout to the target.
 //! Source: docs/design/layouts.md#placement.
 //! Invariants: every node computes the same map from the same intent; if a node joins and leaves again, the
 //! old map returns; the ring never decides which nodes are in a layout.
@@ -48,14 +48,15 @@ impl Ring {
         &self.layout
     }
 
-    /// Returns the quorum numbers of a class in this layout.
+    /// Returns the quorum numbers of a replication class in this layout.
     #[must_use]
     pub fn numbers(&self, class: Class) -> Numbers {
         Numbers::of(class, self.layout.members().len())
     }
 
-    /// Returns the preference lists of all partitions of a class. Classes that differ only in quorums share
-    /// them. A class with more than `REPLICAS_MAX` replicas, which no keyspace can have, gets that many.
+    /// Returns the preference lists of all partitions of a replication class. Replication classes that differ only in
+    /// quorums share them. A replication class with more than `REPLICAS_MAX` replicas, which no keyspace can have, gets
+    /// that many.
     pub fn placement(&self, class: Class) -> &Placement {
         let class = Class { n: class.n.min(REPLICAS_MAX), ..class };
         let compute = || Placement::compute(self.layout.intent(), class, PARTITIONS_COUNT);

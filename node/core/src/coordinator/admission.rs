@@ -1,9 +1,9 @@
-//! Starts requests: at once, in their turn, or when there is memory for them.
+//! Admission control: starts requests at once, from the backlog, or when there is memory for them.
 //!
 //! Shape: a batch is split into its items. Each request counts against its client's share of the memory. If
 //! clients send more requests than the node can start at once, the requests wait in the `Backlog`. A scan
 //! also waits in `Waiting`, until there is memory for a page.
-//! A replica that *admits* a write does something else; see `admitters`.
+//! A replica that *validates* a write does something else; see `admitters`.
 
 pub(crate) mod backlog;
 pub(crate) mod deferred;
@@ -33,7 +33,7 @@ impl<T: Copy> Coordinator<T> {
         self.flow.set_shared(is_shared);
     }
 
-    /// Starts the items of a batch. Their answers come back to the batch, which answers the client.
+    /// Starts the items of a batch. Their responses come back to the batch, which responds to the client.
     pub fn start_batch(
         &mut self,
         around: ClusterView<'_>,
@@ -47,8 +47,8 @@ impl<T: Copy> Coordinator<T> {
             out.push(Effect::Answer { to: from, result: Err(error), held });
             return;
         }
-        // The batch expires after its items, also after those that still wait for their turn. Their memory counts at the
-        // client's connection, and only until the batch is answered.
+        // The batch expires after its items, also after those that have not started. Their memory counts at the
+        // client's connection, and only until the batch completes.
         let expires = client.deadline.max(around.now.instant) + SWEEP_EVERY;
         let batch = Op::Batch(Batch::new(items.len()));
         let id = self.insert(around, ReplySlot { origin: Origin::Outside(from), caller: from, held }, expires, batch);
@@ -59,7 +59,7 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
-    /// Starts a request, or lets it wait for its turn.
+    /// Starts a request, or queues it.
     pub(super) fn admit(
         &mut self,
         around: ClusterView<'_>,
@@ -77,7 +77,7 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
-    /// Refuses the waiting requests that have expired, and starts those whose turn has come.
+    /// Refuses the waiting requests that have expired, and starts those that are due.
     pub(super) fn serve_backlog(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
         for expired in self.backlog.sweep(around.now.instant) {
             self.start_late(around, expired, out);
@@ -87,8 +87,8 @@ impl<T: Copy> Coordinator<T> {
         }
     }
 
-    /// Starts a request that has waited for its turn. Refuses it if its deadline has passed, or if it is a
-    /// read and the answer of its batch is full.
+    /// Starts a request that has waited in the backlog. Refuses it if its deadline has passed, or if it is a
+    /// read and the response of its batch is full.
     fn start_late(&mut self, around: ClusterView<'_>, late: PendingCall<T>, out: &mut Vec<Effect<T>>) {
         let PendingCall { reply, call } = late;
         let refusal = match reply.origin {

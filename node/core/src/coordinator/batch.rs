@@ -1,7 +1,7 @@
-//! A batch: independent operations, whose answers the client gets together.
+//! A batch: independent operations, whose responses the client gets together.
 //!
-//! Invariants: the answer has one result for each item, in the order of the items. Its objects take at most about
-//! `ANSWERS_COUNT` times the bytes of the largest single answer. Reads beyond that are refused, and the client can
+//! Invariants: the response has one result for each item, in the order of the items. Its objects take at most about
+//! `ANSWERS_COUNT` times the bytes of the largest single response. Reads beyond that are refused, and the client can
 //! repeat them. From then on, reads that have not started are refused without asking a replica.
 
 use shoal_protocol::client::ClientResponse;
@@ -16,7 +16,7 @@ pub(crate) struct Batch {
     results: Vec<Option<Result<ClientResponse, RequestError>>>,
     missing: usize,
     bytes: usize,
-    /// The error of the first read that did not fit into the answer. All further reads get the same.
+    /// The error of the first read that did not fit into the response. All further reads get the same.
     full: Option<RequestError>,
     answered: bool,
 }
@@ -26,7 +26,7 @@ impl Batch {
         Self { results: vec![None; count], missing: count, bytes: 0, full: None, answered: false }
     }
 
-    /// Takes the result of the item at `index`. Answers the client when it was the last one.
+    /// Takes the result of the item at `index`. Responds to the client when it was the last one.
     pub(crate) fn record(
         &mut self,
         cx: &StepContext<'_>,
@@ -34,7 +34,7 @@ impl Batch {
         mut result: Result<ClientResponse, RequestError>,
     ) -> Step {
         let (bytes, max) = (result_bytes(&result), ANSWERS_COUNT * cx.answer_bytes_max);
-        // The client must learn the result of a write, also from a full answer.
+        // The client must learn the result of a write, also from a full response.
         let is_read = bytes > 0 && !matches!(result, Ok(ClientResponse::Written(_)));
         if is_read && self.bytes > 0 && self.bytes + bytes > max {
             let (actual, max) = ((self.bytes + bytes) as u64, max as u64);
@@ -49,13 +49,13 @@ impl Batch {
         if self.missing == 0 { self.answer() } else { Step::Pending }
     }
 
-    /// Answers at the deadline. All items have expired just before. If a result is missing all the same, it
+    /// Responds at the deadline. All items have expired just before. If a result is missing all the same, it
     /// is reported as unknown, which is never wrong.
     pub(crate) fn expired(&mut self) -> Step {
         if self.answered { Step::Pending } else { self.answer() }
     }
 
-    /// Returns the error for reads that have not started, once the answer is full.
+    /// Returns the error for reads that have not started, once the response is full.
     pub(crate) fn refuses_reads(&self) -> Option<RequestError> {
         self.full.clone()
     }
@@ -78,6 +78,6 @@ impl Batch {
     }
 }
 
-/// Number of largest answers for which a batch has room. Guess: together they fill a quarter of a frame,
+/// Number of largest responses for which a batch has capacity. Guess: together they fill a quarter of a frame,
 /// which takes a few milliseconds to write.
 const ANSWERS_COUNT: usize = 4;

@@ -1,4 +1,4 @@
-//! A client's request as the coordinator gets it, and where the answer goes.
+//! A client's request as the coordinator gets it, and where the response goes.
 
 use shoal_protocol::access::Rights;
 use shoal_protocol::client::{ClientResponse, DataRequest};
@@ -12,23 +12,24 @@ use super::op::Op;
 use super::{ClusterView, Coordinator, Effect, Step};
 use crate::admission::{Account, Hold};
 
-/// Where the answer to a request goes.
+/// Where the response to a request goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin<T> {
     /// To the client. The value is the node's id for the client's request.
     Outside(T),
-    /// To a batch, or to a page that is being confirmed. It answers the client when it has the answers to all its items.
+    /// To a batch, or to a page that is being confirmed. It responds to the client when it has the responses to all its
+    /// items.
     Batch {
         /// The operation of the batch.
         op: OpId,
         /// The position of the request in the batch.
         index: usize,
     },
-    /// To a write, which starts when it has the answer to this read.
+    /// To a write, which starts when it has the response to this read.
     Write(OpId),
 }
 
-/// The place that is reserved for the answer to a request.
+/// The place that is reserved for the response to a request.
 #[derive(Debug)]
 pub(super) struct ReplySlot<T> {
     pub(super) origin: Origin<T>,
@@ -51,7 +52,7 @@ pub struct Call<R = DataRequest> {
     pub rights: Rights,
     /// The client's share of the memory.
     pub account: Account,
-    /// When the client stops waiting for the answer.
+    /// When the client stops waiting for the response.
     pub deadline: Instant,
     pub request: R,
 }
@@ -75,7 +76,7 @@ impl Call<()> {
 }
 
 impl<T: Copy> Coordinator<T> {
-    /// Gives the caller the answer that a step has found, and drops the operation if it has ended.
+    /// Gives the caller the response that a step has found, and drops the operation if it has ended.
     pub(super) fn answer_once(&mut self, around: ClusterView<'_>, id: OpId, step: Step, out: &mut Vec<Effect<T>>) {
         let (Some(entry), now) = (self.ops.get_mut(&id), around.now.instant) else { return };
         let (step, is_refused) = size::hold(&mut entry.held, &entry.op, step);
@@ -104,7 +105,7 @@ impl<T: Copy> Coordinator<T> {
         if is_refused { self.remove(now, id) } else { self.retire(now, id) }
     }
 
-    /// Sends an answer to the client, or passes it to the operation that waits for it.
+    /// Sends a response to the client, or passes it to the operation that waits for it.
     pub(super) fn deliver(
         &mut self,
         around: ClusterView<'_>,
@@ -122,7 +123,7 @@ impl<T: Copy> Coordinator<T> {
                 }
             }),
             Origin::Batch { op, index } => {
-                // The batch counts the bytes of its items' answers itself.
+                // The batch counts the bytes of its items' responses itself.
                 drop(held);
                 self.step(around, op, out, |op, cx| match op {
                     Op::Batch(batch) => batch.record(cx, index, result),

@@ -36,8 +36,8 @@ pub struct ClusterView<'a> {
     /// Nodes in another zone than this one.
     pub in_other_zones: &'a BTreeSet<NodeId>,
     /// The newest store generation of each holder whose store is not the one that an active layout names. These nodes
-    /// are catching up: they are not read from, they are asked last to admit or bind a write, and acks of their earlier
-    /// stores do not count.
+    /// are catching up: they are not read from, they are asked last to validate or bind a write, and acks of their
+    /// earlier stores do not count.
     pub replaced: &'a BTreeMap<NodeId, StoreGeneration>,
     /// All keyspaces of the cluster.
     pub keyspaces: &'a BTreeMap<KeyspaceId, KeyspaceInfo>,
@@ -54,7 +54,7 @@ impl ClusterView<'_> {
 
     /// Sorts replicas into the order in which they are asked: this node first, then the nearest ones, and those that are
     /// suspected or catching up last. If this node is one of them, it prefers of equal ones the next after its own id, so that the
-    /// questions of one turn share a packet. Otherwise equal ones keep their order.
+    /// replica requests of one loop iteration share a packet. Otherwise equal ones keep their order.
     /// Source: docs/design/requests.md#nearest-replicas.
     pub(crate) fn sort_by_preference(&self, replicas: &mut [NodeId]) {
         let is_replica = replicas.contains(&self.me);

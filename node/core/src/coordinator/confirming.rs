@@ -2,7 +2,7 @@
 //!
 //! Replicas also hold states that no majority has accepted, and perhaps never will. So scans and watches only find the keys, and
 //! each key is then read through its proposer.
-//! These reads take turns like those of the client itself, and only a few are under way at a time.
+//! These reads are served round robin like those of the client itself, and only a few are in flight at a time.
 //! Invariant: a client sees only values that a linearizable read has returned.
 
 use std::collections::BTreeSet;
@@ -21,10 +21,10 @@ use super::admission::size::bytes_of;
 use super::op::Op;
 use super::{Call, ClusterView, Coordinator, Effect, OpId, Origin, ReplySlot, Step};
 
-/// An answer that waits for the reads of its rows.
+/// A response that waits for the reads of its rows.
 #[derive(Debug)]
 pub(super) struct Confirming {
-    /// `None` once the client has its answer.
+    /// `None` once the client has its response.
     response: Option<ClientResponse>,
     keyspace: KeyspaceId,
     /// Rows whose read has begun.
@@ -36,7 +36,7 @@ pub(super) struct Confirming {
     bytes: usize,
 }
 
-/// The answer of a scan or a watch in a consistent keyspace.
+/// The response of a scan or a watch in a consistent keyspace.
 pub(super) struct Unconfirmed {
     pub(super) keyspace: KeyspaceId,
     pub(super) deadline: Instant,
@@ -44,7 +44,7 @@ pub(super) struct Unconfirmed {
 }
 
 impl<T: Copy> Coordinator<T> {
-    /// Reads the rows of an answer, and delivers it afterwards.
+    /// Reads the rows of a response, and delivers it afterwards.
     pub(super) fn confirm(
         &mut self,
         around: ClusterView<'_>,
@@ -69,7 +69,7 @@ impl<T: Copy> Coordinator<T> {
         self.confirm_more(around, op, out);
     }
 
-    /// Begins further reads, if the operation confirms an answer. A client with many requests gets one read at a time.
+    /// Begins further reads, if the operation confirms a response. A client with many requests gets one read at a time.
     pub(super) fn confirm_more(&mut self, around: ClusterView<'_>, op: OpId, out: &mut Vec<Effect<T>>) {
         while let Some(entry) = self.ops.get_mut(&op)
             && let Op::Confirming(confirming) = &mut entry.op
@@ -97,7 +97,7 @@ impl Confirming {
         Some((index, Place { keyspace: self.keyspace, collection: row.collection.clone(), key: row.key.clone() }))
     }
 
-    /// Takes the read of the row at `index`. Answers the client after the last one, or after an error.
+    /// Takes the read of the row at `index`. Responds to the client after the last one, or after an error.
     pub(super) fn record(&mut self, index: usize, result: Result<ClientResponse, RequestError>) -> Step {
         let Some(response) = &mut self.response else { return Step::Pending };
         let got = match result {
@@ -149,7 +149,7 @@ fn rows_of(response: &mut ClientResponse) -> &mut [Row] {
     }
 }
 
-/// Most rows in one answer that must be confirmed.
+/// Most rows in one response that must be confirmed.
 pub(super) const CONFIRMED_ROWS_MAX: usize = 256;
 
 #[cfg(test)]

@@ -11,37 +11,37 @@ use crate::admission::Hold;
 #[derive(Debug)]
 pub enum Effect<T> {
     Answer {
-        /// The request that is answered.
+        /// The request that is served.
         to: T,
         result: Result<ClientResponse, RequestError>,
-        /// The memory that the answer takes of the client's share until the client has read it.
+        /// The memory that the response takes of the client's share until the client has read it.
         held: Hold,
     },
     /// Note for handoff that a primary has not acknowledged a write.
     MissedWrite(MissedWrite),
-    /// Exchange system state, because views differ.
+    /// Exchange cluster metadata, because views differ.
     Exchange {
         /// The node that has another view.
         with: NodeId,
     },
 }
 
-/// A question to a replica. Its answer is passed to `answered` with the same id.
+/// A request to a replica. Its response is passed to `answered` with the same id.
 #[derive(Debug)]
 pub struct Ask<T> {
     /// The node to ask; can be this node.
     pub to: NodeId,
     pub ask: RequestId,
-    /// When the answer becomes useless.
+    /// When the response becomes useless.
     pub deadline: Instant,
     pub request: ReplicaRequest,
     /// The partition of a read or write for a primary. With it, this node's own replica need not hash the key again.
     pub partition: Option<Partition>,
-    /// The client that the question is asked for.
+    /// The client that the request is made for.
     pub principal: Option<PrincipalId>,
-    /// The horizon at which the question was made.
+    /// The horizon at which the replica request was made.
     pub horizon: Day,
-    /// The client request that causes the question.
+    /// The client request that causes the replica request.
     pub caller: T,
 }
 
@@ -54,6 +54,6 @@ pub struct MissedWrite {
     /// A primary that has acknowledged the write, or may have it; can be this node.
     pub by: NodeId,
     /// Where `by` finds the write in its change feed: at this position or a later one. `None` if no replica
-    /// acknowledged the write: then both nodes compare the partition.
+    /// acknowledged the write: then both nodes run anti-entropy on the partition.
     pub lsn: Option<Lsn>,
 }

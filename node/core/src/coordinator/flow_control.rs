@@ -1,16 +1,17 @@
-//! Flow control between nodes: limits the bytes under way between this node and each other one.
+//! Flow control (backpressure) between nodes: limits the bytes in flight between this node and each other one.
 //!
-//! Shape: a write counts with its bytes, and a read with those of its longest answer, until it is answered. Once
-//! `WINDOW_BYTES` are under way, further such questions to the node wait here, and not in the link's buffer.
-//! Short writes and medium questions have windows of their own: a link that is busy with scans still carries reads and writes.
-//! All answers take one stream, so a short answer waits for the long ones before it. Therefore a client gets only a share of
-//! the window while others use the node.
-//! A replica may let the questions of a costly client wait. So a client without a question under way can exceed the window.
-//! The size of an object is unknown until it is read. So a question for an object names the bytes that are counted for
-//! it. If the object is longer, the replica only reports its size, and the question is repeated. Units: bytes.
-//! Invariants: one question may always be under way, whatever its size. A question that waits until its
-//! deadline is dropped. A question that was sent and is never answered counts until its deadline, after which
-//! the other node does not answer it either.
+//! Shape: a write counts with its bytes, and a read with those of its largest response, until its response arrives.
+//! Once `WINDOW_BYTES` are in flight, further such requests to the node wait here, and not in the link's buffer.
+//! Small writes and medium requests have windows of their own: a link that is busy with scans still carries reads and
+//! writes. All responses take one stream, so a small response waits for the large ones before it. Therefore a client
+//! gets only a share of the window while others use the node.
+//! A replica may let the requests of a costly client wait. So a client without a request in flight can exceed the
+//! window. The size of an object is unknown until it is read. So a request for an object names the bytes that are
+//! counted for it. If the object is larger, the replica only reports its size, and the request is repeated. Units:
+//! bytes.
+//! Invariants: one request may always be in flight, whatever its size. A request that waits until its
+//! deadline is dropped. A request that was sent and gets no response counts until its deadline, after which
+//! the other node does not respond to it either.
 
 pub(crate) mod abandoned;
 mod queue;
@@ -27,22 +28,22 @@ use shoal_protocol::watch::WatchAsk;
 use self::queue::AskQueue;
 use super::Ask;
 
-/// The questions under way to all other nodes, and those that wait.
+/// The requests in flight to all other nodes, and those that wait.
 #[derive(Debug)]
 pub(super) struct Flow<T> {
     lanes: BTreeMap<FlowLane, PeerWindow<T>>,
-    /// Questions that count and are not answered yet.
+    /// Requests that count and have no response yet.
     open: BTreeMap<RequestId, SentAsk>,
     /// Whether several clients use the node.
     is_shared: bool,
-    /// Until when the reads of each client and size count in its share. Most answers are far shorter than their `bytes_max`, so
-    /// reads count only after a long answer.
+    /// Until when the reads of each client and size count in its share. Most responses are far smaller than their
+    /// `bytes_max`, so reads count only after a large response.
     long_answers: BTreeMap<(Option<PrincipalId>, AskSize), Instant>,
-    /// When to check again whether waiting questions can be sent; `None` if none waits.
+    /// When to check again whether waiting requests can be sent; `None` if none waits.
     look_at: Option<Instant>,
 }
 
-/// Questions of similar size to one node. They share a window.
+/// Requests of similar size to one node. They share a window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct FlowLane {
     to: NodeId,
@@ -59,11 +60,11 @@ enum AskSize {
 #[derive(Debug)]
 struct PeerWindow<T> {
     under_way: usize,
-    /// The bytes under way for each client that has any.
+    /// The bytes in flight for each client that has any.
     shares: BTreeMap<Option<PrincipalId>, usize>,
-    /// Bytes of all questions that were sent so far.
+    /// Bytes of all requests that were sent so far.
     sent_bytes: u64,
-    /// Each question is due at a value of `sent_bytes`.
+    /// Each request is due at a value of `sent_bytes`.
     waiting: AskQueue<T>,
 }
 
@@ -92,7 +93,7 @@ impl<T> Flow<T> {
         self.is_shared = is_shared;
     }
 
-    /// Sends a question now, or as soon as the window has room for it. Its client holds `held_bytes` of memory.
+    /// Sends a request now, or as soon as the window has capacity for it. Its client holds `held_bytes` of memory.
     pub(super) fn send(&mut self, now: Instant, ask: Ask<T>, held_bytes: usize, out: &mut VecDeque<Ask<T>>) {
         let bytes = weight(&ask.request);
         if bytes == 0 {
@@ -108,13 +109,13 @@ impl<T> Flow<T> {
         if lane.waiting.is_empty() && lane.under_way + bytes <= SHARE_BYTES && ask.deadline >= now {
             return out.push_back(lane.begin(now, id, ask, &mut self.open));
         }
-        // The more a client holds, the more bytes of others can pass its question. Short writes keep their order.
+        // The more a client holds, the more bytes of others can pass its request. Small writes keep their order.
         let passing_bytes = if id.size == AskSize::Short { 0 } else { held_bytes + bytes };
         lane.waiting.push(lane.sent_bytes + passing_bytes as u64, ask);
         self.advance(now, out);
     }
 
-    /// Notes the last answer to a question, and sends questions that have room now.
+    /// Notes the last response to a request, and sends requests that have capacity now.
     pub(super) fn answered(
         &mut self,
         now: Instant,
@@ -126,7 +127,7 @@ impl<T> Flow<T> {
             return;
         }
         if let Some(open) = self.open.remove(&ask) {
-            // A full window of shorter answers stays within a share.
+            // A full window of smaller responses stays within a share.
             if open.is_reading && response.shown_bytes() > open.bytes / WINDOW_BYTES.div_ceil(SHARE_BYTES) {
                 let earlier = self.long_answers.insert((open.principal, open.lane.size), now + LONG_ANSWERS_FOR);
                 if earlier.is_none() {
@@ -140,7 +141,7 @@ impl<T> Flow<T> {
         }
     }
 
-    /// Drops a question, unless it was sent already. Returns whether it was dropped.
+    /// Drops a request, unless it was sent already. Returns whether it was dropped.
     pub(super) fn withdraw(&mut self, to: NodeId, ask: RequestId) -> bool {
         let mut lanes =
             self.lanes.range_mut(FlowLane { to, size: AskSize::Short }..=FlowLane { to, size: AskSize::Long });
@@ -154,7 +155,7 @@ impl<T> Flow<T> {
         self.is_backed_up() && (delta.len() > SHORT_BYTES as usize || has_waiting())
     }
 
-    /// Returns whether a question has not been sent yet.
+    /// Returns whether a request has not been sent yet.
     pub(super) fn is_waiting(&self, ask: RequestId) -> bool {
         self.lanes.values().any(|lane| lane.waiting.contains(ask))
     }
@@ -165,7 +166,7 @@ impl<T> Flow<T> {
             && self.lanes.values().map(|lane| lane.waiting.delta_bytes()).sum::<usize>() > WINDOW_BYTES
     }
 
-    /// Forgets all questions to `node`, because the connection to it is lost.
+    /// Drops all requests to `node`, because the connection to it is lost.
     pub(super) fn lost(&mut self, node: NodeId) {
         self.lanes.retain(|lane, _| lane.to != node);
         self.open.retain(|_, open| open.lane.to != node);
@@ -175,7 +176,7 @@ impl<T> Flow<T> {
         self.look_at
     }
 
-    /// Releases questions that are past their deadline, and sends those that have room now.
+    /// Releases requests that are past their deadline, and sends those that have capacity now.
     pub(super) fn tick(&mut self, now: Instant, out: &mut VecDeque<Ask<T>>) {
         if self.look_at.is_some_and(|at| at <= now) {
             let ended: Vec<SentAsk> =
@@ -187,7 +188,7 @@ impl<T> Flow<T> {
         }
     }
 
-    /// Frees the bytes of a question that was answered or has expired.
+    /// Frees the bytes of a request that has its response or has expired.
     fn arrived(&mut self, open: &SentAsk) {
         if let Some(lane) = self.lanes.get_mut(&open.lane) {
             lane.under_way -= open.bytes;
@@ -200,7 +201,7 @@ impl<T> Flow<T> {
     fn advance(&mut self, now: Instant, out: &mut VecDeque<Ask<T>>) {
         for (id, lane) in &mut self.lanes {
             let is_exact = |ask: &Ask<T>| {
-                // A long question for an object names the size that the replica has reported.
+                // A large request for an object names the size that the replica has reported.
                 let is_guess = is_reading(&ask.request) && (id.size != AskSize::Long || is_scan(&ask.request));
                 !is_guess || self.long_answers.get(&(ask.principal, id.size)).is_some_and(|until| *until > now)
             };
@@ -229,7 +230,7 @@ impl AskSize {
 }
 
 impl<T> PeerWindow<T> {
-    /// Counts a question as under way, and returns it for sending.
+    /// Counts a request as in flight, and returns it for sending.
     fn begin(
         &mut self,
         now: Instant,
@@ -250,8 +251,8 @@ impl<T> PeerWindow<T> {
         ask
     }
 
-    /// Removes a waiting question that may be sent. `is_limited` selects the questions that must fit their client's share,
-    /// given the bytes under way.
+    /// Removes a waiting request that may be sent. `is_limited` selects the requests that must fit their client's
+    /// share, given the bytes in flight.
     fn pop(&mut self, is_limited: impl Fn(&Ask<T>, usize) -> bool) -> Option<Ask<T>> {
         let fits = |ask: &Ask<T>, bytes_max| self.under_way + weight(&ask.request) <= bytes_max;
         let is_first_of_client =
@@ -269,13 +270,13 @@ impl<T> PeerWindow<T> {
     }
 }
 
-/// Returns the `bytes_max` for a question that is repeated because its object has `bytes`. The object may grow
+/// Returns the `bytes_max` for a request that is repeated because its object has `bytes`. The object may grow
 /// meanwhile.
 pub(super) const fn room_for(bytes: u32) -> u32 {
     bytes.saturating_add(bytes / 8)
 }
 
-/// Returns the bytes of the delta or operation in a question that counts.
+/// Returns the bytes of the delta or operation in a request that counts.
 fn delta_bytes(request: &ReplicaRequest) -> usize {
     if is_reading(request) { 0 } else { weight(request) }
 }
@@ -294,7 +295,7 @@ const fn is_reading(request: &ReplicaRequest) -> bool {
     )
 }
 
-/// Returns the bytes that a question and its answer can have, or 0 if the question does not count.
+/// Returns the bytes that a request and its response can have, or 0 if the request does not count.
 fn weight(request: &ReplicaRequest) -> usize {
     let written = |bytes: usize| {
         let names_bytes = request.place().map_or(0, |place| place.collection.len() + place.key.len());
@@ -310,10 +311,10 @@ fn weight(request: &ReplicaRequest) -> usize {
         | ReplicaRequest::Hold { .. }
         | ReplicaRequest::Mint { .. }
         | ReplicaRequest::Bind { .. } => request.written_bytes().map_or(0, written),
-        // The longest answer has twice this size, and a link buffers four windows.
+        // The largest response has twice this size, and a link buffers four windows.
         ReplicaRequest::Propose(proposal) if proposal.write.is_none() => MEDIUM_BYTES as usize,
         ReplicaRequest::Propose(proposal) => written(proposal.written_bytes()),
-        // The proposer limits its questions itself.
+        // The proposer limits its requests itself.
         ReplicaRequest::Vote { .. } => 0,
         // These can wait for minutes. The host limits them and their reports, in `watch_shares`.
         ReplicaRequest::Watch(
@@ -323,27 +324,29 @@ fn weight(request: &ReplicaRequest) -> usize {
     }
 }
 
-/// Bytes under way in one lane at a time: a quarter of what a connection buffers for its reader.
+/// Bytes in flight in one traffic class at a time: a quarter of what a connection buffers for its reader.
 const WINDOW_BYTES: usize = 16 << 20;
-/// Bytes under way in one lane for one client, while others use the node. At a round trip of 50 ms, this is 60 MB a second.
+/// Bytes in flight in one traffic class for one client, while others use the node. At a round trip of 50 ms, this is 60
+/// MB a second.
 const SHARE_BYTES: usize = 3 << 20;
-/// Bytes under way from which reads count in their client's share even without a long answer. A replica can hold the reads of a
-/// costly client for seconds, so they must leave room for the shares of others.
+/// Bytes in flight from which reads count in their client's share even without a large response. A replica can hold the
+/// reads of a costly client for seconds, so they must leave capacity for the shares of others.
 const GUESSED_BYTES_MAX: usize = WINDOW_BYTES - 2 * SHARE_BYTES;
-/// How long the reads of a client count in its share after a long answer. Guess: far longer than a link takes for a window.
+/// How long the reads of a client count in its share after a large response. Guess: far longer than a link takes for a
+/// window.
 const LONG_ANSWERS_FOR: Duration = Duration::from_secs(30);
-/// Bytes beyond the window, for clients that have no other question under way.
+/// Bytes beyond the window, for clients that have no other request in flight.
 const RESERVE_BYTES: usize = 6 << 20;
 /// Bytes of a write on a link beside its names and its content.
 const FRAME_BYTES: usize = 64;
-/// Writes up to this size never wait for longer ones. A read counts with this size if this node holds the object.
+/// Writes up to this size never wait for larger ones. A read counts with this size if this node holds the object.
 pub(super) const SHORT_BYTES: u32 = 16 << 10;
-/// Questions up to this size never wait for longer ones. Guess: more than most objects have.
+/// Requests up to this size never wait for larger ones. Guess: more than most objects have.
 pub(super) const MEDIUM_BYTES: u32 = 32 << 10;
-/// The least time for which a question without an answer counts. Otherwise a client with short deadlines would free
-/// the window while its bytes are still under way. Guess: a slow link carries a window in this time.
+/// The least time for which a request without a response counts. Otherwise a client with short deadlines would free
+/// the window while its bytes are still in flight. Guess: a slow link carries a window in this time.
 const CARRIED_WITHIN: Duration = Duration::from_secs(1);
-/// Pause between two checks of the waiting questions, in case an answer never comes.
+/// Interval between two checks of the waiting requests, in case a response never comes.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(20);
 
 #[cfg(test)]

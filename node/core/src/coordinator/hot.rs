@@ -2,7 +2,7 @@
 //!
 //! Shape: there are `COUNTERS_COUNT` counters. A collection without a counter takes over the smallest one and
 //! its count, which is noted as a possible error. All counts are halved from time to time, so that
-//! collections that are no longer hot make room. Source: Metwally, Agrawal, El Abbadi, Efficient Computation
+//! collections that are no longer hot free capacity. Source: Metwally, Agrawal, El Abbadi, Efficient Computation
 //! of Frequent and Top-k Elements in Data Streams (2005), space-saving.
 //! Invariants: a collection with more than one in `COUNTERS_COUNT` of the counted requests has a counter; a
 //! reported share is never too high.

@@ -1,8 +1,8 @@
-//! Counts for metrics: how long requests took, and how each replica answered.
+//! Counts for metrics: how long requests took, and how each replica responded.
 //!
 //! Shape: counts since the process began, with one entry for each node that was ever asked. Units:
 //! `Duration`, in buckets whose bounds double from 250 µs to 8 s.
-//! Invariants: a question is counted once: as answered, refused, late or lost. Watches and scans are not
+//! Invariants: a replica request is counted once: as served, refused, late or lost. Watches and scans are not
 //! timed, because a watch waits on purpose, and pages differ in size.
 
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ pub struct CoordinatorFigures {
     pub writes: Times,
     /// Counts that operations add while they run.
     pub noted: StepCounters,
-    /// How each node answered, this one included.
+    /// How each node responded, this one included.
     pub replicas: BTreeMap<NodeId, ReplicaFigures>,
 }
 
@@ -45,16 +45,16 @@ impl StepCounters {
     }
 }
 
-/// How a replica answered.
+/// How a replica responded.
 #[derive(Clone, Debug, Default)]
 pub struct ReplicaFigures {
-    /// Time from a question to its answer.
+    /// Time from a replica request to its response.
     pub answers: Times,
-    /// Questions that the replica refused, because of another view, overload, a full disk or failed storage.
+    /// Requests that the replica refused, because of another view, overload, a full disk or failed storage.
     pub refused: u64,
-    /// Questions without an answer at the deadline of the request.
+    /// Replica requests without a response at the deadline of the request.
     pub late: u64,
-    /// Questions without an answer when the connection ended.
+    /// Replica requests without a response when the connection ended.
     pub lost: u64,
 }
 
@@ -70,7 +70,7 @@ impl CoordinatorFigures {
         }
     }
 
-    /// Counts an answer of a replica.
+    /// Counts a response of a replica.
     pub(super) fn answered(&mut self, from: NodeId, response: &PeerResponse, took: Duration) {
         let is_one_object = matches!(
             response,

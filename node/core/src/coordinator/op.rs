@@ -95,7 +95,7 @@ impl Op {
         }
     }
 
-    /// Continues without an answer of `node`, because the connection to it is lost.
+    /// Continues without a response of `node`, because the connection to it is lost.
     pub(super) fn lost(&mut self, cx: &mut StepContext<'_>, node: NodeId) -> Step {
         match self {
             Self::Read(read) => read.lost(cx, node),
@@ -115,7 +115,7 @@ impl Op {
         Step::Pending
     }
 
-    /// Answers a write at its client's deadline, and lets it go on.
+    /// Responds to a write at its client's deadline, and lets it go on.
     pub(super) fn out_of_time(&mut self, cx: &mut StepContext<'_>) -> Step {
         if let Self::Write(write) = self { write.out_of_time(cx) } else { Step::Pending }
     }
@@ -156,7 +156,7 @@ impl Op {
         }
     }
 
-    /// Returns whether the operation has answered and waits for no replica.
+    /// Returns whether the operation has responded and waits for no replica.
     pub(super) fn is_finished(&self) -> bool {
         match self {
             Self::Read(read) => read.is_finished(),
@@ -169,13 +169,13 @@ impl Op {
         }
     }
 
-    /// Returns whether a replica may still answer.
+    /// Returns whether a replica may still respond.
     pub(super) fn asks_outstanding(&self) -> bool {
         match self {
             Self::Read(read) => read.outstanding() > 0,
             Self::Write(write) => write.outstanding() > 0,
             Self::Scan(scan) => scan.outstanding() > 0,
-            // A watch asks a replica several questions at once, and does not count them.
+            // A watch sends a replica several requests at once, and does not count them.
             Self::Watch(_) => true,
             Self::Proposing(proposing) => proposing.outstanding() > 0,
             Self::Batch(_) | Self::Confirming(_) => false,
@@ -195,8 +195,8 @@ impl Op {
         }
     }
 
-    /// Returns the bytes that handling `response` may have to work on. A short answer can begin the merge of long objects that
-    /// other replicas have shown, or a removal that needs the whole context.
+    /// Returns the bytes that handling `response` may have to work on. A small response can begin the merge of large
+    /// objects that other replicas have shown, or a removal that needs the whole context.
     pub(super) fn work_bytes(&self, response: &PeerResponse) -> usize {
         let earlier_bytes = match self {
             Self::Read(read) => read.held_bytes(),
@@ -207,7 +207,7 @@ impl Op {
         response.shown_bytes().max(earlier_bytes)
     }
 
-    /// Returns the error for further reads, if this is a batch and its answer is full.
+    /// Returns the error for further reads, if this is a batch and its response is full.
     pub(super) fn refuses_reads(&self) -> Option<RequestError> {
         if let Self::Batch(batch) = self { batch.refuses_reads() } else { None }
     }

@@ -1,9 +1,9 @@
-//! Passes a read or write of a consistent keyspace to the key's proposer, and its answer to the client.
+//! Passes a read or write of a consistent keyspace to the key's proposer, and its response to the client.
 //!
 //! Shape: the proposer is the first replica that can be reached. If it is lost or silent, the next one is asked as well, and the
-//! first answer counts. The ticket of a write makes that safe.
+//! first response counts. The idempotency key of a write makes that safe.
 //! Source: docs/design/conditional-writes.md#proposers.
-//! Invariant: once a proposer may have applied a write, the answer is its outcome or `unknown`.
+//! Invariant: once a proposer may have applied a write, the response is its outcome or `unknown`.
 
 use shoal_protocol::causality::EncodedContext;
 use shoal_protocol::client::{ClientResponse, Get, Got};
@@ -25,9 +25,9 @@ pub(crate) struct Proposing {
     /// Replicas that were not asked yet, in the order in which they will be.
     candidates: Vec<NodeId>,
     waiting: SortedSet<NodeId>,
-    /// Whether a proposer that will not answer may have applied the write.
+    /// Whether a proposer that will not respond may have applied the write.
     may_be_applied: bool,
-    /// The refusal of a proposer, while the answer of another one is awaited.
+    /// The refusal of a proposer, while the response of another one is awaited.
     refusal: Option<RequestError>,
     answered: bool,
 }
@@ -60,7 +60,7 @@ impl Proposing {
         Ok(Self { proposal, needed, candidates, waiting, may_be_applied: false, refusal: None, answered: false })
     }
 
-    /// Creates the read for an ordinary `Get`. Its answer includes every context that a client can have.
+    /// Creates the read for an ordinary `Get`. Its response includes every context that a client can have.
     pub(crate) fn of_get(around: ClusterView<'_>, get: Get) -> Result<Self, RequestError> {
         validate::no_replies(get.r)?;
         Self::new(around, Proposal { place: get.place, write: None, is_failover: false })

@@ -1,10 +1,10 @@
-//! Counts answers, and decides whether a quorum is reached, still possible, or impossible.
+//! Quorum counting: decides from the responses whether a quorum is reached, still possible, or impossible.
 //!
 //! Shape: each operation has one `Tally`. It lists, for each active layout, the replicas and how many of them
-//! must answer. An answer counts once in every layout that lists its sender. Source:
+//! must respond. A response counts once in every layout that lists its sender. Source:
 //! docs/design/layouts.md#quorum-numbers; etcd raft `quorum` for the three verdicts.
-//! Invariant: a verdict other than `Pending` changes only if a lost node answers after all or gets a stand-in, if an
-//! answer is revoked, or if a layout is added.
+//! Invariant: a verdict other than `Pending` changes only if a lost node responds after all or gets a fallback, if a
+//! response is revoked, or if a layout is added.
 
 use shoal_protocol::error::saturating_u8;
 use shoal_protocol::id::NodeId;
@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum QuorumVerdict {
-    /// Further answers will decide.
+    /// Further responses will decide.
     Pending,
     /// Every layout has its quorum.
     Reached,
@@ -20,7 +20,7 @@ pub(crate) enum QuorumVerdict {
     Impossible,
 }
 
-/// The answers to one operation: which replicas can answer, which have answered, and which will not.
+/// The responses to one operation: which replicas can respond, which have responded, and which will not.
 #[derive(Clone, Debug)]
 pub(crate) struct Tally {
     layouts: Vec<(Nodes, u8)>,
@@ -32,7 +32,7 @@ pub(crate) struct Tally {
 type Nodes = SmallVec<[NodeId; 4]>;
 
 impl Tally {
-    /// Creates a tally from the replicas of each layout and the number of answers that it needs.
+    /// Creates a tally from the replicas of each layout and the number of responses that it needs.
     pub(crate) fn new(layouts: Vec<(Nodes, u8)>) -> Self {
         Self { layouts, answered: Nodes::new(), lost: Nodes::new() }
     }
@@ -59,7 +59,7 @@ impl Tally {
         })
     }
 
-    /// Counts an answer of `from`. A second answer of the same node changes nothing.
+    /// Counts a response of `from`. A second response of the same node changes nothing.
     pub(crate) fn answer(&mut self, from: NodeId) {
         if !self.answered.contains(&from) {
             self.answered.push(from);
@@ -67,31 +67,31 @@ impl Tally {
         self.hope(from);
     }
 
-    /// Notes that `from` will not answer, because it refused or its connection is lost.
+    /// Notes that `from` will not respond, because it refused or its connection is lost.
     pub(crate) fn lose(&mut self, from: NodeId) {
         if !self.answered.contains(&from) && !self.lost.contains(&from) {
             self.lost.push(from);
         }
     }
 
-    /// Notes that `from` can count again, because a stand-in was asked in its place.
+    /// Notes that `from` can count again, because a fallback was asked in its place.
     pub(crate) fn hope(&mut self, from: NodeId) {
         self.lost.retain(|node| *node != from);
     }
 
-    /// Withdraws the answer of `from`, which then counts as lost.
+    /// Withdraws the response of `from`, which then counts as lost.
     pub(crate) fn revoke(&mut self, from: NodeId) {
         if let Some(at) = self.answered.iter().position(|node| *node == from) {
             self.lost.push(self.answered.swap_remove(at));
         }
     }
 
-    /// Returns the number of answers in the layout that is furthest from its quorum.
+    /// Returns the number of responses in the layout that is furthest from its quorum.
     pub(crate) fn answered_count(&self) -> u8 {
         self.reach(|node| self.answered.contains(node)).0
     }
 
-    /// Returns the number of answers needed in the layout that is furthest from its quorum.
+    /// Returns the number of responses needed in the layout that is furthest from its quorum.
     pub(crate) fn needed(&self) -> u8 {
         self.reach(|node| self.answered.contains(node)).1
     }
@@ -106,7 +106,7 @@ impl Tally {
         }
     }
 
-    /// Returns for each layout how many replicas have answered, how many have answered or still can, and how
+    /// Returns for each layout how many replicas have responded, how many have responded or still can, and how
     /// many are needed.
     fn counts(&self) -> impl Iterator<Item = (u8, u8, u8)> + '_ {
         self.layouts.iter().map(move |(members, needed)| {

@@ -1,10 +1,10 @@
-//! Reads one object: merges the copies of R replicas, and repairs those that were behind.
+//! Quorum read of one object, with read repair: merges the copies of R replicas, and repairs those that were behind.
 //!
 //! Shape: a coordinator that is a replica reads its own copy first. It sends the digest of that copy to the
-//! others, which answer `Same` or their object. A further replica is asked after the hedge delay, when a
+//! others, which respond with `Same` or their object. A further replica is asked after the hedge delay, when a
 //! replica is lost, or while the merged object does not contain `min_ctx`. A replica that showed less than
 //! the merged object is sent what it lacks (read repair, Dynamo §5).
-//! Source: docs/design/requests.md#reads. Invariant: an answer contains the synced state of R different
+//! Source: docs/design/requests.md#reads. Invariant: a response contains the synced state of R different
 //! replicas, or says that it does not.
 
 pub(crate) mod hedge;
@@ -30,7 +30,7 @@ use super::{ClusterView, Step, StepContext, VIEW_RETRY, validate};
 pub(crate) struct Read {
     place: Place,
     conflict: Conflict,
-    /// The client has seen this context, and the answer must contain it. Its seal was verified.
+    /// The client has seen this context, and the response must contain it. Its seal was verified.
     min_ctx: Option<EncodedContext>,
     pub(super) partition: Partition,
     r: Option<u8>,
@@ -39,15 +39,15 @@ pub(crate) struct Read {
     primaries_count: usize,
     /// Replicas that were not asked yet, in the order in which they will be.
     candidates: Vec<NodeId>,
-    /// Replicas that were asked and have not answered, each with the digest that it was sent.
+    /// Replicas that were asked and have not responded, each with the digest that it was sent.
     waiting: SortedMap<NodeId, Option<Digest>>,
     /// Replicas that refused because of a differing view. They are asked again.
     behind: SortedSet<NodeId>,
-    /// Replicas that have answered, each with the digest of what it holds, as far as this read knows.
+    /// Replicas that have responded, each with the digest of what it holds, as far as this read knows.
     replies: SortedMap<NodeId, Digest>,
     /// The digest of this node's own copy. A replica that has the same one need not send its object.
     have: Option<Digest>,
-    /// The bytes to ask for, once a replica has reported that its object is long.
+    /// The bytes to ask for, once a replica has reported that its object is large.
     room_bytes: Option<u32>,
     /// The horizon at which the replies were given.
     horizon: Day,
@@ -59,7 +59,7 @@ pub(crate) struct Read {
 /// The objects that replicas have shown, merged.
 #[derive(Debug)]
 enum Merged {
-    /// All replicas have shown the same object: its canonical bytes. They are empty before the first answer.
+    /// All replicas have shown the same object: its canonical bytes. They are empty before the first response.
     Same(Bytes),
     /// Replicas have shown different objects: the merged object, and each shown one with its digest.
     Joined(Box<Object>, Vec<(Digest, Object)>),
@@ -141,7 +141,7 @@ impl Read {
         Step::Pending
     }
 
-    /// Adds the quorums of newly active layouts. Earlier answers still count, because they were given after
+    /// Adds the quorums of newly active layouts. Earlier responses still count, because they were given after
     /// the read began. After a new horizon they do not.
     pub(crate) fn view_changed(&mut self, cx: &mut StepContext<'_>) {
         if std::mem::replace(&mut self.horizon, cx.around.calendar.horizon) != self.horizon {
@@ -196,7 +196,7 @@ impl Read {
         }
     }
 
-    /// Continues without `node`, which will not answer.
+    /// Continues without `node`, which will not respond.
     pub(crate) fn lost(&mut self, cx: &mut StepContext<'_>, node: NodeId) -> Step {
         self.waiting.remove(&node);
         self.behind.remove(&node);
@@ -208,7 +208,7 @@ impl Read {
         self.decide(cx)
     }
 
-    /// Repeats questions that were refused because of a differing view, and asks one more replica.
+    /// Repeats requests that were refused because of a differing view, and asks one more replica.
     pub(crate) fn woken(&mut self, cx: &mut StepContext<'_>) -> Step {
         if self.answered {
             return Step::Pending;
@@ -223,7 +223,7 @@ impl Read {
         Step::Pending
     }
 
-    /// Ends the read at its deadline. `Stale`: enough replicas have answered, but they lack what the client
+    /// Ends the read at its deadline. `Stale`: enough replicas have responded, but they lack what the client
     /// has seen.
     pub(crate) fn expired(&mut self, cx: &mut StepContext<'_>) -> Step {
         if self.answered {
@@ -241,8 +241,8 @@ impl Read {
         self.waiting.len()
     }
 
-    /// Returns the size of the objects that replicas have shown, or of a long one that they were asked for; 0 after
-    /// the answer.
+    /// Returns the size of the objects that replicas have shown, or of a large one that they were asked for; 0 after
+    /// the response.
     pub(crate) fn held_bytes(&self) -> usize {
         if self.answered { 0 } else { self.merged.bytes().max(self.room_bytes.unwrap_or(0) as usize) }
     }
@@ -253,7 +253,7 @@ impl Read {
     }
 
     pub(crate) fn is_finished(&self) -> bool {
-        // Late answers serve only read repair, which is not worth another copy of a long object.
+        // Late responses serve only read repair, which is not worth another copy of a large object.
         self.answered
             && (self.waiting.is_empty() || self.room_bytes.is_some() || self.merged.bytes() > MEDIUM_BYTES as usize)
     }
@@ -319,7 +319,7 @@ impl Read {
                 if self.waiting.is_empty() && self.behind.is_empty() {
                     self.repair(cx);
                     let object = self.merged.encode();
-                    // If a replica has not answered, it may have the context, and a later read may find it.
+                    // If a replica has not responded, it may have the context, and a later read may find it.
                     let all = self.replies.len() == self.primaries_count;
                     self.answer(Err(if all {
                         RequestError::ContextLost { object }
@@ -359,12 +359,12 @@ impl Read {
         Step::Answer(result)
     }
 
-    /// Returns whether the merged object has what the client has seen, except for the actors that replicas may forget.
+    /// Returns whether the merged object has what the client has seen, except for the actors that replicas may purge.
     fn covers_min_ctx(&self) -> bool {
         self.min_ctx.as_ref().is_none_or(|seen| self.merged.covers(seen, self.horizon))
     }
 
-    /// Asks further replicas until enough have answered or can still answer.
+    /// Asks further replicas until enough have responded or can still respond.
     fn ask_enough(&mut self, cx: &mut StepContext<'_>) {
         loop {
             let Self { replies, waiting, behind, .. } = &*self;
@@ -406,15 +406,15 @@ impl Read {
 
     fn ask(&mut self, cx: &mut StepContext<'_>, node: NodeId) {
         self.waiting.insert(node, self.have);
-        // If this node holds the object, the usual answer is `Same`.
+        // If this node holds the object, the usual response is `Same`.
         let usual_bytes = if self.have.is_some() { SHORT_BYTES } else { MEDIUM_BYTES };
         let bytes_max = cx.limit_for(node, self.room_bytes.unwrap_or(usual_bytes));
         cx.ask(node, ReplicaRequest::Get { place: self.place.clone(), have: self.have, bytes_max });
     }
 }
 
-/// Checks the bytes that another replica has shown. Of a long object only the context is read, which this node must seal.
-/// Decoding all of it would take milliseconds, and the replica has verified its checksum.
+/// Checks the bytes that another replica has shown. Of a large object only the context is read, which this node must
+/// seal. Decoding all of it would take milliseconds, and the replica has verified its checksum.
 fn is_object(bytes: &Bytes) -> bool {
     if bytes.len() <= SHORT_BYTES as usize {
         Object::decode_shared(bytes).is_ok()

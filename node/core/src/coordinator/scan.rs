@@ -2,7 +2,7 @@
 //!
 //! Shape: each replica that is read has a `Feed`. A row is merged only when a quorum of feeds has shown
 //! its next row or its end. Otherwise a feed could still bring an earlier one (docs/design/requests.md#scans).
-//! If a replica is slow, one more is read, and the page goes on with those that answer first.
+//! If a replica is slow, one more is read, and the page goes on with those that respond first.
 //! Tombstones and expired rows are merged but not returned. A replica that showed less than the merged object
 //! is sent what it lacks. A page ends after `limit` returned rows, `EXAMINED_ROWS_MAX` examined rows,
 //! or merges of `MERGED_WEIGHT_MAX`. It also ends before a further row that would take it beyond `answer_bytes_max`.
@@ -41,9 +41,10 @@ pub(crate) struct ScanPages {
     tally: Tally,
     candidates: Vec<NodeId>,
     feeds: BTreeMap<NodeId, Feed>,
-    /// Replicas that were too slow. They are no candidates until their answers, for an earlier position, have arrived.
+    /// Replicas that were too slow. They are no candidates until their responses, for an earlier position, have
+    /// arrived.
     passed_over: Vec<NodeId>,
-    /// When to read one more replica, unless the open questions are answered before.
+    /// When to read one more replica, unless the open requests are served before.
     hedge_at: Option<Instant>,
     /// The last examined row; the page continues after it.
     position: Option<ScanPosition>,
@@ -64,7 +65,7 @@ pub(crate) struct ScanPages {
 /// The rows that one replica has sent and that are not merged yet. This is not the change feed of a store.
 #[derive(Debug, Default)]
 struct Feed {
-    /// Collection, key and canonical bytes of each object. An object that is too long for a page has no bytes.
+    /// Collection, key and canonical bytes of each object. An object that is too large for a page has no bytes.
     rows: VecDeque<(Bytes, Bytes, Bytes)>,
     finished: bool,
     waiting: bool,
@@ -206,7 +207,7 @@ impl ScanPages {
         }
     }
 
-    /// Repeats the questions that were refused because of a differing view, and reads one more replica if one is slow.
+    /// Repeats the requests that were refused because of a differing view, and reads one more replica if one is slow.
     pub(crate) fn woken(&mut self, cx: &mut StepContext<'_>) -> Step {
         for feed in self.feeds.values_mut().filter(|feed| feed.is_behind) {
             (feed.is_behind, feed.waiting) = (false, false);
@@ -226,7 +227,7 @@ impl ScanPages {
         self.advance(cx)
     }
 
-    /// Answers `unavailable` at the deadline.
+    /// Responds with `unavailable` at the deadline.
     pub(crate) fn expired(&mut self, _cx: &mut StepContext<'_>) -> Step {
         if self.answered {
             return Step::Pending;
@@ -307,7 +308,7 @@ impl ScanPages {
         self.objects_at(next).map(Bytes::len).max().filter(|_| self.scan.values).unwrap_or(0)
     }
 
-    /// Ends the page behind a row that is too long for it, so that the rows after it can still be read.
+    /// Ends the page behind a row that is too large for it, so that the rows after it can still be read.
     fn leave_out(&mut self, row: ScanPosition) -> Step {
         if row.1.starts_with(&self.scan.prefix) && std::mem::take(&mut self.complete) {
             self.left_out = Some(row.clone());
@@ -339,8 +340,8 @@ impl ScanPages {
     }
 
     fn ask(&mut self, cx: &mut StepContext<'_>, nodes: &[NodeId]) {
-        // If many rows were deleted, ask for more rows at once, so that a short page does not take many
-        // questions.
+        // If many rows were deleted, ask for more rows at once, so that a small page does not take many
+        // replica requests.
         let deleted = self.examined - self.rows.len();
         let left = (self.scan.limit as usize - self.rows.len()).max(2 * deleted);
         for node in nodes {
@@ -352,7 +353,7 @@ impl ScanPages {
             cx.wake_at(*self.hedge_at.insert(cx.around.now.instant + HEDGE_DELAY));
 
             // In a collection the prefix selects a range. In a partition it is a filter, with which a replica could
-            // pass over any number of rows for one answer. So the coordinator applies that filter.
+            // pass over any number of rows for one response. So the coordinator applies that filter.
             let (collection, prefix) = match &self.scan.scope {
                 ScanScope::Collection(collection) => (Some(collection.clone()), self.scan.prefix.clone()),
                 ScanScope::Partition(_) => (None, Bytes::new()),
@@ -480,14 +481,14 @@ impl ScanPages {
     }
 }
 
-/// Longest cursor that is decoded: the longest names, and room for their lengths.
+/// Largest cursor that is decoded: the longest names, and space for their lengths.
 const CURSOR_BYTES_MAX: usize = COLLECTION_BYTES_MAX + KEY_BYTES_MAX + 16;
 /// Rows examined for one page. Without this limit a page could spend all its time on deleted rows.
 const EXAMINED_ROWS_MAX: usize = 20_000;
 /// Bytes examined for one page, in full pages. This limits a scan for keys, which returns no objects.
 const EXAMINED_PAGES_MAX: usize = 2;
-/// Weight of the objects that are decoded and merged for one page. A short row of nested maps can weigh a hundred times its
-/// bytes, and the event loop merges a page without a pause.
+/// Weight of the objects that are decoded and merged for one page. A small row of nested maps can weigh a hundred times
+/// its bytes, and the event loop merges a page without yielding.
 const MERGED_WEIGHT_MAX: usize = 4 << 20;
 /// Rows requested from a replica at a time.
 const FEED_ROWS_MAX: usize = 2_000;

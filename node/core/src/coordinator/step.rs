@@ -14,9 +14,9 @@ use super::{Ask, ClusterView, MissedWrite};
 
 /// The result of a step.
 pub(crate) enum Step {
-    /// There is no answer yet.
+    /// There is no response yet.
     Pending,
-    /// Answer the caller. The operation can go on afterwards, to repair replicas or to count further acks.
+    /// Respond to the caller. The operation can go on afterwards, to repair replicas or to count further acks.
     Answer(Result<ClientResponse, RequestError>),
 }
 
@@ -26,43 +26,44 @@ pub(crate) struct StepContext<'a> {
     pub(crate) deadline: Instant,
     pub(crate) hedge: &'a Hedge,
     pub(super) next_id: &'a mut u64,
-    /// Questions to send, each with whether its answer is passed to the operation. The coordinator adds the caller.
+    /// Replica requests to send, each with whether its response is passed to the operation. The coordinator adds the
+    /// caller.
     pub(super) questions: Vec<(Ask<()>, bool)>,
     pub(super) exchange: Vec<NodeId>,
     pub(super) missed_writes: Vec<MissedWrite>,
     pub(super) wake: Option<Instant>,
-    /// Counters to add to the coordinator's figures.
+    /// Counters to add to the coordinator's metrics.
     pub(crate) noted: StepCounters,
-    /// Whether a write may wait for further acks after its answer.
+    /// Whether a write may wait for further acks after its response.
     pub(crate) may_linger: bool,
-    /// Approximate limit for the objects in one answer, in bytes.
+    /// Approximate limit for the objects in one response, in bytes.
     pub(crate) answer_bytes_max: usize,
     pub(crate) shared_rows: &'a mut SharedRows,
     pub(crate) full_replicas: &'a mut FullReplicas,
 }
 
 impl StepContext<'_> {
-    /// Asks a replica. The answer is passed to this operation.
+    /// Asks a replica. The response is passed to this operation.
     pub(crate) fn ask(&mut self, to: NodeId, request: ReplicaRequest) {
         self.push(to, request, true);
     }
 
-    /// Returns the `bytes_max` of a question for an object. This node's own replica needs none.
+    /// Returns the `bytes_max` of a request for an object. This node's own replica needs none.
     pub(crate) fn limit_for(&self, to: NodeId, bytes: u32) -> Option<u32> {
         (to != self.around.me).then_some(bytes)
     }
 
-    /// Returns the id that the next question will get.
+    /// Returns the id that the next replica request will get.
     pub(crate) const fn next_ask(&self) -> RequestId {
         RequestId(*self.next_id + 1)
     }
 
-    /// Sends a replica a request, and ignores the answer.
+    /// Sends a replica a request, and ignores the response.
     pub(crate) fn notify(&mut self, to: NodeId, request: ReplicaRequest) {
         self.push(to, request, false);
     }
 
-    /// Requests an exchange of system state with a node that has another view.
+    /// Requests an exchange of cluster metadata with a node that has another view.
     pub(crate) fn exchange(&mut self, with: NodeId) {
         self.exchange.push(with);
     }

@@ -1,4 +1,4 @@
-//! Golden traces of the coordinator: its questions, the answers and its effects as text, so that a change
+//! Golden traces of the coordinator: its replica requests, the responses and its effects as text, so that a change
 //! shows as a diff.
 
 use std::collections::BTreeMap;
@@ -52,11 +52,11 @@ struct Scene {
     calendar: Calendar,
     asks: Vec<(RequestId, NodeId)>,
     trace: String,
-    /// The last answer to a caller.
+    /// The last response to a caller.
     answered: Option<Result<ClientResponse, RequestError>>,
     /// The name of the client that sends the next request.
     principal: &'static str,
-    /// How long clients wait for an answer.
+    /// How long clients wait for a response.
     deadline: Duration,
 }
 
@@ -156,7 +156,7 @@ impl Scene {
         self.run(|c, around, out| c.start_batch(around, 9, call, out));
     }
 
-    /// Answers the newest question to `node`.
+    /// Responds to the newest replica request to `node`.
     fn answer(&mut self, node: u64, response: PeerResponse) {
         let ask = self.asks.iter().rev().find(|(_, to)| to.0 == node).expect("it got a request").0;
         self.trace.push_str(&format!("  {node} says {}\n", said(&response)));
@@ -386,7 +386,7 @@ fn a_replica_that_is_catching_up_is_not_read_from_and_admits_writes_last() {
     scene.start(write(None));
     scene.answer(2, PeerResponse::Refused(Refusal::Overloaded));
     scene.answer(3, PeerResponse::Refused(Refusal::Overloaded));
-    // Replicas know before this node that they are catching up. The one object is not enough for an answer,
+    // Replicas know before this node that they are catching up. The one object is not enough for a response,
     // and the two refusals do not count as "absent".
     scene.replaced.clear();
     scene.start(get(None));

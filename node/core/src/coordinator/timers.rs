@@ -9,7 +9,8 @@ use super::{ClusterView, Coordinator, Effect, overloaded};
 impl<T: Copy> Coordinator<T> {
     /// Handles the timers that are due, the earliest first.
     pub(super) fn fire_timers(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
-        // A read that has merged long objects takes milliseconds to end. Further timers then wait for the next turn.
+        // A read that has merged large objects takes milliseconds to end. Further timers then wait for the next loop
+        // iteration.
         let mut work_bytes = 0;
         while work_bytes < PORTION_BYTES
             && let Some(&(at, id)) = self.timers.first().filter(|(at, _)| *at <= around.now.instant)
@@ -22,7 +23,7 @@ impl<T: Copy> Coordinator<T> {
                 && acks_until > around.now.instant
                 && matches!(entry.op, Op::Write(_))
             {
-                // The client gets its answer now. The write goes on, because each missing ack is noted for handoff.
+                // The client gets its response now. The write goes on, because each missing ack is noted for handoff.
                 entry.deadline = acks_until;
                 self.timers.insert((acks_until, id));
                 self.step(around, id, out, Op::out_of_time);
@@ -44,5 +45,5 @@ impl<T: Copy> Coordinator<T> {
 }
 
 /// The least time that a write waits for missing acks, however short the client's deadline is. Guess: much longer than
-/// a sync of the log takes.
+/// a sync of the WAL takes.
 const ACKS_WITHIN: Duration = Duration::from_secs(1);

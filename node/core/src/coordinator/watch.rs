@@ -1,4 +1,4 @@
-//! Watches a key, a collection or a partition: answers as soon as something has changed since the client's cursor.
+//! Watches a key, a collection or a partition: responds as soon as something has changed since the client's cursor.
 //!
 //! Shape: the cursor contains a *mark* for every replica, which is a position in its change feed. The
 //! coordinator asks all reachable replicas which keys have changed since their marks. When the first one
@@ -7,7 +7,7 @@
 //! Source: docs/design/requests.md#watches, docs/decisions/0022.
 //! Invariants: the mark of a replica passes a changed key only after that key was read from that replica, so
 //! the client never misses the last state of a key. A returned object contains every write that W replicas
-//! had acknowledged before. The coordinator keeps nothing after the answer.
+//! had acknowledged before. The coordinator keeps nothing after the response.
 
 mod cursor;
 mod replicas;
@@ -45,17 +45,17 @@ pub(crate) struct Watch {
     seen: Option<Marks>,
     /// How far each replica has reported its changes.
     told: Marks,
-    /// Replicas that were asked for changes and have not answered.
+    /// Replicas that were asked for changes and have not responded.
     waiting: BTreeSet<NodeId>,
     /// Changed keys to be read, each with the replicas that reported it.
     changed: BTreeMap<Place, Reporters>,
     /// The same keys by their position in the reports. The oldest changes are read first, so that the marks advance
-    /// even if the answer has no room for all keys.
+    /// even if the response has no capacity for all keys.
     oldest_first: BTreeSet<(usize, Place)>,
     /// Approximate memory of all reports.
     reported_bytes: usize,
     reading: BTreeMap<Place, KeyRead>,
-    /// The first key that was read. The answer has it whatever its size, so that a mark advances.
+    /// The first key that was read. The response has it whatever its size, so that a mark advances.
     first: Option<Place>,
     rows: Vec<Row>,
     /// The horizon when the request began.
@@ -105,7 +105,7 @@ struct KeyRead {
 }
 
 impl KeyRead {
-    /// Returns about the size of the object, if a replica has shown or reported a long one; otherwise 0.
+    /// Returns about the size of the object, if a replica has shown or reported a large one; otherwise 0.
     fn long_bytes(&self) -> usize {
         let bytes = self.shown.iter().map(Bytes::len).fold(self.room_bytes as usize, usize::max);
         if bytes > MEDIUM_BYTES as usize { bytes } else { 0 }
@@ -269,7 +269,7 @@ impl Watch {
         }
     }
 
-    /// Answers at the deadline with the rows read so far, perhaps none.
+    /// Responds at the deadline with the rows read so far, perhaps none.
     pub(crate) fn expired(&mut self, cx: &StepContext<'_>) -> Step {
         if self.stage == WatchStage::Answered {
             Step::Pending
@@ -302,7 +302,7 @@ impl Watch {
         (self.conflict == Conflict::Refuse).then_some(self.place.keyspace)
     }
 
-    /// Returns the request that cancels the question `ask` for changes.
+    /// Returns the request that cancels the replica request `ask` for changes.
     pub(crate) fn cancellation(&self, ask: RequestId) -> ReplicaRequest {
         ReplicaRequest::Watch(WatchAsk::Cancel {
             place: self.place.clone(),
@@ -343,7 +343,7 @@ impl Watch {
         let ChangeReport { keys, through, is_gap } = report;
         self.waiting.remove(&from);
         if !matches!(self.stage, WatchStage::Waiting | WatchStage::Gathering) {
-            // The next question reports the same changes again, because the mark has not moved.
+            // The next replica request reports the same changes again, because the mark has not moved.
             return Step::Pending;
         }
 
@@ -373,7 +373,7 @@ impl Watch {
         self.advance(cx)
     }
 
-    /// Goes on when all replicas have answered. After the first report the others get `GATHER` to report
+    /// Goes on when all replicas have responded. After the first report the others get `GATHER` to report
     /// theirs.
     fn advance(&mut self, cx: &mut StepContext<'_>) -> Step {
         let has_news = if self.seen.is_some() {
@@ -392,7 +392,7 @@ impl Watch {
         Step::Pending
     }
 
-    /// Reads the changed keys, a few at a time, and answers after the last one.
+    /// Reads the changed keys, a few at a time, and responds after the last one.
     fn read(&mut self, cx: &mut StepContext<'_>) -> Step {
         self.stage = WatchStage::Reading;
         let owners = askable(cx.around, self.partition);
@@ -410,7 +410,7 @@ impl Watch {
             for (node, lsn) in reporters.extract_if(.., |node, _| !owners.contains(node)) {
                 self.told.entry(node).and_modify(|seen| seen.stop_before(lsn));
             }
-            // All replicas that reported the key must answer, because the others may not have the change yet.
+            // All replicas that reported the key must respond, because the others may not have the change yet.
             let mut tally = self.quorum(cx);
             tally.also(Tally::new(vec![(reporters.keys().copied().collect(), saturating_u8(reporters.len()))]));
             let reading = KeyRead { reporters, tally, shown: BTreeSet::new(), room_bytes: MEDIUM_BYTES };
@@ -431,7 +431,7 @@ impl Watch {
         let ShownRow { place, object, at } = row;
         let Some(reading) = self.reading.get_mut(&place) else { return Step::Pending };
         if reading.reporters.get(&from).is_some_and(|reported| at.lsn < *reported) {
-            // This is the answer to an earlier question, perhaps of another watch, and lacks the reported
+            // This is the response to an earlier replica request, perhaps of another watch, and lacks the reported
             // change.
             reading.ask(cx, from, place);
             return Step::Pending;
@@ -458,7 +458,8 @@ impl Watch {
         self.read(cx)
     }
 
-    /// Leaves a key and all that are not read yet to the next request, if the answer has no room for its object. Returns whether it did.
+    /// Leaves a key and all that are not read yet to the next request, if the response has no capacity for its object.
+    /// Returns whether it did.
     fn leave_out_if_too_long(&mut self, cx: &StepContext<'_>, place: &Place) -> bool {
         let is_too_long = self.reading.get(place).is_some_and(|reading| reading.long_bytes() > 0)
             && self.first.as_ref() != Some(place)
@@ -470,7 +471,7 @@ impl Watch {
         is_too_long
     }
 
-    /// Answers with the rows read so far. The marks of the new cursor stay before all changes that were not
+    /// Responds with the rows read so far. The marks of the new cursor stay before all changes that were not
     /// read.
     fn finish(&mut self) -> Step {
         let unread = self.changed.values().chain(self.reading.values().map(|reading| &reading.reporters));
@@ -489,12 +490,12 @@ impl Watch {
     }
 }
 
-/// Watches that may wait at one node. A replica has room for the watches of ten nodes.
+/// Watches that may wait at one node. A replica has capacity for the watches of ten nodes.
 pub(super) const WATCHES_MAX: usize = 2_000;
 /// Time in which further replicas can report the same write before it is read. Guess: the spread of their
 /// syncs.
 const GATHER: Duration = Duration::from_millis(5);
-/// Time reserved for the way of a replica's answer to this node.
+/// Time reserved for the way of a replica's response to this node.
 const ANSWER_TRAVELS: Duration = Duration::from_millis(250);
 /// Memory of a reported change without its names, if three replicas report it.
 const CHANGE_BYTES: usize = 200;

@@ -1,12 +1,12 @@
-//! Writes one object: one replica admits the write, all replicas apply it, and W acks complete it.
+//! Quorum write of one object: one replica validates the write, all replicas apply it, and W acks complete it.
 //!
 //! Shape: the first replica checks the delta against its object and applies it. This is the node's own replica if it
 //! has one. Then all other replicas apply the same bytes. An operation without a session must be bound first; see
 //! `binding`.
 //! A sloppy write asks a fallback to hold it for each primary that is missing for the quorum.
-//! After its answer the write waits, without its bytes, until all replicas have answered. A primary that did not
+//! After its response the write waits, without its bytes, until all replicas have responded. A primary that did not
 //! acknowledge the write gets it later from one that did.
-//! Source: docs/design/requests.md#writes. Invariant: once a replica may have accepted the write, the answer is
+//! Source: docs/design/requests.md#writes. Invariant: once a replica may have accepted the write, the response is
 //! success or `unknown`, never a refusal.
 
 pub(crate) mod acks;
@@ -44,19 +44,19 @@ pub(crate) struct Write {
     /// The delta's context and hlc, known once it is bound.
     bound: Option<(Context, Hlc)>,
     weak: bool,
-    /// Whether the answer contains the delta.
+    /// Whether the response contains the delta.
     returns_delta: bool,
-    /// The replicas that can admit the write.
+    /// The replicas that can validate the write.
     admitters: Admitters,
-    /// Replicas that were asked to bind the operation and have not answered. They have applied nothing.
+    /// Replicas that were asked to bind the operation and have not responded. They have applied nothing.
     binders: SortedSet<NodeId>,
     primaries: Vec<NodeId>,
-    /// Primaries that get the delta once it is admitted.
+    /// Primaries that get the delta once it is validated.
     others: SortedSet<NodeId>,
     stand_ins: StandIns,
-    /// When fallbacks may be asked to stand in for primaries that have not answered.
+    /// When fallbacks may be asked to stand in for primaries that have not responded.
     patience: Option<Instant>,
-    /// Replicas and stand-ins that were asked and have not given their last answer.
+    /// Replicas and fallbacks that were asked and have not given their last response.
     waiting: SortedSet<NodeId>,
     /// Replicas that refused because of a differing view. They are asked again.
     behind: SortedSet<NodeId>,
@@ -74,9 +74,9 @@ pub(crate) struct Write {
 /// How far a write has come. It never goes back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum WriteStage {
-    /// The client waits for the answer.
+    /// The client waits for the response.
     Running,
-    /// The client has its answer, and more acks may come.
+    /// The client has its response, and more acks may come.
     Answered,
     /// No more acks are expected, and the primaries that missed the write were noted.
     Settled,
@@ -218,14 +218,14 @@ impl Write {
         step
     }
 
-    /// Continues without `node`, which will not answer but may have accepted the write.
+    /// Continues without `node`, which will not respond but may have accepted the write.
     pub(crate) fn lost(&mut self, cx: &mut StepContext<'_>, node: NodeId) -> Step {
         let step = self.gone(cx, node);
         self.settle(cx, false);
         step
     }
 
-    /// Repeats questions that were refused because of a differing view, and replaces slow replicas.
+    /// Repeats requests that were refused because of a differing view, and replaces slow replicas.
     pub(crate) fn woken(&mut self, cx: &mut StepContext<'_>) -> Step {
         for node in std::mem::take(&mut self.behind) {
             self.send(cx, node);
@@ -239,7 +239,7 @@ impl Write {
         step
     }
 
-    /// Answers the client at its deadline, if that has not happened yet, and keeps waiting for acks.
+    /// Responds to the client at its deadline, if that has not happened yet, and keeps waiting for acks.
     pub(crate) fn out_of_time(&mut self, cx: &mut StepContext<'_>) -> Step {
         if self.has_answered() {
             return Step::Pending;
@@ -310,7 +310,7 @@ impl Write {
         self.decide(cx)
     }
 
-    /// Stops counting on an ack of `node`, be it a primary or a stand-in.
+    /// Stops counting on an ack of `node`, be it a primary or a fallback.
     fn lose(&mut self, node: NodeId) {
         if let Some(primary) = self.stand_ins.lose(node) {
             if !self.waiting.contains(&primary) && !self.acks.has(primary) {
@@ -342,7 +342,7 @@ impl Write {
         self.ask_stand_ins(cx);
         match self.tally.verdict() {
             QuorumVerdict::Pending => Step::Pending,
-            // No replica has accepted the write yet. The missing answers decide whether it is refused or unknown.
+            // No replica has accepted the write yet. The missing responses decide whether it is refused or unknown.
             QuorumVerdict::Impossible if !self.may_be_stored && !self.waiting.is_empty() => Step::Pending,
             QuorumVerdict::Impossible => self.answer(Err(self.outcome_unknown())),
             QuorumVerdict::Reached => {
@@ -370,14 +370,14 @@ impl Write {
         Step::Answer(result)
     }
 
-    /// Returns the number of acks that came from stand-ins.
+    /// Returns the number of acks that came from fallbacks.
     fn fallbacks_count(&self) -> u8 {
         let stood_in = |node: &&NodeId| self.stand_ins.holds_for(**node) && !self.acks.has(**node);
         saturating_u8(self.primaries.iter().filter(stood_in).count())
     }
 
-    /// Asks fallbacks to stand in for primaries that will not answer, if the quorum cannot be reached without them.
-    /// Once `patience` is over, they also stand in for primaries that have not answered yet.
+    /// Asks fallbacks to stand in for primaries that will not respond, if the quorum cannot be reached without them.
+    /// Once `patience` is over, they also stand in for primaries that have not responded yet.
     fn ask_stand_ins(&mut self, cx: &mut StepContext<'_>) {
         if self.stand_ins.left() == 0 || !matches!(self.payload, Payload::Bound { .. }) {
             return;

@@ -1,4 +1,4 @@
-//! The calendar: begins the first day and each later one, and notes which members run on a day.
+//! The calendar of tombstone GC: begins the first day and each later one, and notes which members run on a day.
 //!
 //! Shape: a day begins when the date changes, or when a majority has known the present day for the length of a day. So the
 //! calendar goes on after wrong clocks have moved it ahead, and no single node can make it run. The first day begins when all

@@ -1,10 +1,11 @@
-//! Follows the horizon: finds the partitions that are behind it, has them taken over, and lets the stores forget.
+//! Tombstone GC follows the horizon: finds the partitions that are behind it, has them taken over, and lets the stores
+//! purge.
 //!
 //! Shape: a partition is *behind* if it had rows when the horizon moved, and this store has not settled it in the horizon's
-//! round. Its rows may contain values whose removal the other holders have forgotten. Repair *takes it over* from a
-//! *complete* holder: a comparison that drops the content of ended actors which that holder lacks.
+//! round. Its rows may contain values whose removal the other holders have purged. Repair *takes it over* from a
+//! *complete* holder: an anti-entropy exchange that drops the content of ended actors which that holder lacks.
 //! Source: docs/design/tombstone-gc.md#taking-over.
-//! Invariants: every partition counts as behind until the stores have listed their rows. No store forgets while any
+//! Invariants: every partition counts as behind until the stores have listed their rows. No store purges while any
 //! partition is behind.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,7 +39,7 @@ enum Stage {
     TakingOver {
         request_at: Instant,
     },
-    /// No partition is behind, and the stores must be told to forget.
+    /// No partition is behind, and the stores must be told to purge.
     #[default]
     InStep,
     Sweeping,
@@ -88,7 +89,7 @@ impl Following {
         }
     }
 
-    /// Takes the partitions that have rows in a store. Returns whether all stores have answered.
+    /// Takes the partitions that have rows in a store. Returns whether all stores have responded.
     pub(super) fn listed(&mut self, cell: CellId, partitions: BTreeSet<Partition>, out: &mut Vec<Effect>) -> bool {
         let Stage::Listing { cells, filled } = &mut self.stage else { return false };
         filled.extend(partitions);
@@ -167,7 +168,7 @@ impl Following {
         out.push(Effect::Horizon(horizon.day, self.behind.keys().copied().collect()));
     }
 
-    /// Asks for a comparison of each partition that is behind with its other holders.
+    /// Asks for an anti-entropy exchange of each partition that is behind with its other holders.
     fn request(&mut self, view: &ForgettingView<'_>, out: &mut Vec<Effect>) {
         let classes = view.system.state().classes();
         let before = self.behind.len();

@@ -12,11 +12,11 @@ use crate::repair::NoSource;
 
 #[derive(Debug)]
 pub(crate) enum Input {
-    /// The system state may have a new horizon. The rest of the view need not be up to date yet.
+    /// The cluster metadata may have a new horizon. The rest of the view need not be up to date yet.
     HorizonKnown,
-    /// The system state has changed, or time has passed.
+    /// The cluster metadata has changed, or time has passed.
     Changed,
-    /// The answer to `List`.
+    /// The response to `List`.
     Listed {
         cell: CellId,
         partitions: BTreeSet<Partition>,
@@ -25,8 +25,8 @@ pub(crate) enum Input {
     StoreReopened {
         cell: CellId,
     },
-    /// A comparison has made a partition equal here and at a peer. `is_complete`: the peer had every write of the actors
-    /// that ended by the horizon.
+    /// An anti-entropy exchange has made a partition equal here and at a peer. `is_complete`: the peer had every write
+    /// of the actors that ended by the horizon.
     Equal {
         partition: Partition,
         with: NodeId,
@@ -41,7 +41,7 @@ pub(crate) enum Input {
 
 #[derive(Debug)]
 pub(crate) enum Effect {
-    /// Join this into the system state.
+    /// Join this into the cluster metadata.
     Attest(Box<Stability>),
     /// Store the record in the home store. Result: `Persisted`.
     Persist(Bytes),
@@ -52,11 +52,11 @@ pub(crate) enum Effect {
     Behind(BTreeSet<Partition>),
     /// List the partitions that have rows in a store. Result: `Listed`.
     List(CellId),
-    /// End the running comparisons, so that every later result is from one that begins now.
+    /// End the running anti-entropy exchanges, so that every later result is from one that begins now.
     CompareAnew,
-    /// Compare these partitions with each peer soon. Results: `Equal`, `NoSource`.
+    /// Run anti-entropy on these partitions with each peer soon. Results: `Equal`, `NoSource`.
     Compare(BTreeMap<NodeId, BTreeSet<Partition>>),
-    /// Let the stores forget the actors that have ended by the horizon, in these partitions.
+    /// Let the stores purge the actors that have ended by the horizon, in these partitions.
     Forget(Day, BTreeSet<Partition>),
     /// End the work of the last `Forget`.
     StopForgetting,

@@ -1,7 +1,7 @@
-//! The record: what this store has settled and forgotten. It is a blob of the home store.
+//! The record of tombstone GC: what this store has settled and purged. It is a blob of the home store.
 //!
 //! Shape: a version byte, then MessagePack. A restored copy of the data directory brings its own record. So a store trusts
-//! only the record, and never what the system state says of it.
+//! only the record, and never what the cluster metadata says of it.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ pub(super) struct Record {
     store: Option<Actor>,
     /// The latest horizon at which no partition was behind.
     pub(super) in_step: Day,
-    /// The latest horizon at which the rows have forgotten.
+    /// The latest horizon at which the rows have been purged.
     pub(super) swept: Day,
     /// The partitions that have every write of the actors that ended by the horizon.
     pub(super) complete: BTreeSet<Partition>,
@@ -34,11 +34,11 @@ pub(super) struct Record {
 pub(super) struct Settlement {
     pub(super) day: Day,
     pub(super) round: RoundId,
-    /// The partitions that were compared, and have lost nothing since.
+    /// The partitions that were checked by anti-entropy, and have lost nothing since.
     pub(super) partitions: BTreeSet<Partition>,
 }
 
-/// The record of forgetting is damaged, or a newer version wrote it.
+/// The record of tombstone GC is damaged, or a newer version wrote it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("tombstone GC record: {reason}")]
 pub struct RecordError {

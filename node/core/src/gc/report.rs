@@ -1,4 +1,4 @@
-//! The report on forgetting, for operators.
+//! The report on tombstone GC, for operators.
 
 use shoal_protocol::healing::{AwaitedMember, ForgettingReport};
 use shoal_protocol::id::NodeId;
@@ -9,7 +9,7 @@ use super::round::Round;
 use super::{Forgetting, ForgettingView};
 
 impl Forgetting {
-    /// Returns how far the cluster has forgotten, and which members the horizon waits for.
+    /// Returns how far tombstone GC has come, and which members the horizon waits for.
     pub(crate) fn report(&self, view: &ForgettingView<'_>) -> ForgettingReport {
         let (stability, calendar) = (view.stability(), view.system.calendar());
         let round = Round::of(view, self.config);

@@ -1,7 +1,7 @@
-//! The round: the stores that settle a day together.
+//! A round of tombstone GC: the stores that settle a day together.
 //!
-//! Shape: every node computes the round from the system state. It has all members that are not *away*, and its day is the
-//! latest one that all of them have closed.
+//! Shape: every node computes the round from the cluster metadata. It has all members that are not *away*, and its day
+//! is the latest one that all of them have closed.
 //! Source: docs/design/tombstone-gc.md#rounds.
 //! Invariants: there is a round only under a single layout. It has N - W + 1 holders of every partition, so one of them has
 //! each acknowledged write, and a majority, so any two rounds share a holder.
@@ -62,7 +62,7 @@ impl ForgettingConfig {
     }
 }
 
-/// Returns all partitions of these classes.
+/// Returns all partitions of these replication classes.
 pub(super) fn partitions_of(classes: &BTreeSet<Class>) -> impl Iterator<Item = Partition> {
     classes.iter().flat_map(|class| (0..PARTITIONS_COUNT).map(|index| Partition { class: *class, index }))
 }

@@ -1,11 +1,11 @@
-//! Closes and settles days.
+//! Tombstone GC: closes and settles days.
 //!
 //! Shape: replicas refuse the actors of a day as soon as the next day has begun. The store *closes* the day when it has also
 //! delivered the hints from before. When all stores of a round have closed a day, all writes of its actors are on holders.
-//! The store *settles* the day by comparing each of its partitions with each other holder in the round.
+//! The store *settles* the day by running anti-entropy on each of its partitions with each other holder in the round.
 //! Source: docs/design/tombstone-gc.md#rounds.
-//! Invariants: only comparisons count that began after all stores of the round had closed the day. A store settles each day
-//! at most once, so that two rounds cannot end with the same day.
+//! Invariants: only anti-entropy exchanges count that began after all stores of the round had closed the day. A store
+//! settles each day at most once, so that two rounds cannot end with the same day.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,12 +26,12 @@ pub(super) struct Settling {
     running: Option<Comparisons>,
 }
 
-/// The comparisons of one round.
+/// The anti-entropy exchanges of one round.
 #[derive(Debug)]
 struct Comparisons {
     round: Round,
     partitions: BTreeSet<Partition>,
-    /// The partitions that must still be compared with each peer.
+    /// The partitions that need an anti-entropy exchange with each peer.
     left: BTreeMap<NodeId, BTreeSet<Partition>>,
     request_at: Instant,
 }
@@ -71,7 +71,7 @@ impl Settling {
         own.settled = own.settled.max(settled);
     }
 
-    /// Notes that a comparison has made a partition equal to a peer's. Returns whether it was the last one.
+    /// Notes that an anti-entropy exchange has made a partition equal to a peer's. Returns whether it was the last one.
     pub(super) fn compared(&mut self, partition: Partition, with: NodeId) -> bool {
         let Some(Comparisons { left, .. }) = &mut self.running else { return false };
         if left.get_mut(&with).is_some_and(|partitions| partitions.remove(&partition) && partitions.is_empty()) {

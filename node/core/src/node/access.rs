@@ -97,7 +97,7 @@ impl Node {
     }
 
     /// Checks that this node knows all credentials, so that it can refuse an unknown one. For this a majority
-    /// of the members must have told it their system state since the process started. Otherwise a node that
+    /// of the members must have told it their cluster metadata since the process started. Otherwise a node that
     /// is new, was away or was wiped would refuse valid tokens, and clients would give up.
     ///
     /// # Errors

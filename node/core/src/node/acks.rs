@@ -43,7 +43,7 @@ impl Node {
     /// Returns the newest store generation of another holder, or `None` if it still has its first one.
     fn later_store_generation(&self, node: NodeId, partition: Partition) -> Option<StoreGeneration> {
         let newest = self.cluster.system.store_generation_of(node)?;
-        // A store that comes back from a copy has a new generation, and may have forgotten its refill counts.
+        // A store that comes back from a copy has a new generation, and may have lost its refill counts.
         let is_newest = |noted: &StoreGeneration| StoreGeneration { refill: newest.refill, ..*noted } == newest;
         let store = self.cells.refills().latest(node, partition).filter(is_newest).unwrap_or(newest);
         (store.generation > 0 || store.refill.0 > 0).then_some(store)

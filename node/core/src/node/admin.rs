@@ -1,5 +1,5 @@
-//! Requests that change keyspaces, layouts or credentials. A change is passed to the system state, and the client is
-//! answered when the state has accepted or refused it. Requests to show or list keyspaces are answered at once.
+//! Requests that change keyspaces, layouts or credentials. A change is passed to the cluster metadata, and the client
+//! gets its response when the state has accepted or refused it. Requests to show or list keyspaces are served at once.
 
 use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{ClientResponse, KeyspaceInfo, KeyspaceRequest, KeyspaceSpec};
@@ -54,7 +54,7 @@ impl Node {
         Ok(ClientResponse::Keyspace(info))
     }
 
-    /// Checks that all members understand these settings. An older one would refuse the whole system state.
+    /// Checks that all members understand these settings. An older one would refuse the whole cluster metadata.
     fn check_understood(&self, spec: &KeyspaceSpec) -> Result<(), RequestError> {
         let (feature, kind) = match spec.ttl_max_s {
             _ if spec.is_consistent() => (Features::CONSISTENT_KEYSPACES, "a consistent keyspace"),
@@ -95,7 +95,7 @@ impl Node {
         }
     }
 
-    /// Passes a command to the system state. The client is answered when the state has accepted or refused
+    /// Passes a command to the cluster metadata. The client gets its response when the state has accepted or refused
     /// it.
     pub(super) fn intend(&mut self, now: Now, client: WaitingClient, command: IntentCommand, out: &mut Vec<Effect>) {
         let WaitingClient { tag, deadline } = client;

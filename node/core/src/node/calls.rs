@@ -1,7 +1,7 @@
-//! Requests to other nodes: which part of this node sent each one, and so receives its answer.
+//! Requests to other nodes: which part of this node sent each one, and so receives its response.
 //!
 //! Shape: the id of a request has its owner in the top four bits, and a number. Another node returns the id unchanged.
-//! Invariant: an owner ignores answers to requests that it has given up.
+//! Invariant: an owner ignores responses to requests that it has given up.
 
 use shoal_protocol::id::{NodeId, RequestId};
 use shoal_protocol::peer::PeerResponse;
@@ -18,20 +18,20 @@ use crate::report;
 pub(super) enum Owner {
     /// The coordinator. It numbers its requests itself, and uses the numbers as ids: its owner bits are 0.
     Coordinator = 0,
-    /// The room `repair`. It numbers its requests itself.
+    /// The module `repair`. It numbers its requests itself.
     Repair,
     System,
-    /// The room `leases` numbers the requests of this owner and of the next two.
+    /// The module `leases` numbers the requests of this owner and of the next two.
     Leases,
     Rivals,
     Doubles,
     Lookups,
-    /// The room `operator`. It numbers its requests itself.
+    /// The module `operator`. It numbers its requests itself.
     Gatherings,
     Handoff,
-    /// An operator's command to drain, which is repeated until the status shows its effect. The answer is ignored.
+    /// An operator's command to drain, which is repeated until the status shows its effect. The response is ignored.
     Drain,
-    /// The room `proposer`. It numbers its requests itself.
+    /// The module `proposer`. It numbers its requests itself.
     Proposer,
 }
 
@@ -49,14 +49,14 @@ impl From<CallId> for RequestId {
 }
 
 impl CallId {
-    /// Reads the id in an answer; `None` if no part of this node has sent the request.
+    /// Reads the id in a response; `None` if no part of this node has sent the request.
     pub(super) fn read(request: RequestId) -> Option<Self> {
         let owner = OWNERS.into_iter().find(|owner| *owner as u64 == request.0 >> NUMBER_BITS)?;
         Some(Self { owner, number: request.0 & (u64::MAX >> (u64::BITS - NUMBER_BITS)) })
     }
 }
 
-/// Another node's answer to a request of this node.
+/// Another node's response to a request of this node.
 #[derive(Debug)]
 pub(super) struct PeerAnswer {
     pub(super) from: NodeId,
@@ -78,7 +78,7 @@ impl CallNumbers {
 }
 
 impl Node {
-    /// Passes a peer's answer to the room that sent the request.
+    /// Passes a peer's response to the module that sent the request.
     pub(super) fn peer_answer(&mut self, now: Now, id: CallId, answer: PeerAnswer, out: &mut Vec<Effect>) {
         let (CallId { owner, number }, from) = (id, answer.from);
         let about_leases =
@@ -97,12 +97,12 @@ impl Node {
                 self.run_operator(now, report::Input::Answered { from, number, response: answer.response }, out)
             }
             Owner::Handoff => self.handoff_answered(now, answer, out),
-            // The workers take the answers for their coordinators and proposers.
+            // The workers take the responses for their coordinators and proposers.
             Owner::Drain | Owner::Coordinator | Owner::Proposer => {}
         }
     }
 
-    /// Tells each part of this node that a peer will not answer.
+    /// Tells each part of this node that a peer will not respond.
     pub(super) fn lose(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
         for owner in OWNERS {
             match owner {
@@ -122,7 +122,7 @@ impl Node {
                 Owner::Lookups => self.lookups_lost(now, node, out),
                 Owner::Gatherings => self.run_operator(now, report::Input::PeerDown(node), out),
                 Owner::Handoff => self.handoff_lost(now, node, out),
-                // The leases were told above, and the answer to a drain is ignored.
+                // The leases were told above, and the response to a drain is ignored.
                 Owner::Rivals | Owner::Doubles | Owner::Drain => {}
             }
         }

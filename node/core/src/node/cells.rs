@@ -2,7 +2,7 @@
 //!
 //! Shape: of S cells, number c holds the partitions p with p mod S = c. A request goes to the cell of its
 //! partition, and a completed storage effect to the cell that it names. The *home cell* (number 0) also keeps
-//! the node's blobs, such as the system state and refill counts. The incarnation of its store is the node's
+//! the node's blobs, such as the cluster metadata and refill counts. The incarnation of its store is the node's
 //! incarnation, which acks, hellos and views name. Every cell mints under the incarnation of its own store.
 //! Of W workers, number w owns the cells c with c mod W = w.
 //! Source: docs/design/storage.md#cells.
@@ -137,7 +137,7 @@ impl Cells {
         self.iter().map(|(_, replica)| replica)
     }
 
-    /// Writes a blob to the home store. `ReplicaEffect::Persisted` follows with the ticket.
+    /// Writes a blob to the home store. `ReplicaEffect::Persisted` follows with the id.
     pub(super) fn persist(&mut self, name: &str, bytes: Bytes, out: &mut Vec<Effect>) -> PersistTicket {
         let mut effects = Vec::new();
         let ticket = self.get_mut(CellId::HOME).store_mut().persist(name, bytes, &mut effects);
@@ -178,7 +178,7 @@ impl Cells {
         self.replicas().map(lease).collect()
     }
 
-    /// Returns the figures of all cells together.
+    /// Returns the metrics of all cells together.
     pub(super) fn figures(&self, now: Instant) -> StoreFigures {
         let mut sum = StoreFigures {
             count: self.count(),

@@ -1,7 +1,8 @@
-//! Requests of clients: grants sessions, and passes each request to the part of the node that answers it.
+//! Requests of clients: grants sessions, and passes each request to the part of the node that responds to it.
 //!
-//! Requests for data go to the coordinator of the client's worker, which has admitted every request. Changes of keyspaces, layouts and credentials go to the system
-//! state. Other requests are answered by the node itself, some of them after asking all nodes.
+//! Requests for data go to the coordinator of the client's worker, which has admitted every request. Changes of
+//! keyspaces, layouts and credentials go to the cluster metadata. Other requests are served by the node itself, some of
+//! them after asking all nodes.
 //! Source: docs/design/data-model.md#actors, docs/design/requests.md#overload.
 
 use std::time::Duration;
@@ -24,7 +25,7 @@ use crate::cluster::metadata::{IntentCommand, SessionKey};
 use crate::coordinator::{Call, names, session_lives};
 use crate::report::{self, GatherRequest, Topic};
 
-/// A client that waits for an answer until a deadline.
+/// A client that waits for a response until a deadline.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WaitingClient {
     pub(super) tag: ClientTag,
@@ -32,7 +33,7 @@ pub(super) struct WaitingClient {
 }
 
 impl Node {
-    /// Answers a client's hello: confirms the session that it names, or grants a new one.
+    /// Responds to a client's hello: confirms the session that it names, or grants a new one.
     ///
     /// # Errors
     /// If there is no common protocol version, and for the reasons given at `check_session`.
@@ -130,7 +131,7 @@ impl Node {
 
         match request {
             // Only a client that may ask for the views of all members can make this node ask them. A status is
-            // never refused for load, so a busy node answers with its own view.
+            // never refused for load, so a busy node responds with its own view.
             ClusterRequest::Status
                 if client.rights.check_everywhere(Right::Read).is_ok()
                     && self.gatherings.len() < STATUS_GATHERINGS_MAX
@@ -165,7 +166,7 @@ impl Node {
         names(&place.collection, &place.key)?;
         client.rights.check(Right::Read, &info.name, Some(&place.collection))?;
         let partition = place.partition(info.spec.class);
-        // The answer contains the object of each replica.
+        // The response contains the object of each replica.
         let held = client.account.reserve(self.budget.merged_answer_bytes());
         let held = held.filter(|_| self.gatherings.admits_key(now, client.account.name()));
         let held = held.ok_or(RequestError::Overloaded { retry_after_ms: RETRY_AFTER_MS })?;
@@ -193,7 +194,7 @@ fn mac(key: &SessionKey, actor: Actor, principal: &Principal) -> [u8; 16] {
 const STATUS_DEADLINE: Duration = Duration::from_secs(1);
 /// While this many requests wait for all members, no status is confirmed. Guess: more than operators and monitors send.
 const STATUS_GATHERINGS_MAX: usize = 128;
-/// Shortest pause suggested to an overloaded client. Guess: a few hundred round trips.
+/// Shortest delay suggested to an overloaded client. Guess: a few hundred round trips.
 pub(super) const RETRY_AFTER_MS: u32 = 50;
 
 #[cfg(test)]

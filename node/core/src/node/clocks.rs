@@ -1,6 +1,6 @@
 //! Chooses the time that this node uses: its own clock, or that of the majority if they differ much.
 //!
-//! Shape: every node sends the time of its clock when it connects, and with each comparison of system state.
+//! Shape: every node sends the time of its clock when it connects, and with each exchange of cluster metadata.
 //! If more than half of the clocks agree and this node's clock is far from them, the node uses their time and
 //! reports that, until its own clock is right again. So a wrong clock gives no write a wrong date and lets no
 //! value expire early.
@@ -240,7 +240,7 @@ const CLOSE_MS: u64 = 250;
 const DATES_AHEAD_FOR: Duration = Duration::from_secs(60);
 /// How long a clock that has jumped ahead takes no value's bytes. Guess: time services correct a mistake sooner.
 const JUMP_DOUBTED_FOR: Duration = Duration::from_secs(600);
-/// How long another node's clock is assumed to run on after its report. Guess: a few comparisons of system state.
+/// How long another node's clock is assumed to run on after its report. Guess: a few exchanges of cluster metadata.
 const REPORT_RUNS_FOR: Duration = Duration::from_secs(10);
 /// If this node's clock is set by more than this, all clocks are compared again.
 const STEP_MS: u64 = 100;

@@ -1,6 +1,6 @@
-//! This node's knowledge of the cluster: the system state, the rings that follow from it, and the other nodes.
+//! This node's knowledge of the cluster: the cluster metadata, the rings that follow from it, and the other nodes.
 //!
-//! Shape: `system.rs` and `membership.rs` keep these values up to date. Rooms get read-only views of them.
+//! Shape: `system.rs` and `membership.rs` keep these values up to date. Modules get read-only views of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ pub(super) struct ClusterState {
     pub(super) system: System,
     /// The rings of the active layouts; `None` until there is a layout.
     pub(super) rings: Option<Rings>,
-    /// The newest store generation of each holder that is catching up, from the durable system state.
+    /// The newest store generation of each holder that is catching up, from the durable cluster metadata.
     pub(super) replaced: BTreeMap<NodeId, StoreGeneration>,
     pub(super) peers: Membership,
 }

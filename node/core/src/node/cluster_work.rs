@@ -58,11 +58,12 @@ const fn interval_of(request: &ClientRequest) -> Option<Duration> {
     }
 }
 
-/// Time between two changes of keyspaces by a client that is no operator. Each one makes all nodes store the system state.
+/// Time between two changes of keyspaces by a client that is no operator. Each one makes all nodes store the cluster
+/// metadata.
 const KEYSPACE_CHANGE_INTERVAL: Duration = Duration::from_millis(500);
-/// Time between two of its questions for the sizes of partitions. Each one makes all nodes flush their memtables.
+/// Time between two of its requests for the sizes of partitions. Each one makes all nodes flush their memtables.
 const WEIGHING_INTERVAL: Duration = Duration::from_secs(5);
-/// Time between two of its questions for a report about all partitions or members. Guess: enough for ten consoles.
+/// Time between two of its requests for a report about all partitions or members. Guess: enough for ten consoles.
 const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 /// Such a client can make the requests of this time at once.
 const BURST: Duration = Duration::from_secs(10);

@@ -26,7 +26,7 @@ pub struct NodeConfig {
     pub version: String,
     /// Nodes that must be reached, this one included, before it proposes a first layout.
     pub expect: usize,
-    /// The configured seed addresses. All of them must have answered, without a layout, before this node
+    /// The configured seed addresses. All of them must have responded, without a layout, before this node
     /// proposes one.
     pub seeds: Vec<String>,
     /// Whether the node may found a cluster alone. Only an operator can allow this.
@@ -44,19 +44,19 @@ pub struct NodeConfig {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeLimits {
-    /// Limits of objects, checked when a write is admitted.
+    /// Limits of objects, checked when a write is validated.
     pub objects: Limits,
-    /// Most unanswered client requests, counting each item of a batch. Further requests get `overloaded`.
+    /// Most pending client requests, counting each item of a batch. Further requests get `overloaded`.
     pub requests_max: usize,
-    /// Most bytes held for clients: requests, answers of replicas, and answers that clients have not read
+    /// Most bytes held for clients: requests, responses of replicas, and responses that clients have not read
     /// yet.
     pub client_bytes_max: usize,
-    /// Most unanswered requests of other nodes to this node's replica. Further ones are refused as
+    /// Most pending requests of other nodes to this node's replica. Further ones are refused as
     /// overloaded.
     pub replica_requests_max: usize,
     /// Memory of memtables and object cache.
     pub storage: StoreBudget,
-    /// Limits of hints, and the rate at which missed writes are delivered.
+    /// Limits of hints, and the rate at which pending handoffs are delivered.
     pub handoff: HandoffLimits,
     /// Intervals and rates of repair.
     pub repair: RepairConfig,

@@ -39,14 +39,14 @@ impl Node {
         clients::answer(tag, Ok(ClientResponse::Status(Box::new(self.status(now.instant)))), out);
     }
 
-    /// Passes an input to the departure, and delivers everything that follows from it.
+    /// Passes an input to the decommission module, and delivers everything that follows from it.
     pub(super) fn run_departure(&mut self, now: Now, input: decommission::Input, out: &mut Vec<Effect>) {
         let mut turn = self.begin_turn(now, out);
         self.notify_departure(&mut turn, input);
         self.route(turn);
     }
 
-    /// Passes an input to the departure, and performs the effects.
+    /// Passes an input to the decommission module, and performs the effects.
     pub(super) fn notify_departure(&mut self, turn: &mut Turn<'_>, input: decommission::Input) {
         let mut effects = Vec::new();
         let view = view_of(self.config.node, &self.cluster, &self.repairs.handoff, self.own_data());
@@ -63,7 +63,7 @@ impl Node {
         }
     }
 
-    /// Returns whether a peer has to repeat this question later.
+    /// Returns whether a peer has to repeat this request later.
     pub(super) fn is_put_off(&mut self, turn: &mut Turn<'_>, from: NodeId, request: &RepairAsk) -> bool {
         if !matches!(request, RepairAsk::Roots { .. }) {
             return false;
@@ -101,7 +101,7 @@ fn view_of<'a>(me: NodeId, cluster: &'a ClusterState, handoff: &'a Handoff, data
     }
 }
 
-/// The answer is ignored, so this only ends the request.
+/// The response is ignored, so this only ends the request.
 const DRAIN_ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 #[cfg(test)]

@@ -13,24 +13,24 @@ use crate::admission::Hold;
 /// Work for the host.
 #[derive(Debug)]
 pub enum Effect {
-    /// Answer a client.
+    /// Respond to a client.
     AnswerClient {
         /// The client's connection.
         connection: ConnectionId,
         /// The client's id for the request.
         request: RequestId,
         result: Result<ClientResponse, RequestError>,
-        /// The memory that the answer takes of the client's share until the client has read it.
+        /// The memory that the response takes of the client's share until the client has read it.
         held: Option<Hold>,
     },
-    /// Ask another node. The answer comes back as `Input::PeerAnswer`.
+    /// Ask another node. The response comes back as `Input::PeerAnswer`.
     Call {
         to: NodeId,
         /// This node's id for the request.
         request: RequestId,
         call: PeerCall,
     },
-    /// Answer another node.
+    /// Respond to another node.
     AnswerPeer {
         /// The connection on which the request came.
         link: LinkId,
@@ -38,15 +38,15 @@ pub enum Effect {
         request: RequestId,
         response: PeerResponse,
     },
-    /// Forget another node's request, because it will get no answer.
+    /// Drop another node's request, because it will get no response.
     DropPeerCall { link: LinkId, request: RequestId },
     /// Send gossip to a node, if it can be reached.
     Gossip {
         to: NodeId,
-        /// A datagram, or a longer message.
+        /// A datagram, or a larger message.
         parcel: Parcel,
     },
-    /// A node is new, or has described itself anew: keep a connection to it, at its present address.
+    /// A node is new, or has described itself again: keep a connection to it, at its present address.
     Learn {
         /// The node's description of itself.
         member: Member,
@@ -54,7 +54,7 @@ pub enum Effect {
     /// End the connections of all clients. They date their writes by the time of their welcome, and this node's time
     /// has jumped since.
     TimeJumped,
-    /// News of a question to a replica. Only nodes that are traced report it.
+    /// News of a request to a replica. Only nodes that are traced report it.
     Traced(Traced),
     /// Work for a storage engine.
     Store {

@@ -1,4 +1,4 @@
-//! Connects `crate::gc` with the system state, repair, handoff and this node's stores.
+//! Connects `crate::gc` with the cluster metadata, repair, handoff and this node's stores.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,14 +18,14 @@ use crate::gc::{self, ForgettingView, StoreReadiness};
 use crate::repair::RepairInput;
 
 impl Node {
-    /// Passes an input to forgetting, and delivers everything that follows from it.
+    /// Passes an input to tombstone GC, and delivers everything that follows from it.
     pub(super) fn run_forgetting(&mut self, now: Now, input: gc::Input, out: &mut Vec<Effect>) {
         let mut turn = self.begin_turn(now, out);
         self.notify_forgetting(&mut turn, input);
         self.route(turn);
     }
 
-    /// Passes an input to forgetting, and performs the effects.
+    /// Passes an input to tombstone GC, and performs the effects.
     pub(super) fn notify_forgetting(&mut self, turn: &mut Turn<'_>, input: gc::Input) {
         let mut effects = Vec::new();
         let view = view_of(self.config.node, &self.cluster, turn.now.instant, self.own_stores());
@@ -56,7 +56,7 @@ impl Node {
         }
     }
 
-    /// Handles the sizes of a store's partitions, which forgetting has asked for.
+    /// Handles the sizes of a store's partitions, which tombstone GC has asked for.
     pub(super) fn listed_at_horizon(&mut self, turn: &mut Turn<'_>, cell: CellId, sizes: &BTreeMap<Partition, Amount>) {
         let rings = self.cluster.rings.as_ref();
         let is_kept = |partition| rings.is_none_or(|rings| rings.is_owner(self.config.node, partition));
@@ -113,5 +113,5 @@ fn view_of(me: NodeId, cluster: &ClusterState, now: Instant, own: StoreReadiness
     ForgettingView { now, me, system: &cluster.system, rings, gossip, passed: cluster.passed(now), own }
 }
 
-/// The name of the blob that holds the record of forgetting.
+/// The name of the blob that holds the record of tombstone GC.
 pub(super) const FORGETTING_BLOB: &str = "forgetting";

@@ -1,8 +1,8 @@
-//! Connects handoff (`repair::Handoff`) with this node's stores and with other nodes.
+//! Connects hinted handoff (`repair::Handoff`) with this node's stores and with other nodes.
 //!
 //! Shape: this file performs the effects of `Handoff` and returns their results to it. It adds what only the
 //! node knows: which nodes can be reached, which hold a partition now, and which keyspaces were dropped. It
-//! also serves other nodes that ask this one to keep a hint or to note missed writes.
+//! also serves other nodes that ask this one to keep a hint or to note pending handoffs.
 //! Invariants: a hint can be refused before it is stored, but is never dropped afterwards; a node can keep
 //! hints for partitions that it does not hold.
 
@@ -31,7 +31,7 @@ use crate::repair::{
     DeliveryId, DeliveryOutcome, HandoffEffect, HandoffRow, HintsPage, JobId, MissedWritesNotice, Notices, RepairInput,
 };
 
-/// The requests of handoff that wait for an answer.
+/// The requests of handoff that wait for a response.
 #[derive(Debug, Default)]
 pub(super) struct HandoffCalls {
     feeds: BTreeMap<(CellId, FeedId), JobId>,
@@ -69,7 +69,7 @@ impl Node {
     }
 
     /// Notes that `target` may lack this node's writes to a partition after an lsn. Without an lsn the writes cannot
-    /// be listed, so repair compares the partition.
+    /// be listed, so repair runs anti-entropy on the partition.
     fn note_missed_writes(&mut self, turn: &mut Turn<'_>, target: NodeId, partition: Partition, after: Option<Lsn>) {
         if let Some(after) = after {
             self.repairs.handoff.note_missed_write(turn.now.instant, target, partition, after);
@@ -79,12 +79,12 @@ impl Node {
         }
     }
 
-    /// Returns the number of notices of missed writes that other nodes have not confirmed.
+    /// Returns the number of notices of pending handoffs that other nodes have not confirmed.
     pub(super) fn unconfirmed_notices_count(&self) -> usize {
         self.repairs.handoff_calls.notices.count()
     }
 
-    /// Forgets the missed writes of nodes that no longer hold the partition.
+    /// Drops the pending handoffs of nodes that no longer hold the partition.
     pub(super) fn forget_missed_writes(&mut self) {
         let Some(rings) = &self.cluster.rings else { return };
         // They stay noted if this node no longer holds the partition itself: it may be the only one that has them.
@@ -141,7 +141,7 @@ impl Node {
         let keys = self.cluster.system.keys().ok_or(Refusal::NotSynced)?;
         let digest = Digest::of_encoded(&keys.digest, place, &[]);
         let stored_bytes = stored_bytes.unwrap_or_else(|| self.repairs.handoff.hint_bytes_at_most(digest));
-        // A hint without a principal was accepted earlier, and is handed on by a node that departs.
+        // A hint without a principal was accepted earlier, and is handed on by a node that drains or leaves.
         let bytes_max = self.config.limits.objects.object_bytes_max;
         if stored_bytes >= bytes_max || of.is_some() && delta.len() > bytes_max {
             return Err(Refusal::Full);
@@ -211,7 +211,7 @@ impl Node {
         self.perform_handoff(turn, effects);
     }
 
-    /// Handles the answer to a question of handoff.
+    /// Handles the response to a request of handoff.
     pub(super) fn handoff_answered(&mut self, now: Now, answer: PeerAnswer, out: &mut Vec<Effect>) {
         let PeerAnswer { from, request, response } = answer;
         let is_confirmed = matches!(response, PeerResponse::Owed | PeerResponse::Refused(Refusal::NotReplica));
@@ -227,7 +227,7 @@ impl Node {
         self.route(turn);
     }
 
-    /// Handles the answer to a delivered object. It can come from this node's own replica.
+    /// Handles the response to a delivered object. It can come from this node's own replica.
     pub(super) fn handoff_delivered(&mut self, turn: &mut Turn<'_>, id: DeliveryId, response: &PeerResponse) {
         let gone = |why: &Refusal| matches!(why, Refusal::Request(RequestError::KeyspaceGone { .. }));
         let outcome = if matches!(response, PeerResponse::Applied(_)) {
@@ -242,7 +242,7 @@ impl Node {
         self.perform_handoff(turn, effects);
     }
 
-    /// Gives up the questions to a node that cannot be reached any more.
+    /// Gives up the requests to a node that cannot be reached any more.
     pub(super) fn handoff_lost(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
         let calls = &mut self.repairs.handoff_calls;
         calls.deliveries.retain(|_, (_, to)| *to != node);
@@ -272,7 +272,7 @@ impl Node {
         self.repairs.handoff.next_deadline().into_iter().chain(self.repairs.handoff_calls.notices.next_deadline()).min()
     }
 
-    /// Sends the notices of missed writes that are due.
+    /// Sends the notices of pending handoffs that are due.
     fn send_notices(&mut self, now: Instant, out: &mut Vec<Effect>) {
         self.repairs.handoff_calls.notices.send_due(now, &self.cluster.peers.alive, |notice, after| {
             let MissedWritesNotice { by, target, partition } = notice;
@@ -316,7 +316,7 @@ impl Node {
 
     fn read_feed(&mut self, turn: &mut Turn<'_>, job: JobId, partition: Partition, after: Lsn) {
         let (cell, replica) = self.cells.of(partition);
-        // A feed shows rows and memtables apart. Either one can have a value whose removal the target has forgotten.
+        // A feed shows rows and memtables apart. Either one can have a value whose removal the target has purged.
         if !self.forgetting.is_in_step() || !replica.store().is_past_barrier() {
             return self.repairs.handoff.failed(turn.now.instant, job);
         }
@@ -400,7 +400,7 @@ fn delivery_request(row: HandoffRow, hold_for: Option<NodeId>) -> ReplicaRequest
 }
 
 /// Returns a hint without the content of the actors that have ended by the horizon. The holders have all of it that counts,
-/// and may have forgotten its removal.
+/// and may have purged its removal.
 fn sifted(hint: &Bytes, horizon: Day) -> Bytes {
     if horizon.is_none() || Rule::HintsAreSifted.is_broken() {
         return hint.clone();
@@ -409,7 +409,7 @@ fn sifted(hint: &Bytes, horizon: Day) -> Bytes {
     late.map_or_else(|| hint.clone(), |delta| delta.sifted(horizon).encode())
 }
 
-/// Rows of one page to deliver: as many as the receiver can easily write to its log at once.
+/// Rows of one page to deliver: as many as the receiver can easily write to its WAL at once.
 const PAGE_ROWS: usize = 256;
 /// Bytes after which a page ends.
 const PAGE_BYTES: usize = 1 << 20;

@@ -23,7 +23,7 @@ pub struct LinkId(pub u64);
 pub enum Parcel {
     /// A datagram. It can get lost.
     Packet(Bytes),
-    /// A longer message, sent on a stream. It can get lost, too.
+    /// A larger message, sent on a stream. It can get lost, too.
     Message(Bytes),
 }
 
@@ -40,7 +40,7 @@ pub enum Input {
         caller: Caller,
         call: ClientCall,
     },
-    /// Clients have gone, so their requests need no answers. The node looks at all open requests once.
+    /// Clients have gone, so their requests need no responses. The node looks at all open requests once.
     ClientsGone {
         /// The connections that have ended. They belong to one worker.
         connections: BTreeSet<ConnectionId>,
@@ -50,7 +50,7 @@ pub enum Input {
         /// The node's description of itself.
         hello: PeerHello,
     },
-    /// The connection to another node has ended. Questions that it has not answered will get no answer.
+    /// The connection to another node has ended. Requests that it has not responded to will get no response.
     PeerDown {
         /// The node at the other end.
         node: NodeId,
@@ -61,7 +61,7 @@ pub enum Input {
         from: NodeId,
         parcel: Parcel,
     },
-    /// The longest datagram that can be sent to a node has changed.
+    /// The largest datagram that can be sent to a node has changed.
     PacketSize {
         to: NodeId,
         /// The new limit.
@@ -72,11 +72,11 @@ pub enum Input {
     /// The process is about to end, and the other nodes must know at once. `Node::has_left` tells when they
     /// do.
     Leave,
-    /// A node has answered at a configured seed address. It can be this node itself.
+    /// A node has responded at a configured seed address. It can be this node itself.
     SeedFound {
         /// The seed address, as configured.
         seed: String,
-        /// The node that answered.
+        /// The node that responded.
         node: NodeId,
     },
     /// No node of this cluster could be reached at a configured seed address.
@@ -96,7 +96,7 @@ pub enum Input {
         request: RequestId,
         call: PeerCall,
     },
-    /// Another node has answered a request.
+    /// Another node has responded to a request.
     PeerAnswer {
         from: NodeId,
         /// This node's id for the request.

@@ -106,7 +106,7 @@ impl Node {
         }
     }
 
-    /// Handles the loss of acknowledged writes in a cell's log.
+    /// Handles the loss of acknowledged writes in a cell's WAL.
     pub(super) fn found_damaged(&mut self, cell: CellId, damaged_records: usize, out: &mut Vec<Effect>) {
         let store = self.place(cell);
         tracing::error!(

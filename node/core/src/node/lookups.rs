@@ -1,16 +1,17 @@
 //! Looks up keyspaces that this node does not know, before it reports that they do not exist.
 //!
 //! Shape: a request that names such a keyspace waits, while all reachable nodes are asked to compare their
-//! system state with this node's. A node that has another state sends it. The request continues once the
-//! keyspace is known, or once enough members of the layout have answered and their news is durable here.
-//! One *round* of questions serves all requests that came before it. Later requests wait for the next round, because
-//! an answer may be older than the keyspace that they name. So the cost does not depend on the number of requests.
+//! cluster metadata with this node's. A node that has another state sends it. The request continues once the
+//! keyspace is known, or once enough members of the layout have responded and their news is durable here.
+//! One *round* of peer requests serves all requests that came before it. Later requests wait for the next round,
+//! because a response may be older than the keyspace that they name. So the cost does not depend on the number of
+//! requests.
 //!
 //! For a name, a majority is enough, because a majority stores every acknowledged keyspace. For an id, all
-//! members must answer: some node has shown the keyspace to the client, and may be the only one that knows it
+//! members must respond: some node has shown the keyspace to the client, and may be the only one that knows it
 //! yet. Members that are catching up do not count, because they may have lost it. If too few members can be
-//! asked, the answer is `unavailable`.
-//! Bound: these requests count as requests in flight. Invariant: each is answered once, at its deadline at
+//! asked, the response is `unavailable`.
+//! Bound: these requests count as requests in flight. Invariant: each is served once, at its deadline at
 //! the latest.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,20 +55,20 @@ pub(super) struct Lookups {
     round: Option<LookupRound>,
 }
 
-/// The questions that were sent to all nodes at one time.
+/// The peer requests that were sent to all nodes at one time.
 #[derive(Debug)]
 struct LookupRound {
-    /// Questions that are not answered yet.
+    /// Peer requests that have no response yet.
     waiting: BTreeMap<RequestId, NodeId>,
-    /// Nodes that had the same system state as this node, or have sent theirs.
+    /// Nodes that had the same cluster metadata as this node, or have sent theirs.
     heard: BTreeSet<NodeId>,
-    /// The end of the round. No request waits for a node's answer beyond it.
+    /// The end of the round. No request waits for a node's response beyond it.
     until: Instant,
     /// When the requests of the round must be looked at again, even if nothing happens.
     look_at: Instant,
 }
 
-/// The answers of a round, compared with those that are needed.
+/// The responses of a round, compared with those that are needed.
 #[derive(Clone, Copy, Debug)]
 struct AnswerCount {
     replied: u8,
@@ -89,14 +90,14 @@ impl Lookups {
         self.next.retain(|asked| !gone(asked.tag));
     }
 
-    /// Gives up the questions to a node that cannot be reached any more.
+    /// Gives up the peer requests to a node that cannot be reached any more.
     pub(super) fn lose(&mut self, node: NodeId) {
         if let Some(round) = &mut self.round {
             round.waiting.retain(|_, asked| *asked != node);
         }
     }
 
-    /// Notes an answer. Returns whether it belongs to one of these questions. `heard` tells whether the state
+    /// Notes a response. Returns whether it belongs to one of these peer requests. `heard` tells whether the state
     /// of `from` is known now.
     fn answered(&mut self, from: NodeId, question: RequestId, heard: bool) -> bool {
         let Some(round) = self.round.as_mut().filter(|round| round.waiting.get(&question) == Some(&from)) else {
@@ -141,7 +142,7 @@ impl Node {
         }
     }
 
-    /// Begins a round for the requests in `next`: asks all reachable nodes to compare their system state.
+    /// Begins a round for the requests in `next`: asks all reachable nodes to compare their cluster metadata.
     fn begin_round(&mut self, now: Now, out: &mut Vec<Effect>) {
         self.lookups.open = std::mem::take(&mut self.lookups.next);
         let fingerprint = self.cluster.system.state().fingerprint();
@@ -164,7 +165,7 @@ impl Node {
         self.advance_lookups(now, out);
     }
 
-    /// Handles the answer to a question of a lookup.
+    /// Handles the response to a peer request of a lookup.
     pub(super) fn look_up_answered(&mut self, now: Now, answer: PeerAnswer, out: &mut Vec<Effect>) {
         let PeerAnswer { from, request, response } = answer;
         let is_heard = matches!(response, PeerResponse::System { .. } | PeerResponse::Same);
@@ -186,7 +187,7 @@ impl Node {
             if !self.lookups.open.is_empty() && !self.lookups.round.as_ref().is_none_or(is_over) {
                 return;
             }
-            // The last answers of a round may still have to become durable.
+            // The last responses of a round may still have to become durable.
             if !self.lookups.open.is_empty() && !self.cluster.system.is_settled() {
                 return;
             }
@@ -206,7 +207,8 @@ impl Node {
         let for_id = self.heard(round, |ring| ring.layout().members().len());
         let is_settled = self.cluster.system.is_settled();
 
-        // After the end of the round, its requests wait for the system state to become durable, which needs no timer.
+        // After the end of the round, its requests wait for the cluster metadata to become durable, which needs no
+        // timer.
         let mut look_at = if now.instant < until { until } else { now.instant + ROUND_MAX };
         for asked in std::mem::take(&mut self.lookups.open) {
             let AnswerCount { replied, needed } = if asked.is_for_name() { for_name } else { for_id };
@@ -236,7 +238,7 @@ impl Node {
         }
     }
 
-    /// Returns how many members have answered and how many must, in the active layout that lacks most answers.
+    /// Returns how many members have responded and how many must, in the active layout that lacks most responses.
     /// Members that are catching up do not count, because they may have lost the keyspace.
     fn heard(&self, round: &LookupRound, needed: impl Fn(&Ring) -> usize) -> AnswerCount {
         let saturating_u8 = |count: usize| u8::try_from(count).unwrap_or(u8::MAX);
@@ -253,6 +255,6 @@ impl Node {
     }
 }
 
-/// How long a round waits for a node that does not answer. Guess: much longer than an answer takes, and
+/// How long a round waits for a node that does not respond. Guess: much longer than a response takes, and
 /// shorter than usual deadlines, so that a request can wait for a second round.
 const ROUND_MAX: Duration = Duration::from_secs(1);

@@ -97,7 +97,7 @@ impl Node {
         }
     }
 
-    /// Updates whether a node can be reached, and tells the rooms if that has changed.
+    /// Updates whether a node can be reached, and tells the modules if that has changed.
     fn update_reachability(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
         let is_alive = match self.cluster.peers.gossip.liveness(node) {
             Liveness::Alive | Liveness::Suspect => self.cluster.peers.linked.contains_key(&node),

@@ -1,8 +1,8 @@
-//! Connects the system state with other nodes, with the home store and with clients.
+//! Connects the cluster metadata with other nodes, with the home store and with clients.
 //!
-//! Shape: `notify_system` passes an input to the system state and performs the effects: questions to other
-//! nodes, writes to the home store, answers to clients.
-//! Invariant: when the durable system state changes, everything that follows from it changes at once (the
+//! Shape: `notify_system` passes an input to the cluster metadata and performs the effects: requests to other
+//! nodes, writes to the home store, responses to clients.
+//! Invariant: when the durable cluster metadata changes, everything that follows from it changes at once (the
 //! rings, the digest key, the `lww` and the dropped keyspaces).
 
 use std::collections::{BTreeMap, VecDeque};
@@ -24,26 +24,26 @@ use crate::cluster::ring::Rings;
 use crate::cluster::{decommission, leases, rebalancing};
 use crate::gc;
 
-/// The requests of the system state that wait for an answer.
+/// The requests of the cluster metadata that wait for a response.
 #[derive(Debug, Default)]
 pub(super) struct SystemCalls {
-    /// Questions to other nodes, each with its round.
+    /// Requests to other nodes, each with its round.
     asked: BTreeMap<RequestId, (NodeId, u64)>,
-    /// Questions of other nodes, by the ids under which the system state knows them.
+    /// Requests of other nodes, by the ids under which the cluster metadata knows them.
     links: BTreeMap<RequestId, PeerTag>,
-    /// Clients' changes of keyspaces, by the ids under which the system state knows them.
+    /// Clients' changes of keyspaces, by the ids under which the cluster metadata knows them.
     pub(super) changes: BTreeMap<RequestId, ClientTag>,
-    /// Operators' other changes, each with a function that creates the answer once the change is stored.
+    /// Operators' other changes, each with a function that creates the response once the change is stored.
     pub(super) intents: BTreeMap<RequestId, (ClientTag, Report)>,
-    /// The pending write to the home store: its ticket, and the version and bytes of the state.
+    /// The pending write to the home store: its id, and the version and bytes of the state.
     persisting: Option<(PersistTicket, u64, bytes::Bytes)>,
 }
 
-/// Creates the answer to a change from the node's new state.
+/// Creates the response to a change from the node's new state.
 pub(super) type Report = fn(&Node) -> ClientResponse;
 
 impl Node {
-    /// Handles the answer to a question of the system state.
+    /// Handles the response to a request of the cluster metadata.
     pub(super) fn system_answered(&mut self, now: Now, answer: PeerAnswer, out: &mut Vec<Effect>) {
         let PeerAnswer { from, request, response } = answer;
         let asked = self.routing.system_calls.asked.remove(&request).filter(|(to, _)| *to == from);
@@ -58,20 +58,20 @@ impl Node {
         self.notify_system(now, SystemInput::Answered { from, round, answer }, out);
     }
 
-    /// Tells the system state that a node cannot be reached any more.
+    /// Tells the cluster metadata that a node cannot be reached any more.
     pub(super) fn system_lost(&mut self, now: Now, node: NodeId, out: &mut Vec<Effect>) {
         self.routing.system_calls.asked.retain(|_, (to, _)| *to != node);
         self.notify_system(now, SystemInput::PeerDown(node), out);
     }
 
-    /// Passes another node's question to the system state.
+    /// Passes another node's request to the cluster metadata.
     pub(super) fn system_asked(&mut self, now: Now, peer: PeerTag, ask: SystemAsk, out: &mut Vec<Effect>) {
         let id = self.routing.calls.fresh(Owner::System);
         self.routing.system_calls.links.insert(id, peer);
         self.notify_system(now, SystemInput::Asked { from: peer.from, request: id, ask }, out);
     }
 
-    /// Passes an input to the system state, and performs its effects.
+    /// Passes an input to the cluster metadata, and performs its effects.
     pub(super) fn notify_system(&mut self, now: Now, input: SystemInput, out: &mut Vec<Effect>) {
         let mut effects = Vec::new();
         self.cluster.system.handle(now, input, &mut effects);
@@ -132,7 +132,7 @@ impl Node {
         }
     }
 
-    /// Handles a blob that has become durable, if it is the one with the system state.
+    /// Handles a blob that has become durable, if it is the one with the cluster metadata.
     pub(super) fn system_persisted(&mut self, now: Now, ticket: PersistTicket, out: &mut Vec<Effect>) {
         if let Some((_, version, _)) = self.routing.system_calls.persisting.take_if(|(open, _, _)| *open == ticket) {
             self.notify_system(now, SystemInput::Persisted { version }, out);
@@ -140,7 +140,7 @@ impl Node {
         }
     }
 
-    /// Updates everything that follows from the durable system state.
+    /// Updates everything that follows from the durable cluster metadata.
     pub(super) fn system_changed(&mut self, now: Now, out: &mut Vec<Effect>) {
         self.cluster.replaced = self.cluster.system.state().replaced();
         let calendar = self.cluster.system.calendar();
@@ -189,5 +189,5 @@ impl Node {
     }
 }
 
-/// Time for an exchange of system state, which takes one round trip and one sync.
+/// Time for an exchange of cluster metadata, which takes one round trip and one sync.
 const SYSTEM_DEADLINE: Duration = Duration::from_secs(2);

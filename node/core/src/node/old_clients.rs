@@ -1,8 +1,8 @@
-//! Rewrites answers for clients of version 0.1.0, which cannot read floors.
+//! Rewrites responses for clients of version 0.1.0, which cannot read floors.
 //!
 //! Shape: any client can claim to be old, and rewriting costs far more than sending. So each principal has a line, of which a few
-//! objects are rewritten at a time. Then that line pauses, in proportion to their bytes or their weight.
-//! Invariant: a waiting answer counts as an open request, so the limit of requests bounds the lines.
+//! objects are rewritten at a time. Then that queue is throttled, in proportion to their bytes or their weight.
+//! Invariant: a waiting response counts as an open request, so the limit of requests bounds the queues.
 //! Source: docs/design/tombstone-gc.md#clients.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -21,18 +21,18 @@ use crate::admission::{CountedRequest, Hold};
 pub(super) struct OldClients {
     connections: BTreeSet<ConnectionId>,
     lines: BTreeMap<PrincipalId, AnswerLine>,
-    /// The answers in all lines.
+    /// The responses in all queues.
     waiting_count: usize,
 }
 
-/// The answers of one principal that still have a floor.
+/// The responses of one principal that still have a floor.
 #[derive(Debug, Default)]
 struct AnswerLine {
     waiting: VecDeque<(Answer, CountedRequest)>,
     paused_until: Instant,
 }
 
-/// An answer of the coordinator.
+/// A response of the coordinator.
 #[derive(Debug)]
 pub(super) struct Answer {
     pub(super) to: ClientTag,
@@ -62,7 +62,7 @@ impl OldClients {
         self.waiting_count
     }
 
-    /// Sends an answer if its client can read it. Otherwise the answer waits for its turn.
+    /// Sends a response if its client can read it. Otherwise the response is queued.
     pub(super) fn send(&mut self, mut answer: Answer, out: &mut Vec<Effect>) {
         if self.connections.contains(&answer.to.connection) && object_with_floor(&mut answer.result).is_some() {
             self.waiting_count += 1;
@@ -76,7 +76,7 @@ impl OldClients {
         self.lines.values().map(|line| line.paused_until).min()
     }
 
-    /// Rewrites the next objects of the line whose pause has ended first. Returns the principal of that line, and
+    /// Rewrites the next objects of the queue whose throttle has ended first. Returns the principal of that line, and
     /// the bytes that count for the work.
     pub(super) fn tick(&mut self, now: Instant, out: &mut Vec<Effect>) -> Option<(PrincipalId, usize)> {
         self.lines.retain(|_, line| !line.waiting.is_empty() || line.paused_until > now);
@@ -111,9 +111,9 @@ impl Answer {
     }
 }
 
-/// A turn ends with the object that brings it to this many bytes.
+/// A quantum ends with the object that brings it to this many bytes.
 const TURN_BYTES: usize = 16 << 10;
-/// Bytes counted for each object in addition to its own, for the search in its answer.
+/// Bytes counted for each object in addition to its own, for the search in its response.
 const OBJECT_BYTES: usize = 64;
 /// A heavy object counts with its weight divided by this. Guess: the ratio of a set of small elements.
 const WEIGHT_PER_BYTE: usize = 10;

@@ -1,8 +1,8 @@
 //! Other nodes: checks whether they may connect, and passes their requests to the part of this node that
-//! answers them.
+//! responds to them.
 //!
 //! Invariant: a request for data is served only if this node and the sender have the same view. Otherwise it
-//! is refused with `UnknownView`, and both nodes exchange their system state (docs/design/layouts.md#views).
+//! is refused with `UnknownView`, and both nodes exchange their cluster metadata (docs/design/layouts.md#views).
 //! Requests of repair, handoff and operators, and requests to keep a hint, name no view and are served under any.
 
 use shoal_protocol::client::PROTOCOL_VERSIONS;
@@ -39,7 +39,8 @@ impl Node {
         }
     }
 
-    /// Returns the request that compares the system state, and tells the other node the time and how far the stores are synced.
+    /// Returns the request that compares the cluster metadata, and tells the other node the time and how far the stores
+    /// are synced.
     pub(super) fn comparison(&self, fingerprint: SystemId) -> PeerRequest {
         let ClockReport { wall, agreed } = self.cluster.peers.clocks.report();
         let held = self.cells.iter().map(|(_, replica)| replica.store().synced()).collect();
@@ -122,7 +123,7 @@ impl Node {
         is_free || call.view.is_some() || call.horizon == self.cluster.system.calendar().horizon
     }
 
-    /// Answers a peer without asking a replica.
+    /// Responds to a peer without asking a replica.
     fn node_asked(&mut self, turn: &mut Turn<'_>, peer: PeerTag, ask: NodeRequest) {
         let (now, out) = (turn.now, &mut *turn.out);
         let response = match ask {
@@ -173,12 +174,12 @@ impl Node {
         self.class_of(request.keyspace()).map(|class| request.partition(class))
     }
 
-    /// Checks that the keyspace of a question exists, and that this node may serve its partition.
+    /// Checks that the keyspace of a request exists, and that this node may serve its partition.
     pub(super) fn check_holder(
         &self,
         Question { from, partition, request, .. }: &Question<Asker>,
     ) -> Result<(), Refusal> {
-        // Hints are stored in partitions of other classes. So this also keeps them from being scanned.
+        // Hints are stored in partitions of other replication classes. So this also keeps them from being scanned.
         if partition.class != self.class_of(request.keyspace())? {
             return Err(Refusal::Malformed);
         }
@@ -192,7 +193,7 @@ impl Node {
         self.transition.check_may_serve(&self.transition_view(), *partition, request, from.is_repair())
     }
 
-    /// Returns the class of a keyspace.
+    /// Returns the replication class of a keyspace.
     pub(super) fn class_of(&self, keyspace: KeyspaceId) -> Result<Class, Refusal> {
         match self.cluster.system.keyspace_by_id(keyspace) {
             Some(info) => Ok(info.spec.class),
@@ -229,7 +230,7 @@ mod tests {
         let mut dots = Context::default();
         dots.insert_range(Actor::incarnation(5), 0, 7);
         let delta = Object::of_context(dots).encode();
-        // The rig never syncs its log, so the ack of a stored delta keeps waiting.
+        // The rig never syncs its WAL, so the ack of a stored delta keeps waiting.
         for (cause, waiting_count) in [(ApplyCause::Unused, 0), (ApplyCause::Write, 1)] {
             rig.asked(PeerRequest::Replica(ReplicaRequest::Apply {
                 place: place.clone(),
@@ -274,7 +275,7 @@ mod tests {
         assert_eq!([copied, position(&original)].map(is_confirmed), [false, true]);
     }
 
-    /// Content from another horizon could bring back a value whose tombstone is forgotten.
+    /// Content from another horizon could bring back a value whose tombstone is purged.
     #[test]
     fn repair_of_another_horizon_is_refused() {
         let mut rig = Rig::start(1);

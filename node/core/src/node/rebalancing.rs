@@ -1,4 +1,4 @@
-//! Connects `crate::cluster::rebalancing` with repair, the system state and this node's stores.
+//! Connects `crate::cluster::rebalancing` with repair, the cluster metadata and this node's stores.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -24,7 +24,7 @@ pub(super) enum ListedFor {
     Forgetting,
 }
 
-/// The lists of partitions that each store was asked for. A store answers in order.
+/// The lists of partitions that each store was asked for. A store responds in order.
 #[derive(Debug, Default)]
 pub(super) struct PendingLists(BTreeMap<CellId, VecDeque<ListedFor>>);
 
@@ -43,14 +43,14 @@ impl PendingLists {
 }
 
 impl Node {
-    /// Passes an input to the transition, and delivers everything that follows from it.
+    /// Passes an input to rebalancing, and delivers everything that follows from it.
     pub(super) fn run_transition(&mut self, now: Now, input: rebalancing::Input, out: &mut Vec<Effect>) {
         let mut turn = self.begin_turn(now, out);
         self.notify_transition(&mut turn, input);
         self.route(turn);
     }
 
-    /// Passes an input to the transition, and performs the effects.
+    /// Passes an input to rebalancing, and performs the effects.
     pub(super) fn notify_transition(&mut self, turn: &mut Turn<'_>, input: rebalancing::Input) {
         let mut effects = Vec::new();
         let view = view_of(self.config.node, &self.cluster, &self.cells, &self.leases);
@@ -97,7 +97,7 @@ impl Node {
         (0..self.cells.count()).for_each(|cell| self.list_partitions_of(CellId(cell), ListedFor::Transition, out));
     }
 
-    /// Asks a store for the partitions that have rows. A store that has failed does not answer.
+    /// Asks a store for the partitions that have rows. A store that has failed does not respond.
     pub(super) fn list_partitions_of(&mut self, cell: CellId, asker: ListedFor, out: &mut Vec<Effect>) {
         let mut effects = Vec::new();
         self.cells.get(cell).store().list_partitions(&mut effects);

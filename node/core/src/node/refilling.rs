@@ -29,7 +29,7 @@ impl Node {
         request
     }
 
-    /// Answers `NodeRequest::Refill`.
+    /// Responds to `NodeRequest::Refill`.
     pub(super) fn refill_asked(&mut self, turn: &mut Turn<'_>, peer: PeerTag, place: Place, store: StoreGeneration) {
         let asker = Asker::Peer { link: peer.link, request: peer.request, principal: None, is_repair: true };
         match self.note_loss(turn, peer, &place, store) {
@@ -41,7 +41,7 @@ impl Node {
         }
     }
 
-    /// Notes the loss of another store. Fails until that is durable; repair asks again after a pause.
+    /// Notes the loss of another store. Fails until that is durable; repair asks again after a delay.
     fn note_loss(
         &mut self,
         turn: &mut Turn<'_>,

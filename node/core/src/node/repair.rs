@@ -1,8 +1,8 @@
 //! Connects repair (`crate::repair`) with this node's stores and with other nodes.
 //!
-//! Shape: questions from this node's own repair are answered with what its stores contain, complete or not,
-//! because repair looks for what is missing. Questions from other nodes are answered only for the partitions
-//! that `Transition::may_compare` allows. Some answers need a flush first; this file notes which questions wait for
+//! Shape: requests from this node's own repair are served with what its stores contain, complete or not,
+//! because repair looks for what is missing. Requests from other nodes are served only for the partitions
+//! that `Transition::may_compare` allows. Some responses need a flush first; this file notes which requests wait for
 //! which cells.
 //! Invariants: a request of repair names no view. A loss of rows is noted durably, with the dot floor, before
 //! the rows are healed.
@@ -31,14 +31,14 @@ use crate::repair::{
 };
 use crate::replica::{DotFloor, Question};
 
-/// The parts of the repair room, and their pending work in the cells.
+/// The parts of the repair module, and their pending work in the cells.
 #[derive(Debug)]
 pub(super) struct Repairs {
     pub(super) room: Repair,
     pub(super) handoff: Handoff,
     pub(super) handoff_calls: HandoffCalls,
     server: RowServer<Asker>,
-    /// Questions that wait for flushes, each with the lsn up to which the cells must flush.
+    /// Requests that wait for flushes, each with the lsn up to which the cells must flush.
     flushes: BTreeMap<QuestionId, BTreeMap<CellId, Lsn>>,
     ingests: BTreeMap<(CellId, IngestId), RequestId>,
     /// The inputs from which the partitions of this node were last computed.
@@ -82,7 +82,7 @@ impl Node {
         self.route(turn);
     }
 
-    /// Passes an input to repair, and adds the effects to the turn's queue.
+    /// Passes an input to repair, and adds the effects to the step's queue.
     pub(super) fn notify_repair(&mut self, turn: &mut Turn<'_>, input: RepairInput) {
         let mut effects = Vec::new();
         let requests_count = self.workers.iter().map(|(_, worker)| worker.requests_count).sum();
@@ -128,7 +128,7 @@ impl Node {
                     continue;
                 }
                 let others: BTreeSet<NodeId> = owners.into_iter().filter(|node| *node != me).collect();
-                // During a transition it is not certain which holders are complete, so all of them are asked.
+                // During rebalancing it is not certain which holders are complete, so all of them are asked.
                 let few = rings.target().numbers(*class).pulls_of_others();
                 let heal_count = if rings.older().is_empty() { few } else { others.len() };
                 held.partitions.insert(partition, Holding { others, heal_count, is_leftover: false });
@@ -140,7 +140,7 @@ impl Node {
         Some(held)
     }
 
-    /// Answers a question of a comparison, from another node or from this node's own repair.
+    /// Responds to a request of an anti-entropy exchange, from another node or from this node's own repair.
     pub(super) fn compare_asked(&mut self, turn: &mut Turn<'_>, from: Asker, ask: RepairAsk) {
         let is_own = matches!(from, Asker::Repair(_));
         let view = self.transition_view();
@@ -191,7 +191,7 @@ impl Node {
         self.perform_stores(turn, cell, effects);
     }
 
-    /// Passes effects to the store of a cell. If the store has failed, refuses the questions that wait for
+    /// Passes effects to the store of a cell. If the store has failed, refuses the requests that wait for
     /// it.
     fn perform_stores(&mut self, turn: &mut Turn<'_>, cell: CellId, effects: Vec<StoreEffect>) {
         if self.cells.get(cell).store().is_serving() {
@@ -203,7 +203,7 @@ impl Node {
         }
     }
 
-    /// Flushes these partitions, because the answer to a question is read from the rows.
+    /// Flushes these partitions, because the response to a request is read from the rows.
     fn flush_for(&mut self, turn: &mut Turn<'_>, question: QuestionId, partitions: &[Partition]) {
         let mut waits = BTreeMap::new();
         for partition in partitions {
@@ -219,7 +219,7 @@ impl Node {
         self.finish_flushes(turn);
     }
 
-    /// Continues the questions that have got all their flushes.
+    /// Continues the requests that have got all their flushes.
     fn finish_flushes(&mut self, turn: &mut Turn<'_>) {
         let cells = &self.cells;
         let is_done = |waits: &BTreeMap<CellId, Lsn>| {
@@ -331,7 +331,7 @@ impl Node {
         }
     }
 
-    /// Passes a question of repair to this node's own replica. It is answered even if the replica is
+    /// Passes a request of repair to this node's own replica. It is served even if the replica is
     /// incomplete, because repair looks for what is missing.
     fn ask_own(&mut self, turn: &mut Turn<'_>, ask: RequestId, deadline: Instant, request: PeerRequest) {
         let from = Asker::Repair(ask);

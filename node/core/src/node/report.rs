@@ -1,4 +1,4 @@
-//! Connects `crate::report` with clients and with other nodes, and shows it the other rooms.
+//! Connects `crate::report` with clients and with other nodes, and shows it the other modules.
 
 use shoal_protocol::client::Status;
 use shoal_protocol::cluster::Layouts;
@@ -23,7 +23,7 @@ impl Node {
         self.report_view(now).status(now)
     }
 
-    /// Returns this node's figures.
+    /// Returns this node's metrics.
     #[must_use]
     pub fn measures(&self, now: Instant) -> Measures {
         self.report_view(now).measures(now)
@@ -80,7 +80,7 @@ impl Node {
         self.route(turn);
     }
 
-    /// Answers the question that the other nodes are asked, too.
+    /// Responds to the request that the other nodes get, too.
     fn answer_locally(&mut self, turn: &mut Turn<'_>, asker: Asker, deadline: Instant, query: NodeQuery) {
         match query {
             NodeQuery::Members => turn.work.push_back(answered(asker, self.members_report())),

@@ -1,4 +1,4 @@
-//! A node without a host, for tests of this room.
+//! A node without a host, for tests of this module.
 //!
 //! Leases and blobs are durable at once, and the stores are empty. Only reads of hints are completed; the
 //! test sees which cells were asked for other objects.
@@ -31,15 +31,15 @@ pub(super) struct Rig {
     pub(super) answers: Vec<Result<ClientResponse, RequestError>>,
     /// Refusals that were sent to other nodes.
     pub(super) refusals: Vec<Refusal>,
-    /// The other answers to other nodes.
+    /// The other responses to other nodes.
     pub(super) responses: Vec<PeerResponse>,
-    /// Whether all reads of rows are completed, and log records are synced at once.
+    /// Whether all reads of rows are completed, and WAL records are synced at once.
     pub(super) is_storing: bool,
     /// The connection of the next request, which chooses its worker.
     pub(super) connection: ConnectionId,
-    /// The time of the next input. It passes only while a client waits for its answer.
+    /// The time of the next input. It passes only while a client waits for its response.
     now: Now,
-    /// Log records that were synced.
+    /// WAL records that were synced.
     pub(super) appended_count: u64,
 }
 
@@ -127,12 +127,12 @@ impl Rig {
         }
     }
 
-    /// Sends a client's request, and returns the answer.
+    /// Sends a client's request, and returns the response.
     pub(super) fn ask(&mut self, request: ClientRequest) -> Result<ClientResponse, RequestError> {
         self.ask_as(Principal::operator(), request)
     }
 
-    /// Sends the request of this principal, and returns the answer.
+    /// Sends the request of this principal, and returns the response.
     pub(super) fn ask_as(
         &mut self,
         principal: Principal,
@@ -142,7 +142,7 @@ impl Rig {
         let caller = Caller { principal: Arc::new(principal), ..Caller::operator(Actor::session(30_000, 1)) };
         let (connection, request) = (self.connection, RequestId(1));
         self.handle(Input::ClientCall { connection, request, caller, call });
-        // Requests for long rows wait for their turn.
+        // Requests for large rows are queued.
         while self.is_storing && self.answers.is_empty() {
             self.now.instant = self.now.instant + Duration::from_millis(1);
             self.handle(Input::Tick);

@@ -1,4 +1,4 @@
-//! Connects the sweeps of this node's stores with the clocks, the system state, repair and handoff.
+//! Connects the sweeps of this node's stores with the clocks, the cluster metadata, repair and handoff.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,6 @@
-//! Reports the questions that this node sends to replicas, for traces.
+//! Reports the requests that this node sends to replicas, for traces.
 //!
-//! Shape: one more effect when a question is sent and when it is answered, also for the node's own replica.
+//! Shape: one more effect when a request is sent and when it is served, also for the node's own replica.
 //! Invariant: there are no such effects before `Node::trace` was called.
 
 use shoal_protocol::id::{NodeId, RequestId};
@@ -8,23 +8,23 @@ use shoal_protocol::peer::{PeerResponse, ReplicaRequest};
 
 use super::{ConnectionId, Effect, Node};
 
-/// An event of a question that a client's request has caused.
+/// An event of a replica request that a client's request has caused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Traced {
-    /// The question was sent to a replica.
+    /// The request was sent to a replica.
     Asked {
-        /// This node's id for the question.
+        /// This node's id for the replica request.
         ask: RequestId,
         /// The node that is asked; can be this one.
         to: NodeId,
-        /// The kind of the question, in one word.
+        /// The kind of the request, in one word.
         what: &'static str,
         /// The client's connection, and its id for the request.
         caller: (ConnectionId, RequestId),
     },
-    /// The final answer has arrived. `Admitted` comes before it, and is not reported.
+    /// The final response has arrived. `Admitted` comes before it, and is not reported.
     Answered {
-        /// This node's id for the question.
+        /// This node's id for the replica request.
         ask: RequestId,
         /// Whether the replica refused.
         is_refused: bool,
@@ -32,7 +32,7 @@ pub enum Traced {
 }
 
 impl Node {
-    /// Turns on `Effect::Traced` for the questions that clients' requests cause.
+    /// Turns on `Effect::Traced` for the replica requests that clients' requests cause.
     pub fn trace(&mut self) {
         self.is_traced = true;
     }
@@ -45,7 +45,7 @@ impl Node {
     }
 }
 
-/// Returns the kind of a question, in one word.
+/// Returns the kind of a request, in one word.
 pub(super) const fn kind(request: &ReplicaRequest) -> &'static str {
     match request {
         ReplicaRequest::Apply { .. } => "apply",

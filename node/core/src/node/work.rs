@@ -1,12 +1,12 @@
-//! Carries the effects of each room to the room or the host that they are for.
+//! Carries the effects of each module to the module or the host that they are for.
 //!
 //! Shape: while the node handles one input, a queue contains the effects that were not delivered yet.
 //! Delivering one can add others, so this goes on until only effects for the host are left. Only the workers
-//! and repair use the queue; the effects of other rooms are performed at once, in the file of that name.
+//! and repair use the queue; the effects of other modules are performed at once, in the file of that name.
 //!
 //! A function that takes a `Turn` adds to the caller's queue. A function that takes `now` and `out` begins a `Turn`
 //! of its own if it needs one, and has delivered everything when it returns. So one input can cause many `Turn`s;
-//! they are not the turns of the host's event loop.
+//! they are not the iterations of the host's event loop.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -28,11 +28,11 @@ use crate::repair::{RepairEffect, RepairInput, ServeEffect};
 use crate::replica::ReplicaEffect;
 use crate::{gc, report};
 
-/// The context in which effects of rooms are delivered. `Node::begin_turn` creates it, and `Node::route` ends it.
+/// The context in which effects of modules are delivered. `Node::begin_turn` creates it, and `Node::route` ends it.
 #[derive(Debug)]
 pub(super) struct Turn<'a> {
     pub(super) now: Now,
-    /// Effects of rooms that were not delivered yet.
+    /// Effects of modules that were not delivered yet.
     pub(super) work: VecDeque<Work>,
     /// Effects for the host.
     pub(super) out: &'a mut Vec<Effect>,
@@ -61,7 +61,7 @@ impl Turn<'_> {
     }
 }
 
-/// An effect of a room that was not delivered yet.
+/// An effect of a module that was not delivered yet.
 #[derive(Debug)]
 pub(super) enum Work {
     Worker(WorkerId, WorkerWork),
@@ -70,7 +70,7 @@ pub(super) enum Work {
     Serve(ServeEffect<Asker>),
 }
 
-/// Work that a worker cannot do, because it changes other rooms or other workers.
+/// Work that a worker cannot do, because it changes other modules or other workers.
 #[derive(Debug)]
 pub(super) enum PassedWork {
     /// An input about membership.
@@ -90,7 +90,7 @@ pub(super) enum PassedWork {
         to: Asker,
         response: PeerResponse,
     },
-    /// An effect of a replica that is no answer.
+    /// An effect of a replica that is no response.
     CellNews(CellId, ReplicaEffect<Asker>),
     /// This node has another view than that one.
     Differs(NodeId),
@@ -98,14 +98,14 @@ pub(super) enum PassedWork {
     Sweep,
 }
 
-/// The notes that lead answers of nodes and stores back to the part that asked.
+/// The notes that lead responses of nodes and stores back to the part that asked.
 #[derive(Debug, Default)]
 pub(super) struct Routing {
     pub(super) calls: CallNumbers,
     pub(super) system_calls: SystemCalls,
     /// The pending write of the noted leases.
     pub(super) leases_write: Option<PersistTicket>,
-    /// The pending write of the record of forgetting.
+    /// The pending write of the record of tombstone GC.
     pub(super) record_write: Option<PersistTicket>,
     pub(super) lists: PendingLists,
     /// A queue that is empty between inputs.
@@ -113,7 +113,7 @@ pub(super) struct Routing {
 }
 
 impl Node {
-    /// Returns a turn with an empty queue, to be filled and passed to `route`.
+    /// Returns a step context with an empty queue, to be filled and passed to `route`.
     pub(super) fn begin_turn<'a>(&mut self, now: Now, out: &'a mut Vec<Effect>) -> Turn<'a> {
         Turn { now, work: std::mem::take(&mut self.routing.spare_queue), out }
     }
@@ -174,7 +174,7 @@ impl Node {
                 if !self.cells.any_serves() {
                     self.cluster.peers.alive.remove(&me);
                 }
-                // The coordinator knows nodes, not cells. So it also gives up its questions to the cells that
+                // The coordinator knows nodes, not cells. So it also gives up its requests to the cells that
                 // still work. At worst, writes that succeed are reported as `unknown`.
                 self.coordinate(turn.now, turn.out, |coordinator, view, effects| {
                     coordinator.peer_down(view, me, effects);
@@ -220,7 +220,7 @@ impl Node {
         }
     }
 
-    /// Passes an answer to the part of the node, or to the other node, that has asked.
+    /// Passes a response to the part of the node, or to the other node, that has asked.
     pub(super) fn answer_asker(&mut self, turn: &mut Turn<'_>, to: Asker, response: PeerResponse) {
         match to {
             Asker::Peer { link, request, .. } => turn.out.push(Effect::AnswerPeer { link, request, response }),
@@ -242,7 +242,7 @@ pub(super) fn refused(to: Asker, why: Refusal) -> Work {
     answered(to, PeerResponse::Refused(why))
 }
 
-/// Returns an answer that needs no cell.
+/// Returns a response that needs no cell.
 pub(super) fn answered(to: Asker, response: PeerResponse) -> Work {
     Work::Passed(Box::new(PassedWork::Answer { to, response }))
 }

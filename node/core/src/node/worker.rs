@@ -1,8 +1,9 @@
 //! A worker: the part of a node that one event loop runs. It has a coordinator, a proposer and some of the cells.
 //!
 //! Shape: a worker handles the requests for data. It reads the rest of the node, and changes only itself, so all workers
-//! can run at the same time. Work that changes another room is *passed* to the whole node, and stays in the worker's queue
-//! until the node takes the worker back (`workers`). A cell of another worker is asked like a replica on another node.
+//! can run at the same time. Work that changes another module is *passed* to the whole node, and stays in the worker's
+//! queue until the node takes the worker back (`workers`). A cell of another worker is asked like a replica on another
+//! node.
 //! Source: docs/decisions/0052.
 //! Invariant: a worker that has passed work handles no further input until the node has done that work.
 
@@ -59,12 +60,12 @@ impl WorkerId {
         Self(cell.0 % count)
     }
 
-    /// Returns the worker whose coordinator or proposer has asked a question, among `count` workers.
+    /// Returns the worker whose coordinator or proposer has sent a request, among `count` workers.
     pub(super) const fn of_ask(ask: RequestId, count: u8) -> Self {
         Self::of_connection(ask.0 >> ASK_BITS, count)
     }
 
-    /// Returns the number of this worker's first question. Half of its numbers are left for the later ones.
+    /// Returns the number of this worker's first request. Half of its numbers are left for the later ones.
     const fn first_ask(self, random: u64) -> u64 {
         (self.0 as u64) << ASK_BITS | random >> (u64::BITS - ASK_BITS + 1)
     }
@@ -89,11 +90,11 @@ pub(super) struct WorkerState {
     pub(super) old_clients: OldClients,
     /// The load of the other workers, a moment ago.
     pub(super) others: WorkerLoad,
-    /// The requests of clients, and the questions to replicas that were asked for clients.
+    /// The requests of clients, and the requests to replicas that were made for clients.
     pub(super) requests_count: u64,
     /// The acks of other nodes that the leases have not seen yet.
     pub(super) acked: Acked,
-    /// The missed writes that handoff has not seen yet, and when it must see them.
+    /// The pending handoffs that handoff has not seen yet, and when it must see them.
     pub(super) missed: Vec<MissedWrite>,
     missed_due: Instant,
     /// The work that waits for the whole node.
@@ -106,7 +107,7 @@ pub(super) struct WorkerState {
 /// What a worker has to do, as far as the limits of the whole node depend on it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WorkerLoad {
-    /// Unanswered requests of clients.
+    /// Pending requests of clients.
     requests_count: usize,
     /// Requests that wait in cells.
     waiting_count: usize,
@@ -171,7 +172,7 @@ impl Worker {
         self.state.next_deadline(&self.cells)
     }
 
-    /// Returns whether requests wait for the next turn; see [`Node::is_behind`].
+    /// Returns whether requests wait for the next loop iteration; see [`Node::is_behind`].
     #[must_use]
     pub fn is_behind(&self) -> bool {
         self.state.is_behind(&self.cells)
@@ -248,7 +249,7 @@ impl WorkerState {
         cells.iter().map(of_cell).fold(own, WorkerLoad::plus)
     }
 
-    /// Returns the number of unanswered requests of clients, without watches that wait for a change.
+    /// Returns the number of pending requests of clients, without watches that wait for a change.
     fn open_requests_count(&self) -> usize {
         self.coordinator.in_flight() + self.old_clients.waiting_count()
     }
@@ -325,6 +326,7 @@ fn next_sweep(cells: &[Replica<Asker>]) -> Option<Instant> {
 
 /// Most workers of a node.
 pub const WORKERS_COUNT_MAX: u8 = 1 << WORKER_BITS;
-/// The bits that name a worker: the lowest ones in the id of a connection, and the highest ones in the number of a question.
+/// The bits that name a worker: the lowest ones in the id of a connection, and the highest ones in the number of a
+/// request.
 const WORKER_BITS: u32 = 4;
 const ASK_BITS: u32 = super::calls::NUMBER_BITS - WORKER_BITS;

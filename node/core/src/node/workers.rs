@@ -1,7 +1,7 @@
 //! The node's workers: which of them an input or effect belongs to, and how the node lends them to event loops.
 //!
 //! Shape: while the workers are lent, each handles inputs with `Worker::handle`, and the node does not change. When one of
-//! them needs the node, the host returns all of them. Then every room sees every cell, as in a node with one worker.
+//! them needs the node, the host returns all of them. Then every module sees every cell, as in a node with one worker.
 //! `Node::handle` lends a worker and takes it back for each input, so simulated histories take the same way.
 //! Source: docs/decisions/0052.
 
@@ -47,7 +47,7 @@ impl Workers {
 pub enum Addressed {
     /// The loop has the connection or store that the effect is for.
     Effect(WorkerId, Effect),
-    /// The effect was a question or answer from one worker to another, and has become an input.
+    /// The effect was a request or response from one worker to another, and has become an input.
     Input(WorkerId, Input),
 }
 
@@ -133,7 +133,7 @@ impl Node {
         }
     }
 
-    /// Calls a worker on behalf of a room.
+    /// Calls a worker on behalf of a module.
     pub(super) fn in_worker<T>(&mut self, id: WorkerId, run: impl FnOnce(&mut WorkerRun<'_>) -> T) -> T {
         let mut worker = self.lend_with_load(id);
         let result = run(&mut worker.run(self));
@@ -163,7 +163,7 @@ impl Node {
         self.in_each_worker(now, out, |worker, turn| worker.run_coordinator(turn, &run));
     }
 
-    /// Runs the replica of a cell. Its storage work goes to the host, and its other effects to the turn's queue.
+    /// Runs the replica of a cell. Its storage work goes to the host, and its other effects to the step's queue.
     pub(super) fn run_cell(
         &mut self,
         turn: &mut Turn<'_>,
@@ -173,12 +173,12 @@ impl Node {
         self.in_worker(self.cells.worker_of(cell), |worker| worker.run_cell(turn, cell, run));
     }
 
-    /// Passes a question to the cell of its partition.
+    /// Passes a request to the cell of its partition.
     pub(super) fn ask_cell(&mut self, turn: &mut Turn<'_>, question: Question<Asker>) {
         self.in_worker(self.worker_of(question.partition), |worker| worker.ask_cell(turn, question));
     }
 
-    /// Tells handoff the missed writes that a worker has kept.
+    /// Tells handoff the pending handoffs that a worker has kept.
     pub(super) fn take_missed_writes(&mut self, turn: &mut Turn<'_>, id: WorkerId) {
         for missed in std::mem::take(&mut self.workers.get_mut(id).missed) {
             self.write_missed(turn, missed);
@@ -206,7 +206,7 @@ impl Node {
         self.partition_of(request).ok().map(|partition| self.worker_of(partition))
     }
 
-    /// Returns the worker that has sent a request; `None` if another room has.
+    /// Returns the worker that has sent a request; `None` if another module has.
     fn worker_calling(&self, request: RequestId) -> Option<WorkerId> {
         let is_workers = matches!(CallId::read(request)?.owner, Owner::Coordinator | Owner::Proposer);
         is_workers.then(|| self.worker_of_ask(request))
@@ -245,6 +245,6 @@ impl Node {
     }
 }
 
-/// The link on which the questions of this node's other workers arrive.
+/// The link on which the requests of this node's other workers arrive.
 const OWN_LINK: LinkId = LinkId(1 << 62);
 const LENT: &str = "the worker is not lent";

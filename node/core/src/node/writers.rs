@@ -1,10 +1,11 @@
-//! Counts the bytes that each principal writes. When memory or disk space is short, the principals that write
-//! most are refused.
+//! Admission control for writes: counts the bytes that each principal writes. When memory or disk space is scarce, the
+//! principals that write most are refused.
 //!
 //! Shape: one sum of bytes for each principal and resource, halved at intervals. Writes fill the memory
-//! within seconds and a disk within hours, so the intervals differ. The sums for memory are kept only while memory is short.
-//! The sums count what this node's replica is asked to store, whichever node coordinates. The size of a client's request says little about that.
-//! All workers share the sums, because they share the disks, and a client can choose its worker.
+//! within seconds and a disk within hours, so the intervals differ. The sums for memory are kept only while memory is
+//! scarce. The sums count what this node's replica is asked to store, whichever node coordinates. The size of a
+//! client's request says little about that. All workers share the sums, because they share the disks, and a client can
+//! choose its worker.
 //! Invariant: a principal that writes little is not refused because of what others write, unless even the
 //! reserve of memory is used up (`FULL_FOR_ALL`).
 
@@ -64,7 +65,7 @@ impl Writers {
     }
 
     /// Checks whether a request that another node coordinates may be served, and counts the bytes if it writes. That node
-    /// may hold no replica, or have more room than this one.
+    /// may hold no replica, or have more capacity than this one.
     ///
     /// # Errors
     /// As for `admit`. A principal that writes alone is refused only later, by `replica::growth`, because a refused write must be repaired.
@@ -213,10 +214,11 @@ const FULL_FOR_ALL: f32 = 2.0;
 const FULL_FOR_REPLICATED: f32 = 1.5;
 /// A principal writes little if its sum is at most the total divided by this.
 const SMALL_PART: usize = 8;
-/// Bytes that every principal may write while disk space is short, even if it writes more than others. Guess:
+/// Bytes that every principal may write while disk space is scarce, even if it writes more than others. Guess:
 /// a sixteenth of the default reserve.
 const SCARCE_BYTES: usize = 16 << 20;
-/// Bytes that a principal may write while disk space is short, even if others write far more: a quarter of the default reserve.
+/// Bytes that a principal may write while disk space is scarce, even if others write far more: a quarter of the default
+/// reserve.
 const SCARCE_BYTES_MAX: usize = 64 << 20;
 /// A sum for memory that is little, whatever others write: a steady 25 KB/s. Guess: the reserve lasts many flushes.
 const LITTLE_BYTES: usize = 256 << 10;
@@ -227,7 +229,7 @@ const MEMORY_HALF_LIFE: Duration = Duration::from_secs(5);
 /// Interval at which the sums for the disk are halved. Guess: if a disk fills within a day, only a few
 /// principals fill it.
 const DISK_HALF_LIFE: Duration = Duration::from_secs(24 * 60 * 60);
-/// Shortest pause suggested to a principal that writes much. Guess: a few hundred round trips.
+/// Shortest delay suggested to a principal that writes much. Guess: a few hundred round trips.
 const RETRY_AFTER_MS: u32 = 50;
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
-//! The questions to replicas that are not answered yet, also those of rounds that have ended.
+//! The requests to replicas that have no response yet, also those of rounds that have ended.
 //!
-//! Invariant: the questions under way to one node are limited in number and bytes. A replica that is slower than the majority
-//! is left out, and gets the states by handoff. A client with few open questions can exceed the limit by a reserve.
+//! Invariant: the requests in flight to one node are limited in number and bytes. A replica that is slower than the
+//! majority is left out, and gets the states by handoff. A client with few open requests can exceed the limit by a
+//! reserve.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,14 +18,14 @@ use crate::coordinator::MissedWrite;
 pub(super) struct OpenVotes {
     /// In the order of their ids, which is also that of their deadlines.
     open: BTreeMap<RequestId, OpenVote>,
-    /// The weight of the open questions to each node.
+    /// The weight of the open requests to each node.
     loads: BTreeMap<NodeId, usize>,
     /// The part of each load that a client has, if any.
     shares: BTreeMap<VoterShare, usize>,
     last_id: u64,
 }
 
-/// The questions of one client to one node.
+/// The requests of one client to one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct VoterShare {
     pub(super) to: NodeId,
@@ -47,7 +48,8 @@ impl OpenVotes {
         Self { open: BTreeMap::new(), loads: BTreeMap::new(), shares: BTreeMap::new(), last_id: first_id }
     }
 
-    /// Notes a client's question of `bytes` to a node, and returns its id and deadline; `None` if too many to this node are open.
+    /// Notes a client's request of `bytes` to a node, and returns its id and deadline; `None` if too many to this node
+    /// are open.
     pub(super) fn begin(
         &mut self,
         now: Instant,
@@ -83,7 +85,8 @@ impl OpenVotes {
         Some(asked)
     }
 
-    /// Keeps a missed write until the answer to `ask` shows whether it is one. Returns it if the question is not open.
+    /// Keeps a pending handoff until the response to `ask` shows whether it is one. Returns it if the request is not
+    /// open.
     pub(super) fn keep(&mut self, ask: Option<RequestId>, missed: MissedWrite) -> Option<MissedWrite> {
         let Some(asked) = ask.and_then(|ask| self.open.get_mut(&ask)) else { return Some(missed) };
         asked.missed = Some(missed);
@@ -94,7 +97,7 @@ impl OpenVotes {
         self.open.iter().filter(|(_, asked)| asked.to == node).map(|(ask, _)| *ask).collect()
     }
 
-    /// Returns a question that is at its deadline.
+    /// Returns a request that is at its deadline.
     pub(super) fn overdue(&self, now: Instant) -> Option<RequestId> {
         self.open.first_key_value().filter(|(_, asked)| asked.deadline <= now).map(|(ask, _)| *ask)
     }
@@ -104,9 +107,9 @@ impl OpenVotes {
     }
 }
 
-/// Most weight of the open questions to one node, in bytes: more than the largest states of all rounds have.
+/// Most weight of the open requests to one node, in bytes: more than the largest states of all rounds have.
 const LOAD_MAX: usize = 32 << 20;
-/// Weight of a question without its state. So about 8,000 short ones can be open.
+/// Weight of a request without its state. So about 8,000 small ones can be open.
 const QUESTION_WEIGHT: usize = 4 << 10;
 /// How long a replica may take to vote. Guess: far longer than the slowest disk that is still useful.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);

@@ -1,9 +1,10 @@
 //! Applies writes to the state of a key, each exactly once.
 //!
 //! Shape: each write that is made takes the next ballot of the proposer's epoch as its version. Every write, made or refused,
-//! leaves a receipt. Another attempt of it finds the receipt, and gets the same outcome.
+//! leaves a stored result. Another attempt of it finds the stored result, and gets the same outcome.
 //! Source: docs/design/conditional-writes.md#idempotency-keys.
-//! Invariant: a write without a receipt whose stamp is above `Ledger::dropped` has not been applied to this state.
+//! Invariant: a write without a stored result whose stamp is above `Ledger::dropped` has not been applied to this
+//! state.
 
 use shoal_protocol::conditional::{
     Ballot, Change, Condition, ConditionalWrite, Done, Outcome, Stamp, Ticket, Unmet, Version,
@@ -12,7 +13,7 @@ use shoal_protocol::object::{ContentType, LeaseTerms, Receipt, Value, Versioned}
 use shoal_protocol::time::{CLOCK_AHEAD_MS_MAX, WallTime};
 use shoal_storage::rules::Rule;
 
-/// Which receipts a key keeps. Any limits are safe; with lower ones, more repeated writes end as `unknown`.
+/// Which stored results a key keeps. Any limits are safe; with lower ones, more repeated writes end as `unknown`.
 #[derive(Clone, Copy, Debug)]
 pub struct ReceiptLimits {
     /// So many are kept however old they are.
@@ -36,7 +37,7 @@ pub(super) struct Draft {
 pub(super) enum Unapplied {
     /// The state does not tell whether the write was applied before, or its stamp is too far ahead.
     Ticket { fitting: Stamp },
-    /// The write would take space and free none, be it only for its receipt.
+    /// The write would take space and free none, be it only for its stored result.
     TakesSpace,
 }
 
@@ -48,7 +49,7 @@ impl Default for ReceiptLimits {
 }
 
 impl ReceiptLimits {
-    /// Returns how many receipts may have stamps of the future. The others still cover a whole round.
+    /// Returns how many stored results may have stamps of the future. The others still cover a whole round.
     const fn ahead_count_max(self) -> usize {
         self.count_max / 4
     }
@@ -106,7 +107,7 @@ impl Draft {
         Ok(outcome)
     }
 
-    /// Drops old receipts, and returns the state with its ballot.
+    /// Drops old stored results, and returns the state with its ballot.
     pub(super) fn finish(mut self) -> Versioned {
         let (ledger, limits) = (&mut self.state.ledger, self.limits);
         let oldest = Stamp::of(WallTime(self.wall.0.saturating_sub(limits.age_ms_max)));
@@ -121,8 +122,8 @@ impl Draft {
         Versioned { ballot: Ballot(self.last.0 + u64::from(is_unused)), ..self.state }
     }
 
-    /// Returns whether a stamp is refused because it lies in the future. The receipts with the lowest stamps are dropped first,
-    /// so those of the future must stay few.
+    /// Returns whether a stamp is refused because it lies in the future. The stored results with the lowest stamps are
+    /// dropped first, so those of the future must stay few.
     fn is_too_far_ahead(&self, ticket: Ticket) -> bool {
         let present = self.present().next(self.wall);
         let ahead = self.state.ledger.receipts.iter().rev().take_while(|receipt| receipt.ticket.stamp > present);
@@ -131,8 +132,8 @@ impl Draft {
             && (ticket.stamp > self.stamp_in(CLOCK_AHEAD_MS_MAX) || others.count() >= self.limits.ahead_count_max())
     }
 
-    /// Returns the stamp up to which tickets are not of the future. If more receipts than allowed seem to be, this node's
-    /// clock is slow, and the receipts tell the time.
+    /// Returns the stamp up to which idempotency keys are not of the future. If more stored results than allowed seem
+    /// to be, this node's clock is slow, and the stored results tell the time.
     fn present(&self) -> Stamp {
         let ledger = &self.state.ledger;
         let usual = ledger.receipts.iter().nth_back(self.limits.ahead_count_max());
@@ -234,7 +235,7 @@ mod tests {
         Change::Add { by, least, most }
     }
 
-    /// Applies the changes as writes of one lane, and returns the codes of their outcomes.
+    /// Applies the changes as writes of one sequence slot, and returns the codes of their outcomes.
     fn codes(changes: impl IntoIterator<Item = Change>) -> Vec<&'static str> {
         let mut draft = draft();
         let outcomes = (1..).zip(changes).map(|(stamp, change)| draft.apply(&write(1, stamp, change)).unwrap());

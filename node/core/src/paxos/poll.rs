@@ -1,4 +1,4 @@
-//! One phase of a round: one question to the replicas of a key, and the count of their votes.
+//! One phase of a Paxos round: one request to the replicas of a key, and the count of their votes.
 //!
 //! Invariants: a poll needs a majority in each active layout, and belongs to one view. The vote of a store that is known to be
 //! replaced does not count (docs/decisions/0014).
@@ -22,7 +22,7 @@ pub(super) struct Poll {
     pub(super) newest: Versioned,
     /// Replicas that were not asked yet, the preferred ones first.
     pub(super) unasked: Vec<NodeId>,
-    /// Replicas that were asked and have not answered.
+    /// Replicas that were asked and have not responded.
     pub(super) waiting: SortedMap<NodeId, RequestId>,
     /// Replicas that have granted what was asked.
     granted: SortedMap<NodeId, Standing>,

@@ -3,8 +3,8 @@
 //! Shape: a round asks for votes in the name of one principal, its *sponsor*, whose limits at the replicas can make it fail. So
 //! after a failed round, the principals that wait get rounds of their own, one after the other, until one succeeds.
 //! Invariants: otherwise the requests for one key are decided in the order of their arrival. A key has one round at a time. The next free
-//! round goes to the principal that has the fewest. A key waits in the lines of all principals that want it, so the
-//! long line of one delays no other.
+//! round goes to the principal that has the fewest. A key waits in the queues of all principals that want it, so the
+//! long queue of one delays no other.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -29,10 +29,10 @@ pub(super) struct KeyQueue<T> {
     /// No request expires before this.
     first_deadline: Option<Instant>,
     pub(super) turn: QueueTurn,
-    /// The principals in whose lines the key stands, in order of their ids.
+    /// The principals in whose queues the key stands, in order of their ids.
     lines: SmallVec<[PrincipalId; 2]>,
     pub(super) poll: Option<Poll>,
-    /// The end of the pause after a failed round.
+    /// The end of the backoff after a failed round.
     pub(super) paused_until: Option<Instant>,
     /// Failed rounds in a row.
     pub(super) failures_count: u32,
@@ -89,14 +89,15 @@ pub(super) struct ProposerShares {
 struct ProposerShare {
     bytes: usize,
     rounds_count: usize,
-    /// The longest value of its recent rounds, in bytes. A round carries the whole value, however short its requests are.
+    /// The largest value of its recent rounds, in bytes. A round carries the whole value, however small its requests
+    /// are.
     value_bytes: usize,
-    /// Keys that wait for a turn.
+    /// Keys that wait for a permit.
     ready: VecDeque<Place>,
 }
 
 impl ProposerShare {
-    /// Returns whether the values of this many rounds may be under way at a time.
+    /// Returns whether the values of this many rounds may be in flight at a time.
     const fn carries(&self, rounds_count: usize) -> bool {
         rounds_count * self.value_bytes <= VALUES_BYTES_MAX
     }
@@ -142,7 +143,7 @@ impl<T> KeyQueue<T> {
         self.sponsor = self.writer().or(self.batch.first().map(|first| first.principal)).unwrap_or(self.sponsor);
     }
 
-    /// Moves waiting requests into the batch, as far as it has room.
+    /// Moves waiting requests into the batch, as far as it has capacity.
     pub(super) fn fill_batch(&mut self) {
         if let Some(only) = self.only {
             for waiter in std::mem::take(&mut self.waiting) {
@@ -192,7 +193,7 @@ impl<T> KeyQueue<T> {
         expired
     }
 
-    /// Asks for a turn if requests wait for one. Must be called after each `push`.
+    /// Asks for a permit if requests wait for one. Must be called after each `push`.
     pub(super) fn wait_for_turn(&mut self, shares: &mut ProposerShares) {
         let known_count = match self.turn {
             QueueTurn::None if self.paused_until.is_none() => 0,
@@ -208,8 +209,8 @@ impl<T> KeyQueue<T> {
         }
     }
 
-    /// Takes the turn that the key has got in the line of a principal. Returns `false`, and gives the turn back, if the key
-    /// has had one from another line meanwhile.
+    /// Takes the permit that the key has got in the queue of a principal. Returns `false`, and gives the permit back,
+    /// if the key has had one from another queue meanwhile.
     pub(super) fn take_turn(&mut self, principal: PrincipalId, shares: &mut ProposerShares) -> bool {
         self.lines.retain(|line| *line != principal);
         let is_awaited = self.turn == QueueTurn::Awaited;
@@ -221,7 +222,7 @@ impl<T> KeyQueue<T> {
         is_awaited
     }
 
-    /// Ends the round, and gives its turn back.
+    /// Ends the round, and gives its permit back.
     pub(super) fn end_turn(&mut self, shares: &mut ProposerShares) {
         self.poll = None;
         if let QueueTurn::Running(principal) = std::mem::replace(&mut self.turn, QueueTurn::None) {
@@ -248,7 +249,7 @@ impl<T> KeyQueue<T> {
 }
 
 impl ProposerShares {
-    /// Counts a request, unless its principal has no room for it.
+    /// Counts a request, unless its principal has no capacity for it.
     pub(super) fn admit(&mut self, principal: PrincipalId, bytes: usize) -> bool {
         let own = self.principals.get(&principal).map_or(0, |share| share.bytes);
         let has_room = admits(BYTES_MAX, self.bytes, own, bytes);
@@ -264,7 +265,8 @@ impl ProposerShares {
         self.change(principal, |share| share.bytes -= bytes);
     }
 
-    /// Puts a key at the end of a principal's line. It counts until its turn, because its requests may expire sooner.
+    /// Puts a key at the end of a principal's queue. It counts until it gets a permit, because its requests may expire
+    /// sooner.
     fn line_up(&mut self, principal: PrincipalId, place: Place) {
         let share = self.principals.entry(principal).or_default();
         share.ready.push_back(place);
@@ -315,14 +317,15 @@ impl ProposerShares {
     }
 }
 
-/// Most requests in one round. A key keeps twice as many receipts, so the writes of a failed round still find theirs.
+/// Most requests in one round. A key keeps twice as many stored results, so the writes of a failed round still find
+/// theirs.
 pub(super) const BATCH_COUNT_MAX: usize = 128;
 /// Most rounds at a time.
 const ROUNDS_COUNT_MAX: usize = 256;
-/// Most bytes of values in the rounds of one principal. Others wait behind them on links and in the log. Guess: a few
+/// Most bytes of values in the rounds of one principal. Others wait behind them on links and in the WAL. Guess: a few
 /// milliseconds of both.
 const VALUES_BYTES_MAX: usize = 8 * VERSIONED_BYTES_MAX;
-/// Memory of a key that waits for its turn, in bytes: its queue, and the longest names.
+/// Memory of a key that waits for its permit, in bytes: its queue, and the longest names.
 const QUEUE_BYTES: usize = 2 << 10;
 /// Most memory of all requests that wait, in bytes.
 const BYTES_MAX: usize = 16 << 20;

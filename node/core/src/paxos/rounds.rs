@@ -1,8 +1,8 @@
-//! Leads the requests of one key through the phases of a round.
+//! Leads the requests of one key through the phases of a Paxos round.
 //!
 //! Shape: a round with writes is `Peek`, `Prepare`, `Accept`, or only `Accept` if this proposer still has the key's epoch. A round
 //! of reads is `Read`. If that finds no majority for one state, or a lease that has ended, it goes on with `Prepare`.
-//! A failed round pauses, and begins again; `queue` chooses its requests.
+//! A failed round backs off, and begins again; `queue` chooses its requests.
 //! Source: docs/design/conditional-writes.md#rounds.
 //! Invariant: an epoch is kept only after a majority has accepted a state in it, and only as long as the view stays.
 
@@ -46,7 +46,7 @@ impl Remembered {
 }
 
 impl<T> Proposer<T> {
-    /// Begins a round, because the queue has got its turn in the line of a principal.
+    /// Begins a round, because the queue has got its permit in the queue of a principal.
     pub(super) fn begin_round(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, principal: PrincipalId) {
         if !queue.take_turn(principal, &mut self.shares) {
             return;
@@ -68,7 +68,7 @@ impl<T> Proposer<T> {
         }
     }
 
-    /// Counts a replica's answer in the poll of a queue.
+    /// Counts a replica's response in the poll of a queue.
     pub(super) fn count(
         &mut self,
         at: &mut Moment<'_, T>,
@@ -84,7 +84,7 @@ impl<T> Proposer<T> {
 
         if let PeerResponse::Voted(voted) = response {
             queue.promised = queue.promised.max(voted.vote.standing.promised);
-            // A rival has a later epoch. The remaining replicas may never answer.
+            // A competing proposer has a later epoch. The remaining replicas may never respond.
             if !voted.vote.is_granted {
                 return self.retry(at, queue, Duration::ZERO);
             }
@@ -99,7 +99,7 @@ impl<T> Proposer<T> {
         self.advance(at, queue);
     }
 
-    /// Ends a pause, asks further replicas, or gives up a poll that takes too long.
+    /// Ends a backoff, asks further replicas, or gives up a poll that takes too long.
     pub(super) fn wake(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>) {
         let now = at.around.now.instant;
         queue.paused_until.take_if(|until| *until <= now);
@@ -177,7 +177,7 @@ impl<T> Proposer<T> {
                 self.give_up(at, waiter, RequestError::DiskFull);
             }
         }
-        // If the values are longer than expected, the key waits for another turn.
+        // If the values are larger than expected, the key waits for another permit.
         let may_go_on = self.shares.note_value(queue.payer(), value_bytes(&newest));
         if queue.has_writes() && may_go_on { self.prepare(at, queue, newest) } else { queue.end_turn(&mut self.shares) }
     }
@@ -255,7 +255,7 @@ impl<T> Proposer<T> {
         }
     }
 
-    /// Answers the batch. Its reads see the state after all its writes.
+    /// Responds to the batch. Its reads see the state after all its writes.
     fn finish(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, state: &Versioned) {
         let mut shown = None;
         for waiter in std::mem::take(&mut queue.batch) {
@@ -272,7 +272,7 @@ impl<T> Proposer<T> {
 
     fn keep_epoch(&mut self, owner: PrincipalId, place: &Place, poll: Poll) {
         let mut state = poll.newest;
-        // Names and values can be parts of a long message, which the cache must not keep.
+        // Names and values can be parts of a large message, which the cache must not keep.
         let (collection, key) = (place.collection.to_vec().into(), place.key.to_vec().into());
         state.value.iter_mut().for_each(|value| value.bytes = value.bytes.to_vec().into());
 
@@ -298,7 +298,7 @@ impl<T> Proposer<T> {
         }
     }
 
-    /// Lets the round begin again after a random pause, so that one of two rivals gets through.
+    /// Lets the round begin again after a random backoff, so that one of two competing proposers gets through.
     fn retry(&mut self, at: &mut Moment<'_, T>, queue: &mut KeyQueue<T>, pause_min: Duration) {
         let now = at.around.now.instant;
         let Some(poll) = queue.poll.take() else { return };
@@ -350,7 +350,8 @@ fn poll_patience(failures_count: u32) -> Duration {
 
 /// How long a read waits for the nearest replicas before it asks the others. Guess: a slow sync.
 const HEDGE_AFTER: Duration = Duration::from_millis(20);
-/// Bounds of the mean pause after a failed round. It begins with the duration of the failed poll, and doubles with each failure.
+/// Bounds of the mean backoff after a failed round. It begins with the duration of the failed poll, and doubles with
+/// each failure.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// Memory for the states of keys whose epoch is kept: 20,000 keys with values of 256 bytes.

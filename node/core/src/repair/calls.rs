@@ -1,4 +1,4 @@
-//! The requests of repair that have no answer yet, each with its purpose and its deadline.
+//! The requests of repair that have no response yet, each with its purpose and its deadline.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use shoal_storage::RowKey;
 use super::anti_entropy::exchange::Tag;
 use super::anti_entropy::merkle_diff::{DescentQuestion, ExchangeSide};
 
-/// Requests without an answer yet.
+/// Requests without a response yet.
 #[derive(Debug, Default)]
 pub(super) struct RepairCalls {
     open: BTreeMap<RequestId, RepairCall>,
@@ -28,7 +28,7 @@ pub(super) struct RepairCall {
 
 #[derive(Debug)]
 pub(super) enum CallPurpose {
-    /// A question of an exchange, to one of its two sides.
+    /// A request of an exchange, to one of its two sides.
     Compare { with: ExchangeId, side: ExchangeSide, tag: Tag },
     /// A page of a stream, which is being written to the rows.
     Ingest { with: ExchangeId, partition: Partition },
@@ -39,13 +39,13 @@ pub(super) enum CallPurpose {
 }
 
 impl CallPurpose {
-    /// Returns whether the other side flushes its memtables before it answers.
+    /// Returns whether the other side flushes its memtables before it responds.
     pub(super) const fn waits_for_flush(&self) -> bool {
         matches!(self, Self::Compare { tag: Tag::Roots | Tag::Descent(_, DescentQuestion::Size), .. })
     }
 }
 
-/// Names an exchange. Because of the number, answers to an earlier exchange with the same peer are ignored.
+/// Names an exchange. Because of the number, responses to an earlier exchange with the same peer are ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ExchangeId {
     pub(super) peer: NodeId,

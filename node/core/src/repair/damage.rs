@@ -32,7 +32,7 @@ impl Repair {
         }
     }
 
-    /// Forgets damaged rows that this node no longer has to hold.
+    /// Drops damaged rows that this node no longer has to hold.
     pub(super) fn let_damage_go(&mut self, held: &HeldData) {
         self.heals.keep(|key| {
             let is_there = |keyspaces: &BTreeSet<KeyspaceId>| keyspaces.contains(&key.place().keyspace);
@@ -41,8 +41,8 @@ impl Repair {
         });
     }
 
-    /// Compares a whole partition with every other holder, because acknowledged writes may be among the rows that
-    /// have disappeared. The roots of earlier comparisons are forgotten: with them, only recent changes would be
+    /// Runs anti-entropy on a whole partition with every other holder, because acknowledged writes may be among the
+    /// rows that have disappeared. The roots of earlier exchanges are dropped: with them, only recent changes would be
     /// compared.
     fn compare_anew(&mut self, partition: Partition, out: &mut Vec<RepairEffect>) {
         let Some(holding) = self.held.get(&partition) else { return };

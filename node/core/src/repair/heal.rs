@@ -2,7 +2,7 @@
 //!
 //! Shape: first the loss is counted in the partition's refill count, durably (`Refill`), because acks from
 //! before may stand for data that is gone. Then enough other holders are asked for the object, so that one of
-//! them has every acknowledged write. The merge of their answers replaces the row.
+//! them has every acknowledged write. The merge of their responses replaces the row.
 //! Source: docs/design/repair.md#damaged-rows.
 //! Invariants: no row is restored before its loss is counted, or from too few replicas. A row without other
 //! holders stays unreadable.
@@ -34,7 +34,7 @@ struct HealJob {
     refused: BTreeSet<NodeId>,
     /// Whether the merged object is being written.
     is_writing: bool,
-    /// The job pauses until then, after a round without success.
+    /// The job backs off until then, after a round without success.
     not_before: Instant,
 }
 
@@ -82,7 +82,7 @@ impl Heals {
         self.jobs.values_mut().for_each(|job| job.is_counted = true);
     }
 
-    /// Drops the answers so far, and the questions that are open.
+    /// Drops the responses so far, and the requests that are open.
     pub(super) fn restart(&mut self) {
         for job in self.jobs.values_mut() {
             job.answers.clear();
@@ -128,12 +128,12 @@ impl Heals {
         None
     }
 
-    /// Returns when the next pausing job continues.
+    /// Returns when the next delayed job continues.
     pub(super) fn next_at(&self, now: Instant) -> Option<Instant> {
         self.jobs.values().map(|job| job.not_before).filter(|at| *at > now).min()
     }
 
-    /// Handles a node's answer; `None` if the node cannot provide the object.
+    /// Handles a node's response; `None` if the node cannot provide the object.
     pub(super) fn answered(&mut self, from: NodeId, key: &RowKey, object: Option<Object>) {
         let Some(job) = self.jobs.get_mut(key) else { return };
         job.asked.remove(&from);
@@ -163,7 +163,7 @@ impl Heals {
 const OPEN_MAX: usize = 16;
 /// Most rows in the list. The scrub finds the others again.
 const JOBS_MAX: usize = 10_000;
-/// Pause between two rounds. Guess: a replica that is away or catching up needs at least some seconds.
+/// Delay between two rounds. Guess: a replica that is away or catching up needs at least some seconds.
 const RETRY: Duration = Duration::from_secs(5);
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Handoff: delivers writes that other nodes have missed. They come from the change feed or from
+//! Hinted handoff: delivers writes that other nodes have missed. They come from the change feed or from
 //! hints.
 //!
 //! Shape: each target has at most one job at a time. A job reads a page and sends every object in it. When
@@ -37,7 +37,7 @@ use self::pace::Pace;
 use self::pending::{FeedProgress, FeedStretch, MissedWrites};
 use super::rate_limit::{Moved, RateLimit};
 
-/// The hints and missed writes of this node, and the jobs that deliver them.
+/// The hints and pending handoffs of this node, and the jobs that deliver them.
 #[derive(Debug)]
 pub struct Handoff {
     missed_writes: MissedWrites,
@@ -49,9 +49,9 @@ pub struct Handoff {
     paces: BTreeMap<NodeId, Pace>,
     /// When the next job may begin for a target.
     rest: BTreeMap<NodeId, Instant>,
-    /// Targets whose next job delivers hints, so that missed writes that never end do not hold those up.
+    /// Targets whose next job delivers hints, so that pending handoffs that never end do not hold those up.
     hints_next: BTreeSet<NodeId>,
-    /// Targets that can take their missed writes and hints now.
+    /// Targets that can take their pending handoffs and hints now.
     reachable: BTreeSet<NodeId>,
     /// Whether other nodes take over the hints for unreachable targets, because this node is being drained or
     /// leaves.
@@ -121,7 +121,7 @@ impl Handoff {
         self.wake_for(now, target);
     }
 
-    /// Drops the missed writes for which `is_needed` is false. New holders of a partition pull it, so they need no
+    /// Drops the pending handoffs for which `is_needed` is false. New holders of a partition pull it, so they need no
     /// handoff.
     pub fn retain_missed_writes(&mut self, is_needed: impl Fn(NodeId, Partition) -> bool) {
         self.missed_writes.keep(is_needed);
@@ -156,7 +156,7 @@ impl Handoff {
     }
 
     /// Ends the jobs of a store that was opened again, and drops the counts of its hints, which the node then
-    /// searches for anew.
+    /// searches for again.
     pub fn reopened(&mut self, now: Instant, is_of_store: impl Fn(Partition) -> bool) {
         let of_store = |job: &HandoffJob| is_of_store(job.partition);
         let jobs: Vec<JobId> = self.jobs.iter().filter(|(_, job)| of_store(job)).map(|(id, _)| *id).collect();
@@ -267,7 +267,7 @@ impl Handoff {
     pub fn feed_read(&mut self, now: Instant, id: JobId, page: FeedPage, out: &mut Vec<HandoffEffect>) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
         let JobSource::Feed(stretch) = &mut job.source else { return };
-        // An object that cannot be sent would hold up all later writes. It is left to a comparison.
+        // An object that cannot be sent would hold up all later writes. It is left to anti-entropy.
         let fits = |change: &FeedRow| change.object.len() <= PAGE_OBJECT_BYTES_MAX as usize;
         let is_lost = page.floor > stretch.from || !page.damaged.is_empty() || !page.changes.iter().all(fits);
         *stretch = FeedStretch { from: stretch.from, through: page.next, limit: page.limit, finished: page.finished };
@@ -313,7 +313,7 @@ impl Handoff {
         self.give(now, id, out);
     }
 
-    /// Handles the answer to the delivery of an object.
+    /// Handles the response to the delivery of an object.
     pub fn given(&mut self, now: Instant, id: DeliveryId, outcome: DeliveryOutcome, out: &mut Vec<HandoffEffect>) {
         let is_its = |job: &HandoffJob| matches!(&job.stage, JobStage::Giving(delivery) if delivery.is_open(id));
         let Some((&job_id, job)) = self.jobs.iter_mut().find(|(_, job)| is_its(job)) else { return };
@@ -472,7 +472,7 @@ impl Handoff {
         self.wake = stuck.chain(open).chain(rested).chain(begins).min();
     }
 
-    /// Plans a job for `target` after a short wait, in which more missed writes can arrive.
+    /// Plans a job for `target` after a short wait, in which more pending handoffs can arrive.
     fn wake_for(&mut self, now: Instant, target: NodeId) {
         let at = *self.rest.entry(target).or_insert(now + GATHER);
         if self.reachable.contains(&target) {
@@ -488,12 +488,12 @@ impl Handoff {
 
 /// Targets served at once. Guess: each takes the memory of one page.
 const JOBS_MAX: usize = 4;
-/// Least time between noting a missed write and delivering it. Acks that are only late arrive in this time.
+/// Least time between noting a pending handoff and delivering it. Acks that are only late arrive in this time.
 const GATHER: Duration = Duration::from_secs(1);
-/// Pause after a failed job, before the next one for the same target. Guess: a returning member needs this
+/// Delay after a failed job, before the next one for the same target. Guess: a returning member needs this
 /// long to settle.
 const RETRY: Duration = Duration::from_secs(2);
-/// A job without progress for this long is dropped. It is longer than any answer takes.
+/// A job without progress for this long is dropped. It is longer than any response takes.
 const STUCK: Duration = Duration::from_secs(15);
 
 /// Returns whether hints for `target` have waited for `GATHER`.
@@ -501,7 +501,8 @@ fn are_due(hints: &Hints, now: Instant, target: NodeId) -> bool {
     hints.first(target).is_some_and(|(queued_at, _)| queued_at + GATHER <= now)
 }
 
-/// Returns whether a hint fits into a frame. Version 0.2.0 could store a longer one, which would hold up all others for ever.
+/// Returns whether a hint fits into a frame. Version 0.2.0 could store a larger one, which would hold up all others for
+/// ever.
 fn can_be_sent(row: &HandoffRow) -> bool {
     let fits = row.delta.len() <= PAGE_OBJECT_BYTES_MAX as usize;
     if !fits {

@@ -18,9 +18,9 @@ pub struct RepairConfig {
     pub anti_entropy_period_ms: usize,
     /// Each row is verified once in this time. Seconds.
     pub scrub_period_s: usize,
-    /// Most bytes per second that comparisons may send and receive, together.
+    /// Most bytes per second that anti-entropy may send and receive, together.
     pub bytes_per_s: usize,
-    /// Most objects per second that comparisons may move.
+    /// Most objects per second that anti-entropy may move.
     pub objects_per_s: usize,
 }
 
@@ -53,24 +53,24 @@ pub enum RepairInput {
     PeerUp(NodeId),
     /// A peer can no longer be reached.
     PeerDown(NodeId),
-    /// The peers that handoff is delivering to. Comparing with them waits, because it would find the same
+    /// The peers that handoff is delivering to. Anti-entropy with them waits, because it would find the same
     /// differences.
     GivenTo(BTreeSet<NodeId>),
     /// The partitions to pull, with the nodes to pull them from; this replaces the earlier set. `Pulled`
     /// reports each pair once. Pairs that were in the earlier set continue, or stay done.
     Wanted { pulls: BTreeSet<(Partition, NodeId)> },
-    /// Some of the writes that were kept for `peer` are lost, so these partitions must be compared with it
+    /// Some of the writes that were kept for `peer` are lost, so these partitions need anti-entropy with it
     /// soon.
     Lost { peer: NodeId, partitions: BTreeSet<Partition> },
-    /// Compare these partitions with each peer soon.
+    /// Run anti-entropy on these partitions with each peer soon.
     Compare(BTreeMap<NodeId, BTreeSet<Partition>>),
-    /// End the running comparisons and restorations, and drop what they have read.
+    /// End the running exchanges and restorations, and drop what they have read.
     Restart,
     /// The horizon has moved: `Restart` and `Behind` in one step.
     Horizon { horizon: Day, behind: BTreeSet<Partition> },
     /// The partitions that are behind the horizon; this replaces the earlier set. They are only taken over.
     Behind(BTreeSet<Partition>),
-    /// The answer to an `Ask` or a `Heal`.
+    /// The response to an `Ask` or a `Heal`.
     Answered { ask: RequestId, response: PeerResponse },
     /// The rows of an `Ingest` are durable.
     Ingested { ask: RequestId },
@@ -80,18 +80,18 @@ pub enum RepairInput {
     Verified { partition: Partition, report: Box<VerifyReport> },
     /// The refill counts of every `Refill` so far are durable.
     Refilled,
-    /// A store of this node has failed, so requests to it may stay without an answer.
+    /// A store of this node has failed, so requests to it may stay without a response.
     Failed,
 }
 
 /// Work that `Repair` requests. Each variant names the input that brings the result.
 #[derive(Debug)]
 pub enum RepairEffect {
-    /// Ask a node, which can be this one. Result: `Answered`, if the node answers.
+    /// Ask a node, which can be this one. Result: `Answered`, if the node responds.
     Ask {
         to: NodeId,
         ask: RequestId,
-        /// When `Repair` stops waiting for the answer.
+        /// When `Repair` stops waiting for the response.
         deadline: Instant,
         request: PeerRequest,
     },
@@ -118,7 +118,7 @@ pub enum RepairEffect {
         partition: Partition,
         from: NodeId,
     },
-    /// A comparison has ended, and the partition is equal here and at the peer. `is_complete`: see `Root`.
+    /// An anti-entropy exchange has ended, and the partition is equal here and at the peer. `is_complete`: see `Root`.
     Equal {
         partition: Partition,
         with: NodeId,
@@ -126,7 +126,7 @@ pub enum RepairEffect {
     },
     NoSource(NoSource),
     /// A wanted pull has failed because `from` could not provide the partition. It is tried again, with
-    /// growing pauses.
+    /// growing delays.
     NotPulled {
         partition: Partition,
         from: NodeId,
@@ -148,7 +148,7 @@ pub struct PullProgress {
 pub struct RepairFigures {
     /// Exchanges that have ended.
     pub exchanges_count: u64,
-    /// Amount of data that comparisons sent and received.
+    /// Amount of data that anti-entropy sent and received.
     pub exchanged: Moved,
     /// Amount of data that arrived as whole rows in a stream.
     pub streamed: Moved,

@@ -4,7 +4,7 @@
 //! afterwards, because its size is not known earlier. While a level is below zero, nothing more may be requested.
 //! Units: bytes, objects, µs.
 //! Invariant: in any time span, no more is moved than the rates allow for it, plus the amount of one second, plus the
-//! answers that were under way when a level fell below zero.
+//! responses that were in flight when a level fell below zero.
 
 use std::time::Duration;
 

@@ -27,7 +27,7 @@ const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 type Objects = BTreeMap<RowKey, Object>;
 
-/// The index of the side that asks, and its id for the question.
+/// The index of the side that asks, and its id for the request.
 type Asker = (usize, RequestId);
 
 struct Rig {
@@ -36,7 +36,7 @@ struct Rig {
     /// Inputs that were not handled yet, with the index of the node that gets each.
     inputs: VecDeque<(usize, RepairInput)>,
     bytes: u64,
-    /// Answers of the second node for which this is true get lost.
+    /// Responses of the second node for which this is true get lost.
     lost: Option<fn(&PeerResponse) -> bool>,
     losses: usize,
     /// The partitions that the first node drops as soon as they are equal to those of a peer.
@@ -161,7 +161,7 @@ impl Rig {
         }
     }
 
-    /// Lets a node's server answer a question, and gives it the data that it requests.
+    /// Lets a node's server respond to a request, and gives it the data that it requests.
     fn serve(&mut self, at: usize, from: Asker, ask: RepairAsk) {
         let side = &mut self.sides[at];
         let is_shown = from.0 == at || side.is_synced;

@@ -32,7 +32,7 @@ impl<T: Clone> Replica<T> {
         self.authors.replace();
     }
 
-    /// Writes a whole object over a row that cannot be read. Answers with an `Ack` once the object is synced.
+    /// Writes a whole object over a row that cannot be read. Responds with an `Ack` once the object is synced.
     pub fn heal(&mut self, from: T, key: &RowKey, object: &Object, out: &mut Vec<ReplicaEffect<T>>) {
         if !self.store.is_serving() {
             out.push(refuse(from, Refusal::Storage));

@@ -109,13 +109,14 @@ impl<T: Clone> Replica<T> {
         let last_day = self.last_day(cx.now.wall);
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
         let Some(dot) = self.authors.next(cx.now.instant, key, last_day) else {
-            // A waiting request takes room on its link, and the delta that brings an author back needs that link, too.
+            // A waiting request takes capacity on its link, and the delta that brings an author back needs that link,
+            // too.
             let may_wait = self.parked.has_room_for(cx.principal, WAITING_COUNT_MAX)
                 && operation.bytes_count() <= WAITING_BYTES_MAX;
             return Err(if may_wait { Unserved::Parked(key.clone()) } else { Refusal::Overloaded.into() });
         };
 
-        // The answer waits until the object is synced. Otherwise a reset could remove an addition that a
+        // The response waits until the object is synced. Otherwise a reset could remove an addition that a
         // crash takes back, and the next addition of the same store would count as removed, too.
         let lsn = visible.lsn();
         let visible = visible.object();

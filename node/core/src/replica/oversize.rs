@@ -1,7 +1,7 @@
-//! Finds objects that grow far beyond their limit through writes that other replicas have admitted.
+//! Finds objects that grow far beyond their limit through writes that other replicas have validated.
 //!
 //! A replica merges such a write without reading its row. But if it has missed a removal, it keeps content that the
-//! admitting replica no longer counts, and a writer could use that again and again.
+//! validating replica no longer counts, and a writer could use that again and again.
 //! Shape: the replica reads the row for a random sample of the writes, on average once for each limit's worth of bytes.
 //! While an object is *oversized*, the replica checks each write to it, as if it were the first to get the write.
 //! Source: docs/design/data-model.md#limits. Units: bytes of weight.
@@ -47,7 +47,7 @@ impl Oversize {
     }
 }
 
-/// An object is oversized above this multiple of its limit. Admission alone keeps it below that.
+/// An object is oversized above this multiple of its limit. Validation alone keeps it below that.
 const OVERSIZE_FACTOR: usize = 2;
-/// Most suspects. To be forgotten, a key needs a thousand times the limit in writes to other keys.
+/// Most suspects. To be dropped, a key needs a thousand times the limit in writes to other keys.
 const SUSPECTS_COUNT_MAX: usize = 1_024;

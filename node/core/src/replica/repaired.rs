@@ -9,7 +9,7 @@ pub struct Repaired {
     pub read_repair: RepairCount,
     /// Writes that this replica had missed, and that another node delivered from its change feed or from a hint.
     pub handoff: RepairCount,
-    /// Found by a comparison of hash trees.
+    /// Found by anti-entropy.
     pub exchange: RepairCount,
 }
 

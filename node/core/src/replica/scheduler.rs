@@ -1,9 +1,10 @@
-//! Turns of principals at a replica: bounds the work that the requests of one principal cause at a time.
+//! Fair scheduling of principals at a replica: bounds the work that the requests of one principal cause at a time.
 //!
 //! Shape: a request can be cheap when it arrives and costly later, when its row or page has been read. So requests pass
-//! this gate when they arrive and whenever they continue. A request waits in the line of its principal while the
-//! principal pauses, has used its work of this turn, or has too many reads, unsynced answers or unsynced writes under way.
-//! Source: docs/decisions/0043. Units: bytes of objects in memory. A turn is one reading of the clock.
+//! this gate when they arrive and whenever they continue. A request waits in the queue of its principal while the
+//! principal is throttled, has used its work of this loop iteration, or has too many reads, unsynced responses or
+//! unsynced writes in flight.
+//! Source: docs/decisions/0043. Units: bytes of objects in memory. An iteration is one reading of the clock.
 //! Invariants: requests of one principal for one key stay in order, unless they are for a watch or a vote. No request waits for another principal.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -18,13 +19,13 @@ use shoal_storage::RowKey;
 use super::backpressure::wal_shares::LogShares;
 use super::{PAST, Question};
 
-/// The lines of all principals that have waiting requests or have lately caused much work.
+/// The queues of all principals that have waiting requests or have lately caused much work.
 #[derive(Debug)]
 pub(super) struct Turns<T> {
     lines: BTreeMap<PrincipalId, PrincipalLine<T>>,
     count: usize,
     due_at: Option<Instant>,
-    /// Whether a request waits only for the next turn.
+    /// Whether a request waits only for the next loop iteration.
     is_behind: bool,
 }
 
@@ -38,9 +39,9 @@ struct PrincipalLine<T> {
     bytes: usize,
     scans_count: usize,
     paused_until: Instant,
-    /// The last turn with work, and the bytes of that work.
+    /// The last loop iteration with work, and the bytes of that work.
     work: (Instant, usize),
-    /// The lsn that the last unsynced answer waits for, and the bytes of all of them.
+    /// The lsn that the last unsynced response waits for, and the bytes of all of them.
     unsynced: (Lsn, usize),
 }
 
@@ -55,9 +56,10 @@ struct Queued<T> {
 #[derive(Debug)]
 pub(super) enum Need {
     Object(RowKey),
-    /// An object for a watch. Watches of other principals that share the answer ask again if it is late.
+    /// An object for a watch. Watches of other principals that share the response ask again if it is late.
     Shown(RowKey),
-    /// The state of a consistent key. The rounds of other principals wait for the answer, so it does not wait for a pause.
+    /// The state of a consistent key. The rounds of other principals wait for the response, so it does not wait for a
+    /// throttle.
     Vote(RowKey),
     Scan,
 }
@@ -70,18 +72,19 @@ pub(super) struct Gate<'a> {
     pub(super) log_shares: &'a LogShares,
 }
 
-/// A request that does not wait in its line.
+/// A request that does not wait in its queue.
 pub(super) enum Released<T> {
     Served(Question<T>),
-    /// The line is full, or its principal has paused for too long. The request takes room that others need.
+    /// The queue is full, or its principal has been throttled for too long. The request takes capacity that others
+    /// need.
     Refused(Question<T>),
     /// Its deadline has passed.
     Expired(Question<T>),
 }
 
 impl Need {
-    /// Returns the need of a request that can wait for its turn.
-    /// A delta that was admitted elsewhere must not wait across a change of the view.
+    /// Returns the need of a request that can be queued.
+    /// A delta that was validated elsewhere must not wait across a change of the view.
     pub(super) fn of<T>(question: &Question<T>) -> Option<Self> {
         match &question.request {
             ReplicaRequest::Watch(WatchAsk::Show { place, .. }) => {
@@ -123,7 +126,7 @@ impl<T> Turns<T> {
         self.lines.contains_key(&principal)
     }
 
-    /// Returns the request if it may be served now, or if the line is full. Otherwise it waits for `next`.
+    /// Returns the request if it may be served now, or if the queue is full. Otherwise it waits for `next`.
     pub(super) fn admit(
         &mut self,
         gate: &Gate<'_>,
@@ -205,7 +208,7 @@ impl<T> Turns<T> {
         taken
     }
 
-    /// Removes and returns all waiting requests, and forgets the work under way.
+    /// Removes and returns all waiting requests, and drops the work in flight.
     pub(super) fn take_all(&mut self) -> Vec<Question<T>> {
         std::mem::replace(self, Self::new()).take_if(|_| true)
     }
@@ -215,7 +218,7 @@ impl<T> Turns<T> {
         self.line(now, principal).add_work(now, bytes);
     }
 
-    /// Counts an answer of `bytes` that leaves when `lsn` is synced.
+    /// Counts a response of `bytes` that leaves when `lsn` is synced.
     pub(super) fn answered(&mut self, now: Instant, principal: PrincipalId, lsn: Lsn, bytes: usize) {
         let line = self.line(now, principal);
         line.unsynced = (lsn, line.unsynced.1 + bytes);
@@ -233,7 +236,7 @@ impl<T> Turns<T> {
         self.line(now, principal).paused_until = until;
     }
 
-    /// Forgets the answers that have left, and the lines that hold nothing back.
+    /// Drops the responses that have left, and the queues that hold nothing back.
     pub(super) fn tidy(&mut self, now: Instant, synced: Lsn) {
         self.lines.retain(|_, line| {
             if line.unsynced.0 <= synced {
@@ -319,20 +322,20 @@ fn memory_of(request: &ReplicaRequest) -> usize {
     REQUEST_BYTES + request.written_bytes().unwrap_or(0)
 }
 
-/// Work of one principal in one turn. Decoding an object of this size can take 20 ms.
+/// Work of one principal in one loop iteration. Decoding an object of this size can take 20 ms.
 const TURN_BYTES: usize = 4 << 20;
-/// Work that counts for each request that has waited, so that a long line takes several turns.
+/// Work that counts for each request that has waited, so that a long queue takes several loop iterations.
 const QUEUED_BYTES: usize = 8 << 10;
-/// Most memory of one line. Requests stay here when their client leaves, and then count nowhere else. This allows
-/// more short ones than a coordinator has by default (10,000), and far fewer than make a node refuse others (50,000).
+/// Most memory of one queue. Requests stay here when their client leaves, and then count nowhere else. This allows
+/// more small ones than a coordinator has by default (10,000), and far fewer than make a node refuse others (50,000).
 const LINE_BYTES_MAX: usize = 32 << 20;
-/// Memory of a queued request without its content: the longest names twice, and its places in the line.
+/// Memory of a queued request without its content: the longest names twice, and its places in the queue.
 const REQUEST_BYTES: usize = 2_560;
 /// Pages that the store reads for one principal at a time.
 const SCANS_COUNT_MAX: usize = 4;
-/// Answers for one principal that wait for a sync. Each can be another copy of an object that changes.
+/// Responses for one principal that wait for a sync. Each can be another copy of an object that changes.
 const UNSYNCED_BYTES_MAX: usize = 16 << 20;
-/// Longest wait of a request whose principal pauses, as for requests that have not reached the replica.
+/// Longest wait of a request whose principal is throttled, as for requests that have not reached the replica.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// Time between two looks for requests that have waited too long.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(250);

@@ -1,6 +1,7 @@
 //! Serves one request to a replica, or lets it wait.
 //!
-//! Shape: a request that lacks its turn, a row, an author or a lease is kept as it came, and served again from its beginning.
+//! Shape: a request that lacks its quantum, a row, an author or a lease is kept as it came, and served again from its
+//! beginning.
 //! Invariant: a request has changed no object when it begins to wait.
 
 use std::mem::take;
@@ -37,7 +38,7 @@ pub(super) struct RequestContext<'a, T> {
 
 /// Why a request was not served.
 pub(super) enum Unserved {
-    /// The caller no longer waits for an answer.
+    /// The caller no longer waits for a response.
     Expired,
     /// The request waits for this row, or for an author that is free for it.
     Parked(RowKey),
@@ -83,7 +84,7 @@ impl<T: Clone> Replica<T> {
         }
     }
 
-    /// Serves the requests that waited for `key`. The first one needs no turn, so that the row was not read in vain.
+    /// Serves the requests that waited for `key`. The first one needs no quantum, so that the row was not read in vain.
     pub(super) fn resume_parked(&mut self, now: Now, key: &RowKey, out: &mut Vec<ReplicaEffect<T>>) {
         let mut questions = self.parked.take(key).into_iter();
         let bytes = self.store.cached_bytes(key);
@@ -98,7 +99,7 @@ impl<T: Clone> Replica<T> {
         questions.for_each(|question| self.serve_in_turn(now, question, out));
     }
 
-    /// Serves the requests whose turn has come.
+    /// Serves the requests that are due.
     pub(super) fn take_turns(&mut self, now: Now, out: &mut Vec<ReplicaEffect<T>>) {
         self.turns.tidy(now.instant, self.store.synced());
         self.log_shares.synced(self.store.synced());
@@ -116,7 +117,7 @@ impl<T: Clone> Replica<T> {
         }
     }
 
-    /// Charges the long pages that were fetched in vain to the principal of the read.
+    /// Charges the large pages that were fetched in vain to the principal of the read.
     pub(super) fn charge_waste(&mut self, now: Instant, done: &StoreDone, scanner: Option<PrincipalId>) {
         if let StoreDone::Scanned(read) = done {
             self.charge(now, scanner, read.wasted_bytes / WASTE_DISCOUNT);
@@ -179,12 +180,12 @@ impl<T: Clone> Replica<T> {
             Err(why) => Err(why.into()),
         };
 
-        // A short delta can make the store decode a long entry of a memtable.
+        // A small delta can make the store decode a large entry of a memtable.
         let grown = self.store.memtables_bytes().saturating_sub(memtables_bytes);
         let bytes = grown.max(written_bytes + self.store.take_used_bytes());
         self.charge(now.instant, question.principal, bytes);
         let flush_work = self.store.flush_work() - flush_work;
-        // A repeated write grows only the log, and a short removal can log a long delta.
+        // A repeated write grows only the WAL, and a small removal can log a large delta.
         let logged = self.store.unsynced_bytes().saturating_sub(unsynced_bytes);
         if let Some(principal) = question.principal.filter(|_| logged > 0) {
             self.log_shares.wrote(now.instant, principal);
@@ -267,7 +268,7 @@ impl<T: Clone> Replica<T> {
         }
     }
 
-    /// Answers with the object, or with `Same` if the caller has its digest.
+    /// Responds with the object, or with `Same` if the caller has its digest.
     fn read(
         &mut self,
         cx: RequestContext<'_, T>,
@@ -289,9 +290,10 @@ impl<T: Clone> Replica<T> {
         Ok(())
     }
 
-    /// Answers a watch with the object and its position in the change feed.
+    /// Responds to a watch with the object and its position in the change feed.
     fn show(&mut self, cx: RequestContext<'_, T>, key: &RowKey, bytes_max: Option<u32>) -> Result<(), Unserved> {
-        // A row that was removed has no lsn any more. Its watch still needs an answer that is newer than its last change.
+        // A row that was removed has no lsn any more. Its watch still needs a response that is newer than its last
+        // change.
         let place = key.place();
         let limit = self.store.watch_limit(key.partition(), &place);
         let mut visible = cx.load(&mut self.store, key, &mut self.store_effects)?;
@@ -356,7 +358,7 @@ impl<T: Clone> Replica<T> {
         let RequestContext { now, partition, principal, .. } = cx;
         let delta = Object::decode_shared(bytes).map_err(|_| Refusal::Malformed)?;
         let is_write = cause == ApplyCause::Write;
-        // A hint without a principal was accepted earlier, and is handed on by a node that departs.
+        // A hint without a principal was accepted earlier, and is handed on by a node that drains or leaves.
         let is_new_hint = is_hint_partition(partition) && principal.is_some();
         if is_new_hint && self.store.room() >= DiskSpace::Scarce && delta.is_removal() {
             // A hint takes space whether or not it will remove anything.
@@ -404,8 +406,9 @@ impl<T: Clone> Replica<T> {
         Ok(())
     }
 
-    /// Returns whether the disk has room for a repair. Repair may use the reserve, but not the space that the store needs
-    /// to go on. A little read repair is always taken: without it, a value that one read has shown can be missing in the next.
+    /// Returns whether the disk has free space for a repair. Repair may use the reserve, but not the space that the
+    /// store needs to go on. A little read repair is always taken: without it, a value that one read has shown can be
+    /// missing in the next.
     fn takes_repair(&mut self, cause: ApplyCause, bytes: usize) -> bool {
         if self.store.room() < DiskSpace::None {
             return true;
@@ -436,7 +439,7 @@ impl<T: Clone> Replica<T> {
     }
 }
 
-/// Returns the answer for a caller that has no room for `object`; `None` if the object fits.
+/// Returns the response for a caller that has no capacity for `object`; `None` if the object fits.
 fn too_long(key: &RowKey, object: &Bytes, bytes_max: Option<u32>) -> Option<PeerResponse> {
     let bytes = u32::try_from(object.len()).unwrap_or(u32::MAX);
     (bytes > bytes_max?).then(|| {
@@ -447,10 +450,10 @@ fn too_long(key: &RowKey, object: &Bytes, bytes_max: Option<u32>) -> Option<Peer
 
 /// Size of a request with its object from which its work is counted. Smaller ones are limited by their number.
 const COUNTED_BYTES: usize = 8 << 10;
-/// Of this many deltas that are merged without their row, one tells the flush work of all.
+/// Of this many deltas that are merged without their row, one tells the flush debt of all.
 const WEIGHED_ONE_OF: usize = 16;
-/// The read repair that a full disk takes. Guess: more than the writes that are under way when disks fill up, and an eighth
-/// of the default ballast.
+/// The read repair that a full disk takes. Guess: more than the writes that are in flight when disks fill up, and an
+/// eighth of the default ballast.
 const FULL_DISK_REPAIR_BYTES: usize = 4 << 20;
 
 /// How many bytes can be fetched in the time that one byte of an object is worked on. Guess.

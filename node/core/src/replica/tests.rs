@@ -115,7 +115,7 @@ impl Bench {
         self.replica.tick(self.now, &mut self.out);
     }
 
-    /// Returns the answers that a principal has received so far.
+    /// Returns the responses that a principal has received so far.
     fn answers(&self, principal: u64) -> Vec<&PeerResponse> {
         let answers = self.out.iter().filter_map(|effect| {
             let ReplicaEffect::Answer { to, response } = effect else { return None };

@@ -80,5 +80,5 @@ impl<T: Clone> Replica<T> {
     }
 }
 
-/// Bytes by which a row may grow on a nearly full disk: a few receipts.
+/// Bytes by which a row may grow on a nearly full disk: a few stored results.
 const RECEIPTS_BYTES: usize = 256;

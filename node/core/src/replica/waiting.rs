@@ -1,6 +1,6 @@
-//! Requests that wait for a row or for an author, and answers that wait for a sync.
+//! Requests that wait for a row or for an author, and responses that wait for a sync.
 //!
-//! Invariants: requests for the same key continue in the order in which they arrived. An answer leaves once
+//! Invariants: requests for the same key continue in the order in which they arrived. A response leaves once
 //! everything up to its lsn is synced.
 
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ pub(crate) struct Parked<T> {
     counts: BTreeMap<Option<PrincipalId>, usize>,
     count: usize,
     sweep_at: Option<Instant>,
-    /// The principals that have lately waited for long rows: the bytes of the longest, and until when that counts.
+    /// The principals that have lately waited for large rows: the bytes of the largest, and until when that counts.
     long_rows: BTreeMap<PrincipalId, (usize, Instant)>,
     /// The principal of the last request, and until when the store counts as shared with another one.
     last_principal: Option<PrincipalId>,
@@ -109,8 +109,8 @@ impl<T> Parked<T> {
         self.count + self.counts.get(&principal).unwrap_or(&0) < count_max
     }
 
-    /// Notes that a row of `bytes` was read for a principal. The longer its rows are, the fewer it may wait for while others
-    /// read rows, too.
+    /// Notes that a row of `bytes` was read for a principal. The larger its rows are, the fewer it may wait for while
+    /// others read rows, too.
     pub(crate) fn note_row(&mut self, now: Instant, principal: PrincipalId, bytes: usize) {
         if bytes > PRINCIPAL_BYTES_MAX / PRINCIPAL_COUNT_MAX {
             self.long_rows.retain(|_, (_, until)| now < *until);
@@ -126,13 +126,13 @@ impl<T> Parked<T> {
     }
 }
 
-/// Answers that wait for a sync.
+/// Responses that wait for a sync.
 #[derive(Debug)]
 pub(crate) struct Unsynced<T> {
-    /// Each answer with the lsn that it waits for, in the order of their arrival.
+    /// Each response with the lsn that it waits for, in the order of their arrival.
     answers: Vec<(Lsn, ReplicaEffect<T>)>,
     last: Lsn,
-    /// When the store last synced, or was found without a waiting answer.
+    /// When the store last synced, or was found without a waiting response.
     moved_at: Instant,
 }
 
@@ -148,7 +148,7 @@ impl<T> Unsynced<T> {
         self.answers.push((lsn, answer));
     }
 
-    /// Sends every answer whose lsn is synced.
+    /// Sends every response whose lsn is synced.
     pub(crate) fn release(&mut self, now: Instant, synced: Lsn, out: &mut Vec<ReplicaEffect<T>>) {
         self.moved_at = now;
         out.extend(self.answers.extract_if(.., |(lsn, _)| *lsn <= synced).map(|(_, answer)| answer));
@@ -157,7 +157,7 @@ impl<T> Unsynced<T> {
         }
     }
 
-    /// Notes the time before a request is served, whose answer may be the first that waits.
+    /// Notes the time before a request is served, whose response may be the first that waits.
     pub(crate) const fn look(&mut self, now: Instant) {
         if self.answers.is_empty() {
             self.moved_at = now;
@@ -168,7 +168,7 @@ impl<T> Unsynced<T> {
         !self.answers.is_empty() && now.since(self.moved_at) >= STALLED_AFTER
     }
 
-    /// Returns the highest lsn that an answer has waited for.
+    /// Returns the highest lsn that a response has waited for.
     pub(crate) const fn last_lsn(&self) -> Lsn {
         self.last
     }
@@ -184,15 +184,15 @@ impl<T> Unsynced<T> {
 
 /// Time without a sync after which a disk counts as hung. Guess: longer than the slowest sync of a useful disk.
 const STALLED_AFTER: Duration = Duration::from_secs(20);
-/// Most answers for which an empty list keeps memory. Guess: as many as a busy store syncs at once.
+/// Most responses for which an empty list keeps memory. Guess: as many as a busy store syncs at once.
 const KEPT_COUNT: usize = 256;
-/// Pause between two searches for expired requests. Guess: short compared with the usual deadlines.
+/// Interval between two searches for expired requests. Guess: short compared with the usual deadlines.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 /// Most requests of one principal that wait for rows: twice as many as a store reads at a time by default.
 const PRINCIPAL_COUNT_MAX: usize = 128;
 /// Bytes of the rows that one principal waits for while others read rows, too: two loads.
 const PRINCIPAL_BYTES_MAX: usize = 256 << 10;
-/// How long a long row counts for its principal. Guess: far longer than reading it takes.
+/// How long a large row counts for its principal. Guess: far longer than reading it takes.
 const LONG_FOR: Duration = Duration::from_secs(1);
 /// How long a store counts as shared after two principals have waited for rows. Guess: the pause between a user's requests.
 const SHARED_FOR: Duration = Duration::from_secs(10);

@@ -1,9 +1,9 @@
 //! The replica's side of a watch: reports which keys have changed after a given mark.
 //!
-//! Shape: a question waits in the store until there is a change, or until its time is over. After the answer,
+//! Shape: a request waits in the store until there is a change, or until its time is over. After the response,
 //! nothing about it is kept.
-//! Bound: at most `WATCHES_MAX` questions wait, and some more of principals that have few.
-//! Invariant: a mark counts only in the store that made it. A question with another store's mark is answered
+//! Bound: at most `WATCHES_MAX` requests wait, and some more of principals that have few.
+//! Invariant: a mark counts only in the store that made it. A request with another store's mark is served
 //! at once with the current mark and a gap. The coordinator decides whether the client must start again.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,17 +19,17 @@ use super::serving::RequestContext;
 use super::{Replica, ReplicaEffect, refuse};
 use crate::admission::admits;
 
-/// Questions that wait for a change.
+/// Requests that wait for a change.
 #[derive(Debug)]
 pub(super) struct WatchAskers<T> {
     askers: BTreeMap<WatchId, (T, WatchEnd, Option<PrincipalId>)>,
-    /// The number of questions of each principal that has any.
+    /// The number of requests of each principal that has any.
     counts: BTreeMap<Option<PrincipalId>, usize>,
     ends: BTreeSet<(Instant, WatchId)>,
     tickets: BTreeMap<u64, WatchId>,
 }
 
-/// What ends the wait of a question if nothing changes: a time, or a cancellation with its ticket.
+/// What ends the wait of a request if nothing changes: a time, or a cancellation with its watch number.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WatchEnd {
     pub(super) until: Instant,
@@ -57,14 +57,14 @@ impl<T> WatchAskers<T> {
         Some(asker)
     }
 
-    /// Removes and returns all questions, after the store has failed.
+    /// Removes and returns all requests, after the store has failed.
     pub(super) fn take_all(&mut self) -> Vec<T> {
         std::mem::take(self).askers.into_values().map(|(asker, ..)| asker).collect()
     }
 }
 
 impl<T: Clone> Replica<T> {
-    /// Answers when a key of `place` has changed after the mark `after`, or when the wait is over.
+    /// Responds when a key of `place` has changed after the mark `after`, or when the wait is over.
     pub(super) fn watch(&mut self, cx: RequestContext<'_, T>, place: &Place, after: Option<Mark>, wait: WatchEnd) {
         let RequestContext { from, partition, principal, out, .. } = cx;
         if !self.store.is_serving() {
@@ -88,7 +88,7 @@ impl<T: Clone> Replica<T> {
         self.watches.tickets.insert(wait.ticket, id);
     }
 
-    /// Drops the question with this ticket, if it still waits.
+    /// Drops the request with this watch number, if it still waits.
     pub(super) fn cancel_watch(&mut self, cx: RequestContext<'_, T>, ticket: u64) {
         if let Some(&id) = self.watches.tickets.get(&ticket) {
             self.store.unwatch(id);
@@ -97,7 +97,7 @@ impl<T: Clone> Replica<T> {
         cx.out.push(ReplicaEffect::Dropped { to: cx.from });
     }
 
-    /// Answers a question for which the store has found changes.
+    /// Responds to a request for which the store has found changes.
     pub(super) fn watch_found(&mut self, found: Changed, out: &mut Vec<ReplicaEffect<T>>) {
         let Changed { id, mut keys, through, is_gap } = found;
         if let Some(from) = self.watches.take(id) {
@@ -107,7 +107,7 @@ impl<T: Clone> Replica<T> {
         }
     }
 
-    /// Answers the questions whose time is over and for which nothing has changed.
+    /// Responds to the requests whose time is over and for which nothing has changed.
     pub(super) fn end_watches(&mut self, now: Instant, out: &mut Vec<ReplicaEffect<T>>) {
         while let Some((_, id)) = self.watches.ends.first().copied().filter(|(at, _)| *at <= now) {
             let through = self.store.unwatch(id);
@@ -147,7 +147,7 @@ fn shorten(keys: &mut Vec<(RowKey, Lsn)>) -> Option<Lsn> {
 /// Bytes of names after which a report ends. Dozens of reports must fit into a principal's share of a link
 /// (`host::watch_shares`).
 const REPORT_BYTES_MAX: usize = 16 << 10;
-/// Most questions that wait at once. Each takes about 300 bytes, and is compared with every delta of its
+/// Most requests that wait at once. Each takes about 300 bytes, and is compared with every delta of its
 /// partition.
 const WATCHES_MAX: usize = 20_000;
 

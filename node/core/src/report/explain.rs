@@ -2,7 +2,7 @@
 //!
 //! Shape: the holders are asked as for a read. All nodes are asked for hints, once for each holder. Source:
 //! docs/cli.md#repair.
-//! Invariant: a holder that does not answer, or refuses to show its object, is listed with the reason.
+//! Invariant: a holder that does not respond, or refuses to show its object, is listed with the reason.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ impl OperatorView<'_> {
         holders.iter().copied().map(Respondent::of).chain(self.known_nodes().into_keys().flat_map(kept)).collect()
     }
 
-    /// Combines the answers.
+    /// Combines the responses.
     pub(super) fn explanation(&self, partition: Partition, answers: &Answers) -> Explanation {
         let owners = self.rings.map(|rings| (rings.owners(partition), rings.target().preference(partition)));
         let (holders, preference) = owners.map_or_else(Default::default, |(all, list)| (all, list.clone()));
@@ -74,8 +74,8 @@ fn held(answer: Option<&PeerResponse>) -> Result<Held, String> {
     }
 }
 
-/// Returns the state of a consistent key as a read shows it, and its promise; `None` for other objects. With the lane in a
-/// receipt, a writer could replace that receipt.
+/// Returns the state of a consistent key as a read shows it, and its promise; `None` for other objects. With the
+/// sequence slot in a stored result, a writer could replace that stored result.
 fn without_receipts(object: &Bytes) -> Option<Bytes> {
     let standing = Standing::of(&Object::context_in(object).ok()?);
     if standing.accepted == Ballot(0) {

@@ -1,7 +1,7 @@
 //! Limits the keys that are explained for one principal at a time.
 //!
-//! The questions of `explain` do not pass the coordinator's flow control, and each answer can be a long object.
-//! Invariant: a key counts until all nodes have answered, even if its client has left or has a short deadline.
+//! The requests of `explain` do not pass the coordinator's flow control, and each response can be a large object.
+//! Invariant: a key counts until all nodes have responded, even if its client has left or has a short deadline.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,16 +10,16 @@ use shoal_protocol::time::Instant;
 
 use crate::admission::Account;
 
-/// The explained keys for which answers of nodes are missing.
+/// The explained keys for which responses of nodes are missing.
 #[derive(Debug)]
 pub(super) struct KeyReads(Vec<OpenKeyRead>);
 
 #[derive(Debug)]
 struct OpenKeyRead {
     account: Account,
-    /// When the missing answers count as lost.
+    /// When the missing responses count as lost.
     until: Instant,
-    /// The numbers of the open questions.
+    /// The numbers of the open requests.
     questions: BTreeSet<u64>,
 }
 
@@ -47,7 +47,7 @@ impl KeyReads {
 
 /// Keys of one principal at a time. Objects of the largest default size then fill an eighth of a connection's buffer.
 const KEYS_MAX: usize = 2;
-/// The least time for which a missing answer counts. Guess: a slow link carries the largest object in this time.
+/// The least time for which a missing response counts. Guess: a slow link carries the largest object in this time.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
 #[cfg(test)]

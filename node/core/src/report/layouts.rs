@@ -1,4 +1,4 @@
-//! Reports on layouts: each node's share, the partitions that move, and the nodes that a transition waits for.
+//! Reports on layouts: each node's share, the partitions that move, and the nodes that rebalancing waits for.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -14,7 +14,8 @@ impl OperatorView<'_> {
     pub(crate) fn members_status(&self) -> Vec<MemberStatus> {
         let layout = self.system.target();
         let lists = |node: NodeId| layout.is_some_and(|layout| layout.lists(node));
-        // Gossip tells of a new store seconds before the system state does. Until the layout names it, it lacks data.
+        // Gossip tells of a new store seconds before the cluster metadata does. Until the layout names it, it lacks
+        // data.
         let is_other_store = |member: &Member| {
             let named = layout.and_then(|layout| layout.stores().get(&member.node));
             let is_other = |(mark, incarnation): (&StoreMark, Actor)| mark.incarnation != incarnation;
@@ -50,7 +51,7 @@ impl OperatorView<'_> {
         std::iter::once(me).chain(others).collect()
     }
 
-    /// Returns the holders of each partition of a class; `None` until there is a layout.
+    /// Returns the holders of each partition of a replication class; `None` until there is a layout.
     pub(crate) fn routes(&self, class: Class) -> Option<Routes> {
         let ring = self.rings?.target();
         let nodes = ring.layout().members();

@@ -1,4 +1,4 @@
-//! The figures of this node: requests, storage, repair and transfers of partitions.
+//! The metrics of this node: requests, storage, repair and transfers of partitions.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -15,12 +15,12 @@ use crate::coordinator::{Coordinator, CoordinatorFigures, HotCollection};
 use crate::repair::Moved;
 use crate::replica::RepairCount;
 
-/// The figures of a node, for operators.
+/// The metrics of a node, for operators.
 #[derive(Clone, Debug)]
 pub struct Measures {
-    /// The node's state, with the figures that every client may see.
+    /// The node's state, with the metrics that every client may see.
     pub status: Status,
-    /// How long the requests took that this node coordinated, and how replicas answered.
+    /// How long the requests took that this node coordinated, and how replicas responded.
     pub requests: CoordinatorFigures,
     /// The collections that clients asked for most in the recent past, with the names of their keyspaces.
     pub hottest: Vec<(KeyspaceName, HotCollection)>,
@@ -33,7 +33,7 @@ pub struct Measures {
 }
 
 impl<T: Copy> ReportView<'_, T> {
-    /// Returns this node's figures.
+    /// Returns this node's metrics.
     pub(crate) fn measures(&self, now: Instant) -> Measures {
         let name = |keyspace: KeyspaceId| self.view.system.keyspace_by_id(keyspace).map(|info| info.name.clone());
         let hottest =

@@ -1,6 +1,6 @@
 //! Decides whether an operator may remove a node.
 //!
-//! Shape: this file checks what the system state cannot know: that the node is really down, and that enough
+//! Shape: this file checks what the cluster metadata cannot know: that the node is really down, and that enough
 //! replicas of its partitions are left.
 //! Source: docs/design/layouts.md#publishing-a-layout. Invariant: a node that can be reached is never removed.
 
@@ -77,7 +77,7 @@ impl OperatorView<'_> {
     }
 }
 
-/// Lists partitions by class, with ranges for neighbours: `n=3 r=majority w=majority: 0-7, 12`.
+/// Lists partitions by replication class, with ranges for neighbours: `n=3 r=majority w=majority: 0-7, 12`.
 fn names(partitions: &[Partition]) -> String {
     let of_class = |partitions: &[Partition]| {
         let runs = partitions.chunk_by(|one, next| one.index + 1 == next.index);

@@ -1,4 +1,4 @@
-//! The topics about which all nodes are asked: the question for each, and how the answers are combined.
+//! The topics about which all nodes are asked: the request for each, and how the responses are combined.
 //!
 //! Side by side, the nodes' lists of members show a network split that only one side has noticed.
 
@@ -24,7 +24,7 @@ pub(crate) enum Topic {
     Key(Place, Partition),
 }
 
-/// The question to one node.
+/// The request to one node.
 #[derive(Debug)]
 pub(crate) enum NodeQuery {
     Members,
@@ -93,7 +93,7 @@ impl OperatorView<'_> {
         }
     }
 
-    /// Combines the answers of nodes into the answer to the client.
+    /// Combines the responses of nodes into the response to the client.
     pub(super) fn combine(&self, topic: &Topic, answers: &Answers) -> ClientResponse {
         let nodes = self.known_nodes().into_iter();
         match topic {
@@ -127,7 +127,7 @@ impl OperatorView<'_> {
 }
 
 /// Corrects a status by what the other members say of themselves. The connection to a killed process stays open for
-/// seconds, in which its node may have lost its disk. So a member that has not answered does not count as linked.
+/// seconds, in which its node may have lost its disk. So a member that has not responded does not count as linked.
 fn confirmed(mut status: Status, answers: &Answers) -> Status {
     for member in status.members.iter_mut().filter(|member| member.endpoint.node != status.node) {
         let node = member.endpoint.node;

@@ -58,7 +58,7 @@ pub(crate) struct OwnState {
     pub(crate) presence: Presence,
 }
 
-/// The sources of this node's status and figures. `T` is the coordinator's name for a request.
+/// The sources of this node's status and metrics. `T` is the coordinator's name for a request.
 pub(crate) struct ReportView<'a, T> {
     pub(crate) view: OperatorView<'a>,
     pub(crate) health: NodeHealth<'a>,
@@ -69,7 +69,7 @@ pub(crate) struct ReportView<'a, T> {
     pub(crate) budget: &'a Budget,
     pub(crate) repair: &'a Repair,
     pub(crate) handoff: &'a Handoff,
-    /// Notices of missed writes that other nodes have not confirmed.
+    /// Notices of pending handoffs that other nodes have not confirmed.
     pub(crate) unconfirmed_notices_count: usize,
     pub(crate) forgetting: ForgettingReport,
     /// Returns the number of allocations of this process, if the host counts them.
@@ -93,7 +93,7 @@ pub(crate) struct NodeHealth<'a> {
     pub(crate) failed_seeds: &'a BTreeMap<String, String>,
 }
 
-/// The figures of all stores and their replicas together.
+/// The metrics of all stores and their replicas together.
 pub(crate) struct StoreFigures {
     pub(crate) count: u8,
     /// Stores that have failed, and are being reopened.
@@ -110,7 +110,7 @@ pub(crate) struct StoreFigures {
     pub(crate) writes_near_limits: u64,
     /// Bytes written to the rows.
     pub(crate) written: WriteVolume,
-    /// Bytes written to the logs since each was opened.
+    /// Bytes written to the WALs since each was opened.
     pub(crate) log_bytes: u64,
     pub(crate) memory: Memory,
     pub(crate) repaired: Repaired,
@@ -118,6 +118,6 @@ pub(crate) struct StoreFigures {
     pub(crate) keyspaces: BTreeMap<KeyspaceId, RowTally>,
     /// By how many bytes the rows have shrunk since their files were last compacted.
     pub(crate) reclaimable_bytes: u64,
-    /// The rows that were forgotten since the process began, and the bytes that this has freed.
+    /// The rows that were purged since the process began, and the bytes that this has freed.
     pub(crate) forgotten: Amount,
 }

@@ -82,7 +82,7 @@ pub(crate) fn host(authority: &str) -> &str {
     }
 }
 
-/// Room for a scheme, the longest host name and a port. An answer repeats the origin, and proxies limit its headers.
+/// Space for a scheme, the longest host name and a port. A response repeats the origin, and proxies limit its headers.
 const ORIGIN_BYTES_MAX: usize = 300;
 
 #[cfg(test)]

@@ -197,7 +197,7 @@ mod tests {
         assert_ne!(cluster, secret.cluster_id("other"));
         assert_ne!(cluster, ClusterSecrets::public().first().cluster_id("shoal"));
         assert_ne!(node_id(cluster, "a"), node_id(secret.cluster_id("other"), "a"));
-        // Golden: a change here would make every node a stranger to its own data.
+        // Golden: a change here would lock every node out of its own data.
         assert_eq!(format!("{cluster} {}", node_id(cluster, "a")), "026a404662cb59ba 0efb95f81ac6fe85");
     }
 }

@@ -5,7 +5,7 @@
 //! `limits.requests_max`, `SHOAL_REQUESTS_MAX`, `--requests-max`.
 //! Units: part of the names; bytes, milliseconds or counts.
 //! Source: docs/design/data-model.md#limits, docs/design/requests.md#overload.
-//! Invariant: a limit is at least 1, and small enough that what it admits fits into a frame and the codec.
+//! Invariant: a limit is at least 1, and small enough that what it allows fits into a frame and the codec.
 
 use serde::{Deserialize, Serialize};
 use shoal_core::node::NodeLimits;
@@ -22,7 +22,7 @@ pub struct ServerLimits {
     pub link: LinkLimits,
     /// Limits of all connections together.
     pub load: LoadLimits,
-    /// Limits that the `Node` and its rooms enforce.
+    /// Limits that the `Node` and its modules enforce.
     pub node: NodeLimits,
     /// Limits of its files.
     pub disk: DiskLimits,
@@ -60,7 +60,7 @@ impl ServerLimits {
 }
 
 impl Default for LinkLimits {
-    /// Guesses. A client that sends without waiting has a few hundred open requests, and the largest answers
+    /// Guesses. A client that sends without waiting has a few hundred open requests, and the largest responses
     /// (64 MiB between nodes) must fit. A reader that takes nothing for half a minute has stopped.
     fn default() -> Self {
         Self {
@@ -82,7 +82,7 @@ pub struct LoadLimits {
 }
 
 impl Default for LoadLimits {
-    /// Guesses. The bytes equal those for clients, so that a node with many clients still answers requests that
+    /// Guesses. The bytes equal those for clients, so that a node with many clients still responds to requests that
     /// other nodes coordinate.
     fn default() -> Self {
         Self { replica_request_bytes_max: 256 << 20, connections_max: 10_000 }
@@ -94,7 +94,7 @@ impl Default for LoadLimits {
 pub struct DiskLimits {
     /// Memory for pages of the rows file.
     pub page_cache_bytes: usize,
-    /// Length of one log file. It is rounded up to whole blocks.
+    /// Length of one WAL file. It is rounded up to whole blocks.
     pub wal_segment_bytes: usize,
     /// Free disk space below which clients' writes fail with `disk_full`. An eighth of it is occupied by the
     /// ballast file.
@@ -102,7 +102,7 @@ pub struct DiskLimits {
 }
 
 impl Default for DiskLimits {
-    /// Guesses. A log file contains some hundred thousand small writes, and the reserve is enough to finish a
+    /// Guesses. A WAL file contains some hundred thousand small writes, and the reserve is enough to finish a
     /// flush and a repair.
     fn default() -> Self {
         Self { page_cache_bytes: 64 << 20, wal_segment_bytes: 32 << 20, reserve_bytes: 256 << 20 }
@@ -157,7 +157,7 @@ limits! {
     /// Most open requests of clients. Items of a batch count one by one; further requests fail with
     /// `overloaded`.
     requests_max: node.requests_max, "COUNT", usize::MAX;
-    /// Memory for clients: their requests, and answers until they are read. One client can use all of it
+    /// Memory for clients: their requests, and responses until they are read. One client can use all of it
     /// while no other needs any. Beyond it, scans wait and other requests fail with `overloaded`.
     client_bytes_max: node.client_bytes_max, "BYTES", usize::MAX / 2, formerly "request-bytes-max";
     /// Most requests of other nodes that wait for this node's replica.
@@ -183,8 +183,8 @@ limits! {
     token_burst: rate.burst, "COUNT", RATE_MAX;
     /// Memory for objects: those that are not in the rows file yet, and the cache.
     memory_bytes_max: node.storage.bytes, "BYTES", usize::MAX;
-    /// Largest size of the log. From half of it on, its objects are moved to the rows file; beyond that,
-    /// writes are slowed down.
+    /// Largest size of the write-ahead log. From half of it on, its objects are moved to the rows file; beyond that,
+    /// writes get backpressure.
     wal_bytes_max: node.storage.log_bytes, "BYTES", usize::MAX;
     /// Most bytes of hints for one unreachable node. Beyond that, this node accepts no more hints for it.
     hint_bytes_per_node_max: node.handoff.hint_bytes_per_target_max, "BYTES", usize::MAX;
@@ -192,7 +192,7 @@ limits! {
     hint_bytes_max: node.handoff.hint_bytes_max, "BYTES", usize::MAX;
     /// Bytes per second delivered to nodes that had missed them.
     hinted_handoff_bytes_per_s: node.handoff.bytes_per_s, "BYTES", usize::MAX;
-    /// Size of one log file.
+    /// Size of one write-ahead log file.
     wal_segment_bytes: disk.wal_segment_bytes, "BYTES", 1 << 40;
     /// Memory for pages of the rows file.
     page_cache_bytes_max: disk.page_cache_bytes, "BYTES", usize::MAX;
@@ -210,13 +210,13 @@ limits! {
     session_actors_max: node.objects.session_actors_max, "COUNT", usize::MAX;
     /// Sessions of an object from which further clients write without a session, at least once.
     crowd_sessions_max: node.objects.crowd_sessions_max, "COUNT", usize::MAX;
-    /// Time in which each partition is compared once with every other node that holds it.
+    /// Time in which anti-entropy compares each partition once with every other node that holds it.
     anti_entropy_period_ms: node.repair.anti_entropy_period_ms, "MS", 7 * DAY_MS;
     /// Time in which every row is verified once.
     scrub_period_s: node.repair.scrub_period_s, "S", 1 << 30;
-    /// Bytes per second for comparisons and transfers.
+    /// Bytes per second for anti-entropy and transfers.
     repair_bytes_per_s: node.repair.bytes_per_s, "BYTES", 1 << 40;
-    /// Objects per second for comparisons and transfers.
+    /// Objects per second for anti-entropy and transfers.
     repair_objects_per_s: node.repair.objects_per_s, "COUNT", 1 << 40;
     /// Days for which the removal of tombstones waits for a node that does not run.
     away_days: node.forgetting.away_days, "COUNT", 10_000;

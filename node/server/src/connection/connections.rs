@@ -1,9 +1,9 @@
-//! The connections of an event loop, except those for gossip, and the delivery of answers and requests to them.
+//! The connections of an event loop, except those for gossip, and the delivery of responses and requests to them.
 //!
 //! Shape: there is an outbox for each client connection, each incoming link of a node and each dialed peer. A
 //! message to a connection that has ended is dropped; the node learns of the end by `ClientsGone` or
 //! `PeerDown`.
-//! Invariant: a request no longer counts as open once its answer is queued, even if the answer cannot be
+//! Invariant: a request no longer counts as open once its response is queued, even if the response cannot be
 //! sent.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,11 +31,11 @@ pub(crate) struct Connections {
     clients: BTreeMap<ConnectionId, Rc<Outbox>>,
     links: BTreeMap<LinkId, IncomingLink>,
     peers: BTreeMap<NodeId, OutgoingLink>,
-    /// HTTP requests that wait for an answer. Each has a connection id of its own.
+    /// HTTP requests that wait for a response. Each has a connection id of its own.
     http_requests: BTreeMap<ConnectionId, oneshot::Sender<Answered>>,
     http_requests_count: u64,
-    /// The questions for changes that `call` has refused lately. Their watches may have ended before they learn this, and
-    /// the cancellations must not fill the link instead.
+    /// The requests for changes that `call` has refused lately. Their watches may have ended before they learn this,
+    /// and the cancellations must not fill the link instead.
     unsent_tickets: BTreeSet<u64>,
 }
 
@@ -94,7 +94,7 @@ impl Connections {
         self.peers.remove(&node).is_some()
     }
 
-    /// Adds an HTTP request that waits for an answer. Returns the ids under which the node will answer it.
+    /// Adds an HTTP request that waits for a response. Returns the ids under which the node will respond to it.
     pub(crate) fn expect(&mut self, waiting: oneshot::Sender<Answered>) -> (ConnectionId, RequestId) {
         self.http_requests_count += 1;
         let connection = ConnectionId(HTTP_CONNECTION_BIT | self.worker.connection_id(self.http_requests_count));
@@ -102,7 +102,7 @@ impl Connections {
         (connection, RequestId(0))
     }
 
-    /// Whether HTTP requests wait for an answer.
+    /// Whether HTTP requests wait for a response.
     pub(crate) fn has_http_requests(&self) -> bool {
         !self.http_requests.is_empty()
     }
@@ -112,7 +112,7 @@ impl Connections {
         self.http_requests.extract_if(.., |_, waiting| waiting.is_closed()).map(|(connection, _)| connection).collect()
     }
 
-    /// Sends a client the answer to its request.
+    /// Sends a client the response to its request.
     pub(crate) fn answer_client(
         &mut self,
         connection: ConnectionId,
@@ -134,7 +134,7 @@ impl Connections {
         }
     }
 
-    /// Sends another node the answer to its request.
+    /// Sends another node the response to its request.
     pub(crate) fn answer_peer(&self, link: LinkId, request: RequestId, response: &PeerResponse) {
         let Some(asker) = self.links.get(&link) else { return };
         let outbox = &asker.outbox;
@@ -153,7 +153,7 @@ impl Connections {
         outbox.settle(request);
     }
 
-    /// Frees the place of another node's request that gets no answer.
+    /// Frees the place of another node's request that gets no response.
     pub(crate) fn drop_peer_call(&self, link: LinkId, request: RequestId) {
         if let Some(asker) = self.links.get(&link) {
             asker.outbox.settle(request);
@@ -195,7 +195,7 @@ impl Connections {
         Ok(())
     }
 
-    /// Forgets the refused questions. Call it once the node knows of these refusals, and all its effects are performed.
+    /// Drops the refused requests. Call it once the node knows of these refusals, and all its effects are performed.
     pub(crate) fn forget_unsent(&mut self) {
         self.unsent_tickets.clear();
     }
@@ -219,7 +219,7 @@ impl Connections {
         self.clients.values().chain(links).chain(peers).for_each(|outbox| outbox.end_with(error));
     }
 
-    /// Returns how many client requests wait for an answer.
+    /// Returns how many client requests wait for a response.
     pub(crate) fn client_requests_count(&self) -> usize {
         self.clients.values().map(|outbox| outbox.in_flight_count()).sum::<usize>() + self.http_requests.len()
     }
@@ -230,7 +230,7 @@ impl Connections {
     }
 }
 
-/// Queues an answer for another node, or a refusal if the answer does not fit into a frame.
+/// Queues a response for another node, or a refusal if the response does not fit into a frame.
 fn queue_response(outbox: &Outbox, request: RequestId, response: &PeerResponse) {
     if let Err(FrameTooLong { bytes }) = outbox.queue(FrameKind::Response, request, response) {
         let refusal = PeerResponse::Refused(Refusal::Request(frame_limit(bytes, PEER_FRAME_BYTES_MAX)));
@@ -238,7 +238,7 @@ fn queue_response(outbox: &Outbox, request: RequestId, response: &PeerResponse) 
     }
 }
 
-/// An answer with objects of up to this size is sent even to a node that reads too slowly. So long answers for one
+/// A response with objects of up to this size is sent even to a node that reads too slowly. So large responses for one
 /// client cannot make the usual reads of other clients fail.
 const SHORT_ANSWER_BYTES: usize = 4 << 10;
 /// The bit that distinguishes HTTP requests from connections.
@@ -312,7 +312,7 @@ mod tests {
     async fn questions_for_changes_and_cancellations_cannot_fill_a_link() {
         let (mut connections, outbox) = connected();
         let place = Place { keyspace: KeyspaceId(1), collection: vec![0; 512].into(), key: vec![0; 512].into() };
-        // Asks and cancels in one turn.
+        // Asks and cancels in one loop iteration.
         let mut watch = |principal, ticket| {
             let changes = WatchAsk::Changes { place: place.clone(), after: None, wait_ms: 1, ticket };
             let cancel = WatchAsk::Cancel { place: place.clone(), ticket, partition: None };

@@ -1,7 +1,7 @@
 //! Decodes the requests of native clients and browsers, and checks their size.
 //!
 //! Invariant: the node's thread decodes only simple requests. The others are decoded on another thread, where clients
-//! take turns.
+//! are served round robin.
 
 use bytes::Bytes;
 use shoal_protocol::causality::EncodedContext;
@@ -39,7 +39,7 @@ fn check_size(request: &ClientRequest, bytes: usize) -> Result<(), RequestError>
         // Decoded items take far more memory than their bytes.
         ClientRequest::Batch(items) => check_batch(items),
         ClientRequest::Data(_) => Ok(()),
-        // These requests must be short: they do not wait for their client's turn, and the audit log quotes them.
+        // These requests must be small: they are not queued by client, and the audit log quotes them.
         ClientRequest::Keyspace(_) | ClientRequest::Cluster(_) | ClientRequest::Access(_) => {
             if bytes <= COMMAND_BYTES_MAX as usize { Ok(()) } else { Err(frame_limit(bytes as u64, COMMAND_BYTES_MAX)) }
         }
@@ -60,7 +60,7 @@ pub(crate) fn list_bytes(request: &ClientRequest) -> usize {
     }
 }
 
-/// Longest request that is not about data, in bytes. Guess: a credential with many long grants.
+/// Largest request that is not about data, in bytes. Guess: a credential with many large grants.
 const COMMAND_BYTES_MAX: u32 = 128 << 10;
 /// Memory of a decoded context beside its bytes: its place in a list, and an allocation.
 const CONTEXT_BYTES: usize = 96;

@@ -2,7 +2,7 @@
 //!
 //! Shape: all tasks share one bounded channel, which keeps the order of each sender's messages. While it is
 //! full, the tasks stop reading, and flow control then slows the other ends down. A hello carries a one-shot
-//! channel for the answer, because the task must wait for it.
+//! channel for the response, because the task must wait for it.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -30,7 +30,7 @@ use crate::limits::time_shares::TimeShares;
 use crate::telemetry::request_times::RequestTimes;
 use crate::telemetry::tracer::RequestName;
 
-/// The answer to an HTTP request. The `Hold` counts the answer in the client's share of the memory until the
+/// The response to an HTTP request. The `Hold` counts the response in the client's share of the memory until the
 /// client has read it.
 pub(crate) type Answered = (Result<ClientResponse, RequestError>, Option<Hold>);
 
@@ -38,7 +38,7 @@ pub(crate) type Answered = (Result<ClientResponse, RequestError>, Option<Hold>);
 pub(crate) enum Event {
     /// An input that is passed on to the node.
     Input(Input),
-    /// A client has sent its hello, with these credentials. If the answer is `Ok`, requests follow.
+    /// A client has sent its hello, with these credentials. If the response is `Ok`, requests follow.
     ClientHello {
         connection: ConnectionId,
         hello: ClientHello,
@@ -55,7 +55,7 @@ pub(crate) enum Event {
     /// An HTTP client requests a session.
     Grant { credentials: PresentedCredentials, answer: oneshot::Sender<Result<SessionGrant, RequestError>> },
     /// Check that an HTTP caller has `right` on every keyspace; `None` only checks that the caller is
-    /// authenticated. The answer is the account of its principal.
+    /// authenticated. The response is the account of its principal.
     Authorize {
         credentials: PresentedCredentials,
         right: Option<Right>,
@@ -65,7 +65,7 @@ pub(crate) enum Event {
     Status { answer: oneshot::Sender<Status> },
     /// An HTTP client requests the node's metrics.
     Measures { answer: oneshot::Sender<Measures> },
-    /// A node has dialed this one and sent its hello. If the answer is `Ok`, with this node's own hello,
+    /// A node has dialed this one and sent its hello. If the response is `Ok`, with this node's own hello,
     /// requests follow.
     PeerHello {
         link: LinkId,
@@ -77,7 +77,7 @@ pub(crate) enum Event {
     LinkGone { link: LinkId },
     /// A node has opened a gossip connection at another loop than the first one.
     GossipOpened(Box<IncomingGossip>),
-    /// The hellos on a gossip connection are exchanged. If the answer is `Ok`, gossip follows.
+    /// The hellos on a gossip connection are exchanged. If the response is `Ok`, gossip follows.
     GossipUp { hello: PeerHello, link: Rc<GossipLink>, verdict: oneshot::Sender<Result<(), RequestError>> },
     /// The connection of a `GossipUp` has ended.
     GossipGone { node: NodeId, id: u64 },
@@ -85,9 +85,9 @@ pub(crate) enum Event {
     GossipUnreachable { node: NodeId },
     /// A task needs this node's hello for a connection that it opens.
     OwnHello { answer: oneshot::Sender<PeerHello> },
-    /// A node has answered at a seed's address.
+    /// A node has responded at a seed's address.
     Found { hello: PeerHello, seed: String, verdict: oneshot::Sender<Result<(), RequestError>> },
-    /// A dialed peer has answered and is the expected node. If the answer is `Ok`, requests can be sent to
+    /// A dialed peer has responded and is the expected node. If the response is `Ok`, requests can be sent to
     /// it.
     PeerUp { hello: PeerHello, outbox: Rc<Outbox>, verdict: oneshot::Sender<Result<(), RequestError>> },
     /// The connection of a `PeerUp` has ended.
@@ -173,7 +173,7 @@ impl EventSender {
         self.events.reserve().await.map_err(|_| LinkEnd::Stopping)
     }
 
-    /// Sends a message to the event loop and waits for the answer.
+    /// Sends a message to the event loop and waits for the response.
     ///
     /// # Errors
     /// `Stopping` if the event loop has ended.

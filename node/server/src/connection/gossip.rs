@@ -1,9 +1,9 @@
-//! Connections for gossip: packets travel as datagrams, longer messages on a stream.
+//! Connections for gossip: packets travel as datagrams, larger messages on a stream.
 //!
 //! Shape: each end sends a hello on the only stream, as between peers. Then both ends send datagrams and
 //! `Gossip` frames at any time. The node that first has something to send opens the connection. It ends after
 //! a silence of `IDLE_GOSSIP`, or together with this node's link to the other one, so that no node waits for
-//! packets lost on a broken path. Requests use other connections and cannot delay the answer to a probe.
+//! packets lost on a broken path. Requests use other connections and cannot delay the response to a probe.
 //! Source: docs/design/membership.md#gossip.
 //! Invariants: the other end has shown the certificate of the node that it claims to be. Sending never waits:
 //! while a connection is being opened, up to `WAITING_COUNT_MAX` messages for it are kept, and others are
@@ -79,11 +79,11 @@ impl GossipLinks {
         if is_opening { Sent::Gone } else { Sent::Unconnected }
     }
 
-    /// Adds a connection: answers the hello if the other end has opened it, and sends the messages that
+    /// Adds a connection: responds to the hello if the other end has opened it, and sends the messages that
     /// waited. Returns the largest datagram size.
     pub(crate) fn add(&mut self, node: NodeId, own: &PeerHello, link: Rc<GossipLink>) -> usize {
         if link.is_incoming {
-            // A hello is far shorter than the limit of a frame.
+            // A hello is far smaller than the limit of a frame.
             let _ = link.outbox.queue(FrameKind::Welcome, RequestId(0), own);
         }
         for parcel in self.waiting.remove(&node).into_iter().flatten() {

@@ -120,7 +120,7 @@ where
 
 /// The purpose of dialing a node.
 pub(crate) enum DialPurpose {
-    /// To learn which node answers at a seed's address.
+    /// To learn which node responds at a seed's address.
     Find { seed: String },
     /// To send requests to this node.
     Link { node: NodeId },
@@ -164,7 +164,7 @@ where
                     expect(&frame, FrameKind::Response)?;
                     let response = match codec::decode(&frame.body) {
                         Ok(response) => response,
-                        // The request counts as not answered, because it may have taken effect.
+                        // The request counts as having no response, because it may have taken effect.
                         Err(error) if error.is_unknown_variant() => {
                             tracing::warn!(%node, "ignored a response that only a newer version knows");
                             continue;
@@ -283,7 +283,7 @@ async fn take_peer_call(
 enum Capacity {
     Yes,
     No,
-    /// The node is at a limit. Only requests for its status are answered, which takes no work.
+    /// The node is at a limit. Only requests for its status are served, which takes no work.
     OnlyForStatus,
 }
 
@@ -324,7 +324,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         }
     }
 
-    /// Returns the next frame. A long one waits until its client's share has enough memory, and must then
+    /// Returns the next frame. A large one waits until its client's share has enough memory, and must then
     /// arrive in time.
     async fn next_within(&mut self, outbox: &Outbox) -> Result<Frame, LinkEnd> {
         loop {
@@ -397,7 +397,7 @@ fn too_long(error: FrameTooLong) -> LinkEnd {
     LinkEnd::Refused(frame_limit(error.bytes, PEER_FRAME_BYTES_MAX))
 }
 
-/// Returns the error for a frame that is too long.
+/// Returns the error for a frame that is too large.
 pub(crate) fn frame_limit(actual: u64, max: u32) -> RequestError {
     RequestError::Limit { limit: "frame".to_owned(), actual, max: max.into() }
 }
@@ -410,14 +410,14 @@ fn bad(reason: impl ToString) -> LinkEnd {
 pub(crate) const HELLO_WITHIN: Duration = Duration::from_secs(5);
 /// How long a goodbye can take to reach the other end.
 pub(crate) const GOODBYE_WITHIN: Duration = Duration::from_secs(1);
-/// Longest hello of a client, in bytes. It contains a name and one access token.
+/// Largest hello of a client, in bytes. It contains a name and one access token.
 const CLIENT_HELLO_BYTES_MAX: u32 = 64 << 10;
-/// Longest hello of a node, in bytes. With two lists of 16 addresses of up to 261 bytes it has fewer than
+/// Largest hello of a node, in bytes. With two lists of 16 addresses of up to 261 bytes it has fewer than
 /// 10,000.
 pub(crate) const PEER_HELLO_BYTES_MAX: u32 = 64 << 10;
 /// Buffer space reserved before each read, in bytes. Guess: a few full packets.
 const READ_BYTES: usize = 64 << 10;
-/// Longest request for the status, in bytes. While the node is at a limit, longer requests are not decoded.
+/// Largest request for the status, in bytes. While the node is at a limit, larger requests are not decoded.
 const STATUS_BYTES_MAX: usize = 64;
 /// When a client at its limit should try again, in ms. Guess: longer than its open requests take.
 const RETRY_AFTER_MS: u32 = 50;

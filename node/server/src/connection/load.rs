@@ -1,8 +1,8 @@
-//! Limits for requests that are being received: all requests of other nodes, and long ones of clients.
+//! Admission control for requests that are being received: all requests of other nodes, and large ones of clients.
 //!
-//! Shape: the requests of all other nodes share one limit in bytes, in which each principal has a share. A long request of a client is read only when
-//! the share of its principal (`shoal_core::admission`) has room for all of it, because many half-read requests would
-//! wait for each other.
+//! Shape: the requests of all other nodes share one limit in bytes, in which each principal has a share. A large
+//! request of a client is read only when the share of its principal (`shoal_core::admission`) has capacity for all of it,
+//! because many half-read requests would wait for each other.
 //! Source: docs/design/requests.md#overload.
 //! Invariant: a request is refused only while others are open. So a request above the limit is delayed, but never
 //! impossible.
@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::config::limits::LoadLimits;
 
-/// Counts the bytes of other nodes' requests that have no answer yet.
+/// Counts the bytes of other nodes' requests that have no response yet.
 #[derive(Debug)]
 pub(crate) struct Load {
     limits: LoadLimits,
@@ -44,7 +44,7 @@ struct OpenRequests {
 pub(crate) enum RemoteKind {
     /// A client, which sends requests.
     Client,
-    /// Another node, which sends or answers requests.
+    /// Another node, which sends or responds to requests.
     Peer,
 }
 
@@ -53,7 +53,7 @@ impl Load {
         Self { limits, counted: Mutex::default() }
     }
 
-    /// Counts a request, if there is room for it.
+    /// Counts a request, if there is capacity for it.
     pub(crate) fn admit(&self, principal: Option<PrincipalId>, bytes: usize) -> bool {
         let CountedBytes { total, shares } = &mut *self.counted.lock().unwrap_or_else(PoisonError::into_inner);
         let own = shares.get(&principal).copied().unwrap_or_default();
@@ -71,7 +71,7 @@ impl Load {
         counted.shares.get(&principal).map_or(0, |own| own.count)
     }
 
-    /// Releases the bytes of a request that was answered, or whose connection has ended.
+    /// Releases the bytes of a request that was served, or whose connection has ended.
     pub(crate) fn settled(&self, principal: Option<PrincipalId>, bytes: usize) {
         let CountedBytes { total, shares } = &mut *self.counted.lock().unwrap_or_else(PoisonError::into_inner);
         *total -= bytes;
@@ -82,13 +82,13 @@ impl Load {
     }
 }
 
-/// Whether a request of this size must wait for room before it is read.
+/// Whether a request of this size must wait for capacity before it is read.
 pub(crate) const fn is_long(bytes: u32) -> bool {
     bytes > LONG_BYTES
 }
 
-/// Waits until the account has room for a long request, then reads it. Returns what was read, and the reserved
-/// room.
+/// Waits until the account has capacity for a large request, then reads it. Returns what was read, and the reserved
+/// capacity.
 ///
 /// # Errors
 /// `BadRequest` if the request was not complete in time.
@@ -97,7 +97,7 @@ pub(crate) async fn take_long<T>(
     bytes: u32,
     read: impl Future<Output = T>,
 ) -> Result<(T, Hold), RequestError> {
-    // A request above the limit of frames is refused later, so it needs no more room than that.
+    // A request above the limit of frames is refused later, so it needs no more capacity than that.
     let bytes = bytes.min(CLIENT_FRAME_BYTES_MAX) as usize;
     let whole = async {
         let mut pause = LOOK_AGAIN_AFTER;
@@ -114,15 +114,15 @@ pub(crate) async fn take_long<T>(
     timeout(WHOLE_WITHIN, whole).await.map_err(late)
 }
 
-/// Requests of up to this many bytes are read without waiting for room. A client can begin one on each of its
+/// Requests of up to this many bytes are read without waiting for capacity. A client can begin one on each of its
 /// connections and never finish it.
 const LONG_BYTES: u32 = 16 << 10;
-/// Longest time from the first bytes of a long request to its last. Guess: the longest request, 16 MiB, takes
+/// Longest time from the first bytes of a large request to its last. Guess: the largest request, 16 MiB, takes
 /// this long at 1 Mbit/s.
 const WHOLE_WITHIN: Duration = Duration::from_secs(150);
-/// Pause before a waiting request looks for room again, because nothing tells it when there is some.
+/// Delay before a waiting request looks for capacity again, because nothing tells it when there is some.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(10);
-/// The pause doubles up to this. With short pauses, some thousand waiting requests kept a node busy.
+/// The delay doubles up to this. With short delays, some thousand waiting requests kept a node busy.
 const LOOK_AGAIN_AFTER_MAX: Duration = Duration::from_secs(1);
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The outbox of a connection: data that waits to be written, and a list of the requests that have no answer yet.
+//! The outbox of a connection: data that waits to be written, and a list of the requests that have no response yet.
 //!
 //! Shape: frames are appended to a buffer. A writing task takes the whole buffer each time it wakes up, so
 //! everything that the event loop queues in one batch leaves in one write.
@@ -6,8 +6,8 @@
 //! Invariants: `LinkLimits` limits the waiting data and the open requests, and so does the share of a client's
 //! principal (`shoal_core::admission`). A client that reads too slowly, or not at all, loses its connection. Requests
 //! beyond a limit are refused before any work is done for them. A refusal takes memory, too, so a client without
-//! room must read its answers before more of its requests are read. Nodes request no more from each other than they
-//! can read, so more data can wait for a node (`PEER_OUTBOXES`). An outbox is used by one thread only, so it
+//! capacity must read its responses before more of its requests are read. Nodes request no more from each other than
+//! they can read, so more data can wait for a node (`PEER_OUTBOXES`). An outbox is used by one thread only, so it
 //! needs no lock.
 
 use std::cell::RefCell;
@@ -48,7 +48,7 @@ pub(crate) struct Outbox {
 
 #[derive(Default)]
 struct Inner {
-    /// Full buffers, which are written before `buffer`. A new buffer is begun when one is long, because growing
+    /// Full buffers, which are written before `buffer`. A new buffer is begun when one is large, because growing
     /// it would copy it.
     full: VecDeque<BytesMut>,
     /// The buffer to which frames are appended.
@@ -60,9 +60,9 @@ struct Inner {
     /// The bytes of each open request and, if a node has sent it, the principal that it is for.
     in_flight: Table<RequestId, (usize, Option<PrincipalId>)>,
     in_flight_bytes: usize,
-    /// The open request that was accepted although the share had no room.
+    /// The open request that was accepted although the share had no capacity.
     beyond_share: Option<RequestId>,
-    /// The principal of each open question for changes. These questions take no place in `in_flight`.
+    /// The principal of each open request for changes. These requests take no place in `in_flight`.
     watchers: Table<RequestId, Option<PrincipalId>>,
     watch_shares: WatchShares,
     state: OutboxState,
@@ -143,7 +143,7 @@ pub(crate) enum Admission {
     NodeOverloaded,
 }
 
-/// The frame is longer than any reader accepts. It was not queued.
+/// The frame is larger than any reader accepts. It was not queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FrameTooLong {
     /// The frame's length.
@@ -167,7 +167,7 @@ impl Outbox {
         self.inner.borrow().share.as_ref().map(|share| share.requests.account().clone())
     }
 
-    /// Whether so much data waits for the reader that no long answer should be added.
+    /// Whether so much data waits for the reader that no large response should be added.
     pub(crate) fn is_behind(&self) -> bool {
         self.inner.borrow().waiting_bytes > self.limits.outbox_bytes_max
     }
@@ -209,23 +209,23 @@ impl Outbox {
         Admission::Admitted
     }
 
-    /// Accepts a request for which the share has no room, unless another such request is open. `settle` must be
+    /// Accepts a request for which the share has no capacity, unless another such request is open. `settle` must be
     /// called with its id later.
     pub(crate) fn admit_beyond_share(&self, request: RequestId) -> bool {
         *self.inner.borrow_mut().beyond_share.get_or_insert(request) == request
     }
 
-    /// Notes for which principal a node asks for changes. `settle` must be called with the question's id later.
+    /// Notes for which principal a node asks for changes. `settle` must be called with the request's id later.
     pub(crate) fn add_watcher(&self, request: RequestId, principal: Option<PrincipalId>) {
         self.inner.borrow_mut().watchers.insert(request, principal);
     }
 
-    /// Returns the principal of an open question for changes.
+    /// Returns the principal of an open request for changes.
     pub(crate) fn watcher(&self, request: RequestId) -> Option<PrincipalId> {
         self.inner.borrow().watchers.get(&request).copied().flatten()
     }
 
-    /// Waits while the client has unread answers and no room in its share for more.
+    /// Waits while the client has unread responses and no capacity in its share for more.
     pub(crate) async fn until_answers_fit(&self) {
         let is_blocked = |inner: &Inner| {
             inner.waiting_bytes > 0 && inner.share.as_ref().is_some_and(|share| !share.waiting.account().has_room(1))
@@ -235,7 +235,7 @@ impl Outbox {
         }
     }
 
-    /// Counts `more` bytes for an open request of a client. Returns whether its share has room for them.
+    /// Counts `more` bytes for an open request of a client. Returns whether its share has capacity for them.
     pub(crate) fn enlarge(&self, request: RequestId, more: usize) -> bool {
         if more == 0 {
             return true;
@@ -252,7 +252,7 @@ impl Outbox {
         has_room
     }
 
-    /// Removes an answered request from the open ones.
+    /// Removes a served request from the open ones.
     pub(crate) fn settle(&self, request: RequestId) {
         let mut inner = self.inner.borrow_mut();
         inner.beyond_share.take_if(|open| *open == request);
@@ -273,7 +273,7 @@ impl Outbox {
         self.inner.borrow().in_flight.len()
     }
 
-    /// Reserves space for a frame of about this size. Without it, a long frame would be copied several times
+    /// Reserves space for a frame of about this size. Without it, a large frame would be copied several times
     /// while the buffer grows.
     pub(crate) fn make_room(&self, bytes: usize) {
         let mut inner = self.inner.borrow_mut();
@@ -319,7 +319,7 @@ impl Outbox {
 
         let waiting_bytes = waiting_bytes + inner.buffer.len() - start;
         inner.waits(waiting_bytes);
-        // Only the data counts in the client's share. So room that was made in vain must not wait with it.
+        // Only the data counts in the client's share. So capacity that was reserved in vain must not wait with it.
         if self.side == RemoteKind::Client && inner.buffer.capacity() > 2 * inner.buffer.len() + CLIENT_SPARE_BYTES_MAX
         {
             inner.buffer = BytesMut::from(&inner.buffer[..]);
@@ -332,7 +332,8 @@ impl Outbox {
         Ok(())
     }
 
-    /// Lets `queue` add a message of a watch, if its principal has room in its share of this link. Returns whether it had.
+    /// Lets `queue` add a message of a watch, if its principal has capacity in its share of this link. Returns whether
+    /// it had.
     pub(crate) fn for_watch(&self, principal: Option<PrincipalId>, queue: impl FnOnce()) -> bool {
         if !self.inner.borrow().watch_shares.has_room(principal) {
             return false;
@@ -454,7 +455,7 @@ const PEER_OUTBOXES: usize = 4;
 /// beyond that.
 const PEER_PLACES: usize = 4;
 /// A buffer with more bytes than this is released after use. Otherwise many connections would each keep a buffer
-/// for their largest answer.
+/// for their largest response.
 const SPARE_BYTES_MAX: usize = 1 << 20;
 /// The same for a client, of which a node has thousands.
 const CLIENT_SPARE_BYTES_MAX: usize = 16 << 10;

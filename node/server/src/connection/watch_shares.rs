@@ -1,8 +1,8 @@
-//! Shares of a link between nodes for the questions of watches and for the reports of changes.
+//! Shares of a link between nodes for the requests of watches and for the reports of changes.
 //!
-//! Shape: a question for changes can wait for minutes, so flow control cannot count it until its answer. Instead, each of these
-//! messages counts for its principal until it has left the link's outbox. A message beyond the share is not sent.
-//! Cancellations need not count, because there is at most one for each question that was sent.
+//! Shape: a request for changes can wait for minutes, so flow control cannot count it until its response. Instead, each
+//! of these messages counts for its principal until it has left the link's outbox. A message beyond the share is not
+//! sent. Cancellations need not count, because there is at most one for each request that was sent.
 //! Source: docs/design/requests.md#watches. Units: bytes.
 //! Invariant: a link's outbox holds a bounded amount of these messages, however short the deadlines of watches are.
 
@@ -56,7 +56,7 @@ impl WatchShares {
     }
 }
 
-/// Waiting bytes of one principal. The usual questions of all watches of an event loop fit several times.
+/// Waiting bytes of one principal. The usual requests of all watches of an event loop fit several times.
 const SHARE_BYTES: usize = 1 << 20;
 /// Waiting bytes of all principals: a window of flow control. Principals with few bytes have a reserve beyond that.
 const WINDOW_BYTES: usize = 16 << 20;
@@ -67,7 +67,8 @@ mod tests {
 
     const REPORT_BYTES: usize = 16 << 10;
 
-    /// Queues reports of a principal while it has room, behind `other_bytes` of other messages. Returns their bytes.
+    /// Queues reports of a principal while it has capacity, behind `other_bytes` of other messages. Returns their
+    /// bytes.
     fn fill(shares: &mut WatchShares, principal: u64, other_bytes: usize) -> usize {
         let (principal, before) = (Some(PrincipalId(principal)), shares.waiting_bytes);
         while shares.has_room(principal) {

@@ -3,7 +3,7 @@
 //! Paths: `/v1/data/KEYSPACE/COLLECTION/KEY` is an object (`/v1/data/KEYSPACE/KEY` with layout `key`),
 //! `/v1/data/KEYSPACE/COLLECTION/` is a collection, and `/v1/keyspaces` are the keyspaces. Objects are
 //! returned as records, the same as `shoal export` prints.
-//! Contexts travel in the header `Shoal-Context`, long ones in the record only. A write with a
+//! Contexts travel in the header `Shoal-Context`, large ones in the record only. A write with a
 //! `Shoal-Session` counts once, however often it is sent.
 //! Source: docs/formats/http.md, modelled on Riak's API. `openapi.json` describes each route of `table`.
 //! Invariant: every error is a `Problem` with a code from docs/errors.md.
@@ -71,8 +71,8 @@ fn is_collection(uri: &Uri) -> bool {
     uri.path().starts_with(DATA) && uri.path().ends_with('/')
 }
 
-/// Reads the body of a request. A long one is read only if its caller is authenticated and has enough memory
-/// left in its share. The answer counts in the caller's share until the client has read it.
+/// Reads the body of a request. A large one is read only if its caller is authenticated and has enough memory
+/// left in its share. The response counts in the caller's share until the client has read it.
 async fn take_body(caller: HttpCaller, request: Request, next: Next) -> Result<Response, Problem> {
     if is_collection(request.uri()) && !matches!(*request.method(), Method::GET | Method::HEAD) {
         return Ok(refuse_method(request.uri().clone()).await);
@@ -102,8 +102,8 @@ async fn take_body(caller: HttpCaller, request: Request, next: Next) -> Result<R
         None => whole.await,
     };
 
-    // If the client has disconnected, it reads no answer. So the only error that matters here is a body that
-    // is too long.
+    // If the client has disconnected, it reads no response. So the only error that matters here is a body that
+    // is too large.
     let answer = next.run(Request::from_parts(parts, body.ok_or(too_long)?.into())).await;
     let (parts, body) = answer.into_parts();
     // A stream of events counts each event separately.
@@ -242,11 +242,11 @@ const DESCRIPTION: &str = include_str!("api/openapi.json");
 /// The same API, described for people. Tests check that it names every operation and parameter.
 #[cfg(test)]
 const MANUAL: &str = include_str!("../../../../docs/formats/http.md");
-/// Longest body in bytes: a value of the largest size, and what surrounds it.
+/// Largest body in bytes: a value of the largest size, and what surrounds it.
 const BODY_BYTES_MAX: usize = 2 << 20;
-/// Longest body in bytes that is read before the caller is authenticated. Most values are shorter.
+/// Largest body in bytes that is read before the caller is authenticated. Most values are smaller.
 const STRANGERS_BODY_BYTES_MAX: u64 = 16 << 10;
-/// Status of the answer after a keyspace was created.
+/// Status of the response after a keyspace was created.
 const CREATED: StatusCode = StatusCode::CREATED;
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ pub(super) struct HttpCaller {
     pub(super) site: Arc<Site>,
     credentials: PresentedCredentials,
     name: RequestName,
-    /// The memory that the answer takes of the caller's share.
+    /// The memory that the response takes of the caller's share.
     pub(super) held: RequestMemory,
 }
 
@@ -43,7 +43,7 @@ impl HttpCaller {
         Self { site: Arc::clone(&self.site), credentials, name: self.name.clone(), held: self.held.clone() }
     }
 
-    /// Returns the key under which this caller waits for its turn in `FairSlots`.
+    /// Returns the key under which this caller waits for a slot in `FairSlots`.
     pub(super) fn client(&self) -> ClientKey {
         self.credentials.holder()
     }
@@ -125,7 +125,7 @@ impl FromRequestParts<Arc<Site>> for HttpCaller {
     }
 }
 
-/// Returns whether a request may have changed something if the node stops before its answer.
+/// Returns whether a request may have changed something if the node stops before its response.
 fn may_write(request: &ClientRequest) -> bool {
     match request {
         ClientRequest::Data(request) => request.subject().right == Right::Write,

@@ -1,8 +1,8 @@
 //! The channel from HTTP handlers (routes) to the node. axum requires handlers to be `Send`, and `EventSender` is
 //! not, so one task (`http::receive`) passes their commands on.
 //!
-//! Invariant: clients take turns in the channel, because one of them can send many requests at the same time. Each
-//! item of a batch counts as a request. No place in the channel waits for a client.
+//! Invariant: clients are served round robin in the channel, because one of them can send many requests at the same
+//! time. Each item of a batch counts as a request. No place in the channel waits for a client.
 
 use axum::extract::ws::WebSocket;
 use futures_util::FutureExt;
@@ -60,8 +60,8 @@ impl CommandSender {
         (Self { slots: FairSlots::new(COUNT_MAX), sender }, receiver)
     }
 
-    /// Sends a command when it is the client's turn. If the node is stopping, the command is dropped, so that no answer
-    /// arrives.
+    /// Sends a command when the round robin reaches the client. If the node is stopping, the command is dropped, so
+    /// that no response arrives.
     pub(super) async fn send(&self, client: ClientKey, command: RouteCommand) {
         let Self { slots, sender } = self.clone();
         let mut sending = Box::pin(async move {

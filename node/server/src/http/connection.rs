@@ -1,6 +1,6 @@
 //! Serves one HTTP connection, and lets the client know when it will end.
 //!
-//! Shape: each answer says how long the connection may be idle. After `OPEN_WITHIN`, an answer says that it is
+//! Shape: each response says how long the connection may be idle. After `OPEN_WITHIN`, a response says that it is
 //! the last one. Otherwise a client could send a request while the connection is being closed, and would not know
 //! whether the request was handled.
 
@@ -24,7 +24,7 @@ use super::routes::HttpConnection;
 use super::secure::HttpStream;
 use super::{forwarded, upload};
 
-/// Answers requests until the connection ends or becomes a WebSocket.
+/// Responds to requests until the connection ends or becomes a WebSocket.
 pub(super) async fn serve(
     stream: Box<dyn HttpStream>,
     link: HttpConnection,
@@ -46,9 +46,9 @@ pub(super) async fn serve(
     Ok(timeout(OPEN_WITHIN + FINISH_WITHIN, connection).await.unwrap_or(Ok(()))?)
 }
 
-/// Adds the header that says how long the connection stays open after this answer.
+/// Adds the header that says how long the connection stays open after this response.
 fn announce(mut answer: Response, age: Duration) -> Response {
-    // In an answer that changes the protocol, `Connection` names the new protocol.
+    // In a response that changes the protocol, `Connection` names the new protocol.
     if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
         let (name, value) = if age < OPEN_WITHIN { (KEEP_ALIVE, IDLE_WITHIN) } else { (CONNECTION, "close") };
         answer.headers_mut().insert(name, HeaderValue::from_static(value));
@@ -61,11 +61,11 @@ const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 const HEADERS_WITHIN: Duration = Duration::from_secs(10);
 /// What clients are told about that: a second less, because a request takes some time to arrive.
 const IDLE_WITHIN: &str = "timeout=9";
-/// Longest request line and headers, in bytes.
+/// Largest request line and headers, in bytes.
 const HEADERS_BYTES_MAX: usize = 16 << 10;
 /// How long a connection accepts new requests. Clients open another one by themselves.
 const OPEN_WITHIN: Duration = Duration::from_secs(60);
-/// How long the last request and its answer may take after that. A slow reader needs this time for the files of
+/// How long the last request and its response may take after that. A slow reader needs this time for the files of
 /// the browser client.
 const FINISH_WITHIN: Duration = Duration::from_secs(60);
 

@@ -61,7 +61,7 @@ impl Files {
         Ok(Self(files))
     }
 
-    /// Returns the answer to a request for `path`.
+    /// Returns the response to a request for `path`.
     pub(super) fn answer(&self, path: &str, asked: &HeaderMap) -> Response {
         let Some(file) = self.0.get(path) else {
             return (StatusCode::NOT_FOUND, format!("no file `{path}`\n")).into_response();

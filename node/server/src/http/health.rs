@@ -25,7 +25,7 @@ pub(super) async fn ready(State(site): State<Arc<Site>>, Extension(link): Extens
     }
 }
 
-/// Returns the metrics of the host and of the node.
+/// Returns the metrics of the server and of the node.
 pub(super) async fn metrics(caller: HttpCaller) -> Result<Response, Problem> {
     caller.authorize(Some(Right::Read)).await?;
     let site = &caller.site;

@@ -52,7 +52,7 @@ impl RecentSamples {
     }
 }
 
-/// Answers `GET /v1/history`.
+/// Responds to `GET /v1/history`.
 pub(super) async fn show(caller: HttpCaller) -> Result<Json<Value>, Problem> {
     caller.authorize(Some(Right::Read)).await?;
     Ok(Json(json!({ "now": caller.now().0, "samples": *caller.site.history.lock() })))

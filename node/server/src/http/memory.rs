@@ -1,4 +1,4 @@
-//! Counts an HTTP answer in its client's share of the memory, until the client has read it.
+//! Counts an HTTP response in its client's share of the memory, until the client has read it.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -15,7 +15,7 @@ impl RequestMemory {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(hold);
     }
 
-    /// Whether a further scan would find no room in the client's share. It would then wait for memory that this
+    /// Whether a further scan would find no capacity in the client's share. It would then wait for memory that this
     /// request holds itself.
     pub(super) fn is_full(&self) -> bool {
         let holds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -33,7 +33,7 @@ impl RequestMemory {
         if has_room { Ok(()) } else { Err(NO_ROOM) }
     }
 
-    /// Counts such a text even if there is no room, because it reports writes that were made.
+    /// Counts such a text even if there is no capacity, because it reports writes that were made.
     pub(super) fn force_text(&self, bytes: usize) {
         let mut holds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let more = bytes.saturating_sub(holds.iter().map(Hold::bytes).sum());
@@ -44,7 +44,8 @@ impl RequestMemory {
     /// memory that was needed to create it.
     ///
     /// # Errors
-    /// `Overloaded` if the share has no room for `text`, even with an overdraft. JSON can be several times as long as the data in it.
+    /// `Overloaded` if the share has no capacity for `text`, even with an overdraft. JSON can be several times as long
+    /// as the data in it.
     pub(super) fn keep(&self, text: Bytes) -> Result<Bytes, RequestError> {
         let mut holds = std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner));
         let Some(mut hold) = holds.pop() else { return Ok(text) };
@@ -69,7 +70,7 @@ impl AsRef<[u8]> for Kept {
     }
 }
 
-/// The error for a client whose share is used up. The pause is a guess: the time that it takes to read an answer.
+/// The error for a client whose share is used up. The delay is a guess: the time that it takes to read a response.
 pub(super) const NO_ROOM: RequestError = RequestError::Overloaded { retry_after_ms: 1_000 };
 
 #[cfg(test)]

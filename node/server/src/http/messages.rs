@@ -4,7 +4,7 @@
 //! and end anywhere in the messages, so the code that serves native clients serves WebSockets, too. Text
 //! messages are an error.
 //! Invariants: at most one message waits to be read, and one to be written. The stream fails if nothing
-//! arrives for two beats, not even the answer to a ping. No message is longer than `MESSAGE_BYTES_MAX`.
+//! arrives for two beats, not even the response to a ping. No message is larger than `MESSAGE_BYTES_MAX`.
 
 use std::io;
 use std::pin::Pin;
@@ -44,7 +44,7 @@ impl Messages {
             self.is_heard = true;
             match message.transpose().map_err(io::Error::other)? {
                 Some(Message::Binary(bytes)) => return Poll::Ready(Ok(Some(bytes))),
-                // After a close message, the stream ends once the answer to it was sent.
+                // After a close message, the stream ends once the response to it was sent.
                 Some(Message::Ping(_) | Message::Pong(_) | Message::Close(_)) => {}
                 Some(Message::Text(_)) => {
                     return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, "a text message")));
@@ -61,7 +61,7 @@ impl Messages {
             if !std::mem::take(&mut self.is_heard) {
                 return Poll::Ready(io::ErrorKind::TimedOut.into());
             }
-            // If there is no room for a ping, the reader is slow. The outbox handles that.
+            // If there is no capacity for a ping, the reader is slow. The outbox handles that.
             if let Poll::Ready(Ok(())) = Pin::new(&mut self.socket).poll_ready(cx)
                 && Pin::new(&mut self.socket).start_send(Message::Ping(Bytes::new())).is_ok()
             {
@@ -109,7 +109,7 @@ impl AsyncWrite for Messages {
     }
 }
 
-/// Longest message in either direction, in bytes. Guess. A whole message is kept in memory before any of it
+/// Largest message in either direction, in bytes. Guess. A whole message is kept in memory before any of it
 /// is read, also before the client is authenticated. And a reader counts as stalled if it does not take the
 /// next message in time.
 pub(super) const MESSAGE_BYTES_MAX: usize = 64 << 10;

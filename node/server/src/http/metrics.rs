@@ -1,6 +1,6 @@
 //! Exports the node's statistics as Prometheus metrics.
 //!
-//! Shape: each figure of the status becomes a gauge of the same name, unless `FAMILIES` describes it
+//! Shape: each metric of the status becomes a gauge of the same name, unless `FAMILIES` describes it
 //! otherwise. Values have base units, which are part of the names.
 //! Invariants: labels contain only names of this program and of nodes, never data, because metrics are kept
 //! for long and read by people without access to the data. Every metric is in docs/metrics.md.
@@ -46,14 +46,14 @@ impl Figures {
         for family in FAMILIES {
             let mut metric = encoder.encode_descriptor(family.name, family.help, None, family.kind.metric_type())?;
             for (labels, figure) in family.figures {
-                // Some figures exist only if the process can measure them.
+                // Some metrics exist only if the process can measure them.
                 if let Some(value) = figures.remove(figure) {
                     family.kind.encode(&mut metric.encode_family(labels)?, value)?;
                 }
             }
         }
 
-        // Figures without a family become gauges.
+        // Metrics without a family become gauges.
         for (name, value) in figures {
             let help = name.replace('_', " ");
             encoder.encode_descriptor(name, &help, None, MetricType::Gauge)?.encode_gauge(&value)?;
@@ -121,12 +121,12 @@ fn encode_times(metric: &mut MetricEncoder<'_>, times: &Times) -> fmt::Result {
     metric.encode_histogram::<NoLabelSet>(times.sum().as_secs_f64(), count, &buckets, None)
 }
 
-/// A metric made of one or more figures.
+/// A metric made of one or more values.
 struct Family {
     name: &'static str,
     kind: MetricKind,
     help: &'static str,
-    /// The labels of each figure (at most one), and its name.
+    /// The labels of each value (at most one), and its name.
     figures: &'static [(&'static [(&'static str, &'static str)], &'static str)],
 }
 

@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use shoal_protocol::error::RequestError;
 
-/// An answer that is an error.
+/// A response that is an error.
 #[derive(Debug)]
 pub(super) struct Problem {
     status: StatusCode,
@@ -98,7 +98,7 @@ impl Problem {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, "protocol", error.to_string())
     }
 
-    /// Creates the error for an answer of this node that does not fit the request.
+    /// Creates the error for a response of this node that does not fit the request.
     pub(super) fn senseless() -> Self {
         Self::damaged("the node's response does not fit the request")
     }
@@ -108,7 +108,7 @@ impl Problem {
         matches!(self.status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
     }
 
-    /// Whether the key has no room for the session of a write.
+    /// Whether the key has no capacity for the session of a write.
     pub(super) fn is_crowded(&self) -> bool {
         self.code == RequestError::Crowded.code()
     }

@@ -1,7 +1,7 @@
 //! Request ids: the name of an HTTP request in logs. It comes from the header `X-Request-Id`, as a proxy or
 //! client has set it, or the node creates one.
 //!
-//! Shape: the answer contains the id, and so do the log lines that the request causes.
+//! Shape: the response contains the id, and so do the log lines that the request causes.
 //! Invariant: an id consists of at most `BYTES_MAX` visible characters without spaces, so that a client
 //! cannot insert lines into the log.
 
@@ -15,7 +15,7 @@ use tracing::debug;
 
 use crate::telemetry::tracer::RequestName;
 
-/// Determines the id of a request and adds it to the answer.
+/// Determines the id of a request and adds it to the response.
 pub(super) async fn name(mut request: Request, next: Next) -> Response {
     let name = given(request.headers()).unwrap_or_else(made);
     let text: Arc<str> = name.to_str().unwrap_or_default().into();
@@ -44,7 +44,7 @@ fn made() -> HeaderValue {
 const HEADER: HeaderName = HeaderName::from_static("x-request-id");
 /// The header of W3C Trace Context.
 const TRACE_HEADER: HeaderName = HeaderName::from_static("traceparent");
-/// Longest id accepted, in bytes. Proxies create ids of up to 60.
+/// Largest id accepted, in bytes. Proxies create ids of up to 60.
 const BYTES_MAX: usize = 128;
 
 #[cfg(test)]

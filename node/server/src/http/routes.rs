@@ -60,7 +60,7 @@ pub(super) struct Site {
     pub(super) keyspace_streams: Budget,
     /// Permits for WebSockets.
     pub(super) limit: ConnectionLimit,
-    /// Metrics that the host itself measures.
+    /// Metrics that the server itself measures.
     pub(super) measured: Arc<Registry>,
     pub(super) history: Arc<RecentSamples>,
 }
@@ -85,12 +85,12 @@ pub(super) fn routes(site: Arc<Site>) -> Router {
         .with_state(site)
 }
 
-/// Refuses requests of pages that are not allowed to use this node, and lets browsers show the answers to all
+/// Refuses requests of pages that are not allowed to use this node, and lets browsers show the responses to all
 /// others.
 async fn check_origin(State(site): State<Arc<Site>>, request: Request, next: Next) -> Response {
     let origin = request.headers().get(ORIGIN).cloned();
     let asked = authority(request.headers());
-    // Load balancers use any name for the node, and these answers contain no data.
+    // Load balancers use any name for the node, and these responses contain no data.
     let is_health = HEALTH_PATHS.contains(&request.uri().path());
     let refused = match (&origin, asked) {
         (Some(origin), _) => {
@@ -183,7 +183,7 @@ async fn upgrade(
     socket
         .read_buffer_size(BUFFER_BYTES)
         .write_buffer_size(0)
-        // Without this limit, answers to pings would pile up for a client that does not read them.
+        // Without this limit, responses to pings would pile up for a client that does not read them.
         .max_write_buffer_size(2 * MESSAGE_BYTES_MAX)
         .max_message_size(MESSAGE_BYTES_MAX)
         .max_frame_size(MESSAGE_BYTES_MAX)

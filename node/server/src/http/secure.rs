@@ -32,8 +32,8 @@ pub(super) trait HttpStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> HttpStream for S {}
 
-/// A TLS stream that takes a write only when the earlier ones have left. rustls answers a key update at each attempt to write, even if its
-/// queue is full. So a client that reads nothing could make that queue grow without end.
+/// A TLS stream that takes a write only when the earlier ones have left. rustls responds to a key update at each
+/// attempt to write, even if its queue is full. So a client that reads nothing could make that queue grow without end.
 struct FlushedFirst<S>(S);
 
 impl Secure {

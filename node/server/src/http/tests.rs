@@ -39,7 +39,7 @@ fn start(access: AccessConfig, connections_max: usize) -> SocketAddr {
     address
 }
 
-/// Connects from the address 127.0.0.`last`, and waits for the answer to `request`.
+/// Connects from the address 127.0.0.`last`, and waits for the response to `request`.
 async fn connect(server: SocketAddr, last: u8, request: &str) -> Socket {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     socket.bind(&SocketAddr::from((Ipv4Addr::new(127, 0, 0, last), 0)).into()).unwrap();

@@ -1,5 +1,5 @@
 //! The body of a request. It is read to its end even if the request was refused: some clients write the whole
-//! body before they read anything. They then find the answer instead of a broken connection.
+//! body before they read anything. They then find the response instead of a broken connection.
 //!
 //! Bounds: `REST_BYTES_MAX`, and the time limit of the connection.
 
@@ -30,7 +30,7 @@ pub(super) fn receive(request: Request<Incoming>) -> Request<Upload> {
     request.map(|body| Upload { body: Some(body), is_held_back })
 }
 
-/// Reads a whole body. Returns `None` if it is longer than `bytes_max`, or if the connection fails.
+/// Reads a whole body. Returns `None` if it is larger than `bytes_max`, or if the connection fails.
 ///
 /// Each piece is copied and dropped at once. It is a slice of a read buffer, so a piece of one byte keeps kilobytes.
 pub(super) async fn collect(body: Body, bytes_max: usize) -> Option<Bytes> {

@@ -88,7 +88,7 @@ impl Session {
         match end {
             LinkEnd::SlowReader { .. } | LinkEnd::StalledReader { .. } => {
                 let capsule = Capsule::CloseWebTransportSession { code: CLOSE_SLOW_READER, reason: end.to_string() };
-                // If the browser does not read, there may be no room for this message.
+                // If the browser does not read, there may be no capacity for this message.
                 let _ = timeout(GOODBYE_WITHIN, send_capsule(&mut self.answer, &capsule)).await;
             }
             LinkEnd::GoodbyeSaid => {

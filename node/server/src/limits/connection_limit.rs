@@ -1,9 +1,9 @@
 //! Limits the number of connections. If all permits are taken, another connection loses its permit to a new one.
 //!
 //! Shape: each connection has a `ConnectionPermit`. At first it belongs to an address, and to a principal once the
-//! client is authenticated. Clients that are not authenticated (*strangers*) lose their permits first: the address with
-//! the most connections loses its oldest one. If there are few strangers, the principal with the most connections loses
-//! its oldest one. So a single client can use all permits, but cannot keep others out.
+//! client is authenticated. Clients that are not authenticated (*unauthenticated clients*) lose their permits first:
+//! the address with the most connections loses its oldest one. If there are few unauthenticated clients, the principal
+//! with the most connections loses its oldest one. So a single client can use all permits, but cannot keep others out.
 //! Invariant: every entry belongs to a `ConnectionPermit` that exists.
 
 use std::cmp::Reverse;
@@ -222,7 +222,8 @@ pub(crate) fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-/// While strangers have at most one in this many permits, a principal above `SMALL_PART` loses a permit first.
+/// While unauthenticated clients have at most one in this many permits, a principal above `SMALL_PART` loses a permit
+/// first.
 const STRANGERS_PART: usize = 8;
 /// A principal with no more than one in this many permits loses none.
 const SMALL_PART: usize = 32;

@@ -1,4 +1,4 @@
-//! Limits how many operations each principal can send to this node.
+//! Rate limiting: limits how many operations each principal can send to this node.
 //!
 //! Shape: there is a leaky bucket (GCRA) for each principal's name, so a new token of the same name continues
 //! with the old bucket. Each item of a batch counts as an operation, and so do a hello, a new session and a request
@@ -32,7 +32,7 @@ pub struct RateLimits {
 }
 
 impl Default for RateLimits {
-    /// More than a node can do, so by default no client is slowed. A whole batch can arrive at once, whatever
+    /// More than a node can do, so by default no client is throttled. A whole batch can arrive at once, whatever
     /// the rate.
     fn default() -> Self {
         Self { operations_per_s: 1_000_000, burst: 1_000 }
@@ -117,7 +117,7 @@ fn operations(request: &ClientRequest) -> Option<NonZeroU32> {
     if let ClientRequest::Batch(items) = request {
         Some(count(items.len()))
     } else if matches!(request, ClientRequest::Keyspace(KeyspaceRequest::Show { .. })) {
-        // Each operation over HTTP begins with this request, which is answered from memory.
+        // Each operation over HTTP begins with this request, which is served from memory.
         None
     } else {
         Some(NonZeroU32::MIN)

@@ -1,4 +1,5 @@
-//! A semaphore at which clients take turns. It limits the work for HTTP requests, and their queued commands.
+//! A semaphore at which clients are served round robin. It limits the work for HTTP requests, and their queued
+//! commands.
 //!
 //! Shape: a free slot goes to the next *client* that waits, not to the next request. So a client that asks for little
 //! waits for one job of each other client at most, however much the others ask for.
@@ -52,7 +53,7 @@ impl FairSlots {
         slots
     }
 
-    /// Takes a slot when it is the client's turn.
+    /// Takes a slot when the round robin reaches the client.
     pub(crate) async fn take(&self, client: ClientKey) -> FairSlot {
         let slot = {
             let mut queues = self.queues();

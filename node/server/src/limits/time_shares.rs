@@ -2,9 +2,10 @@
 //!
 //! Shape: the time of each poll of a connection's task is charged to its `Payer`. The task asks before each *step*, such
 //! as a read, a write or the next request (`poll_step`). Once the payer has spent a `TURN`, its tasks get no more steps and
-//! wait in its line. A *round* ends when all other tasks and the sockets have been looked at. Then each payer gets a new
-//! turn, but only one of the strangers does, because a stranger can have many addresses.
-//! A task that waits for a step still does its other work, so it never keeps a `FairSlot` from other clients.
+//! wait in its queue. A *round* ends when all other tasks and the sockets have been looked at. Then each payer gets a
+//! new quantum, but only one of the unauthenticated clients does, because an unauthenticated client can have many
+//! addresses. A task that waits for a step still does its other work, so it never keeps a `FairSlot` from other
+//! clients.
 //! Source: deficit round robin (Shreedhar and Varghese, 1995); docs/design/security.md#the-nodes-thread.
 //! Invariant: the thread is never idle while a task waits for a step. So a client that is alone gets all of its time.
 
@@ -30,7 +31,7 @@ pub(crate) struct TimeShares {
     shares: RefCell<BTreeMap<Payer, Rc<TimeShare>>>,
     /// When there are this many shares, the unused ones are removed.
     sweep_count: Cell<usize>,
-    /// The shares that need a new turn, without those of strangers.
+    /// The shares that need a new quantum, without those of unauthenticated clients.
     due: RefCell<Vec<Rc<TimeShare>>>,
     due_strangers: RefCell<VecDeque<Rc<TimeShare>>>,
     became_due: Notify,
@@ -50,14 +51,14 @@ pub(crate) enum Payer {
 
 struct TimeShare {
     payer: Payer,
-    /// The time that no turn has paid for yet.
+    /// The time that no quantum has paid for yet.
     spent: Cell<Duration>,
     /// Calls the tasks that wait for a step, in order.
     line: RefCell<VecDeque<oneshot::Sender<()>>>,
     is_due: Cell<bool>,
 }
 
-/// The poll that is under way.
+/// The poll that is in progress.
 #[derive(Clone, Copy)]
 struct TimedPoll {
     began: Instant,
@@ -76,7 +77,7 @@ thread_local! {
 }
 
 impl TimeShares {
-    /// Creates the shares, and starts the task that gives them their turns.
+    /// Creates the shares, and starts the task that gives them their quanta.
     pub(crate) fn start() -> Rc<Self> {
         let (shares, sweep_count, due, due_strangers, became_due) = Default::default();
         let shares = Rc::new(Self { shares, sweep_count, due, due_strangers, became_due });
@@ -95,7 +96,7 @@ impl TimeShares {
                 (share, call) = (self.share(payer), None);
             }
 
-            // The first task of a line always gets on, even if other tasks of its payer have run before it.
+            // The first task of a queue always gets on, even if other tasks of its payer have run before it.
             let allowed = if is_called { TURN } else { TURN.saturating_sub(share.spent.get()) };
             CURRENT.set(Some(TimedPoll { began: Instant::now(), allowed, steps_count: 0, is_stopped: false }));
             let outcome = task.as_mut().poll(cx);
@@ -165,7 +166,7 @@ impl TimeShares {
 }
 
 impl TimeShare {
-    /// Wakes the first task of the line, if time is left. That task calls the next one, so a long line costs nothing.
+    /// Wakes the first task of the queue, if time is left. That task calls the next one, so a long queue costs nothing.
     fn call_next(&self) {
         let mut line = self.line.borrow_mut();
         // A call fails if its task has ended.
@@ -297,7 +298,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn all_strangers_together_get_one_turn_in_a_round() {
-        // Each of them has its first turn at once.
+        // Each of them has its first quantum at once.
         assert!(
             LocalSet::new().run_until(steps_beside_ten((0..250).map(stranger))).await <= (250 + 20) * TURN_STEPS_COUNT
         );

@@ -1,11 +1,11 @@
 //! Access to the files of a store in a real directory.
 //!
 //! Shape: files use redb's file backend with its locks. In addition, the process holds the lock of an empty
-//! file `lock`, because redb's locks do not cover the moment in which files are created. Log files are
+//! file `lock`, because redb's locks do not cover the moment in which files are created. WAL files are
 //! written with O_DIRECT and O_DSYNC if a write to a file `probe` shows that this works, and otherwise with
 //! fdatasync.
 //! Invariants: only the owner can use the directory and its files (`private_files`). A rename or removal is
-//! durable when the call returns. The first sync of a log file is a real one in either mode, because an
+//! durable when the call returns. The first sync of a WAL file is a real one in either mode, because an
 //! earlier process may have left data in the page cache.
 
 use std::fs::{self, File, TryLockError};
@@ -172,7 +172,7 @@ impl StorageBackend for LogFile {
     }
 }
 
-/// Returns how log files can be written here. Some file systems do not support O_DIRECT, which only a write
+/// Returns how WAL files can be written here. Some file systems do not support O_DIRECT, which only a write
 /// can show.
 fn probe(directory: &Path) -> LogMode {
     let path = directory.join(PROBE_FILE);

@@ -2,7 +2,7 @@
 //!
 //! Why: they contain data, secrets, sessions and logs, and with the usual umask all users of the machine can read
 //! new files.
-//! Invariant: the host and the command line create files only with these functions (tidy checks it). On systems
+//! Invariant: the server and the command line create files only with these functions (tidy checks it). On systems
 //! without file modes, the defaults of the system apply.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};

@@ -1,13 +1,14 @@
-//! The threads of one store: one each for the log, the rows, the reads of clients, and the reads that no client waits for (*lists*).
+//! The threads of one store: one each for the WAL, the rows, the reads of clients, and the reads that no client waits
+//! for (*lists*).
 //!
 //! Shape: each thread has an inbox. It takes all work in it at once, performs it, and sends the results as
-//! one batch. Log records that arrive during a sync therefore form the next group, without any artificial
+//! one batch. WAL records that arrive during a sync therefore form the next group, without any artificial
 //! delay. Reads and syncs never wait for a flush or for a list, which may read a whole partition. A flush pauses between its chunks of rows, if there is
 //! other work and enough memory left.
 //! Bounds: the work in the inboxes is bounded by the node's open requests and by the store's memory
 //! (`pressure`). There are never more results than work.
-//! After a failure the store requests `Reopen`. The log thread then closes all files and tries to open them
-//! again, with pauses that grow from 1 s to 30 s.
+//! After a failure the store requests `Reopen`. The WAL thread then closes all files and tries to open them
+//! again, with delays that grow from 1 s to 30 s.
 
 mod inbox;
 
@@ -27,7 +28,7 @@ use self::inbox::{Inbox, Taken};
 /// Receives the results, in batches, each with the cell of its store.
 pub type Completions = UnboundedSender<(CellId, Vec<StoreDone>)>;
 
-/// How long it took to write and sync each group of the log. Clones share the times.
+/// How long it took to write and sync each group of the WAL. Clones share the times.
 #[derive(Clone, Debug)]
 pub struct CommitTimes(Histogram);
 
@@ -69,7 +70,7 @@ struct Inboxes {
     lists: Inbox<ReadEffect>,
     /// The store's pressure as the bits of an `f32`.
     pressure: AtomicU32,
-    /// How often work for the log or for reads was submitted.
+    /// How often work for the WAL or for reads was submitted.
     foreground_count: AtomicU64,
 }
 
@@ -328,10 +329,11 @@ fn spawn(name: String, run: impl FnOnce() + Send + 'static) -> JoinHandle<()> {
 
 const REOPEN_WAIT_MIN: Duration = Duration::from_secs(1);
 const REOPEN_WAIT_MAX: Duration = Duration::from_secs(30);
-/// After this time without work, the log thread completes the last group of the log and checks the free disk
+/// After this time without work, the WAL thread completes the last group of the WAL and checks the free disk
 /// space.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
-/// How often the log thread checks the free disk space while it has work. A full disk takes only deletes, which write little.
+/// How often the WAL thread checks the free disk space while it has work. A full disk takes only deletes, which write
+/// little.
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 //! Invariant: the key for stateless resets depends only on the secret, the node's id and the number of the socket.
 //! So a peer or client of a killed process learns from the restarted one with its next packet that the
 //! connection is over, instead of waiting for a timeout. No two sockets share the key, or one would give
-//! a stranger the token that ends a live connection of the other (RFC 9000 §21.11).
+//! an unauthenticated client the token that ends a live connection of the other (RFC 9000 §21.11).
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -231,7 +231,7 @@ const IDLE_GOSSIP: Duration = Duration::from_secs(30);
 const DATAGRAMS_BYTES_MAX: usize = 64 << 10;
 /// Interval of keep-alives on an idle connection, sent by the node that has dialed.
 const KEEP_ALIVE_PEER: Duration = Duration::from_secs(1);
-/// Most attempts that QUIC keeps, and the bytes kept for them: those in the line, and those that have just arrived.
+/// Most attempts that QUIC keeps, and the bytes kept for them: those in the queue, and those that have just arrived.
 const INCOMING_COUNT_MAX: usize = 2 * WAITING_COUNT_MAX;
 const INCOMING_BYTES_MAX: u64 = 2 << 20;
 /// Most bytes kept for one attempt beside its first packet. A browser's hello has two packets, which it may repeat.

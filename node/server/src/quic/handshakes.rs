@@ -1,6 +1,7 @@
-//! Lets the addresses that open QUIC connections take turns at the handshake, which costs the node far more than the client.
+//! Lets the addresses that open QUIC connections be served round robin at the handshake, which costs the node far more
+//! than the client.
 //!
-//! Invariant: the attempts of one address cannot take all places of the line, so QUIC's own queue stays short.
+//! Invariant: the attempts of one address cannot take all places of the queue, so QUIC's own queue stays short.
 
 use std::net::IpAddr;
 
@@ -26,7 +27,7 @@ impl HandshakeLine {
         self.places.held() >= WAITING_COUNT_MAX / 4
     }
 
-    /// Returns a future that waits for the turn of an attempt; `None` if its address has no room in the line.
+    /// Returns a future that waits for the quantum of an attempt; `None` if its address has no capacity in the queue.
     pub(crate) fn enter(&self, address: IpAddr) -> Option<impl Future<Output = FairSlot> + use<>> {
         let network = network(address);
         let place = self.places.account(&network.to_string()).reserve(1)?;

@@ -2,8 +2,9 @@
 //!
 //! QUIC keeps up to a window of data that has arrived behind a missing packet, and another one of data that is not
 //! acknowledged. The other end decides whether they fill up. So a connection begins with narrow windows. A node gets wide
-//! ones at once. A client gets them when it has moved much data, if the pool of wide windows has room for its principal.
-//! quinn keeps each write as a segment, and searches the unacknowledged ones from the first. So short writes narrow the send window.
+//! ones at once. A client gets them when it has moved much data, if the pool of wide windows has capacity for its
+//! principal. quinn keeps each write as a segment, and searches the unacknowledged ones from the first. So small writes
+//! narrow the send window.
 //! Source: docs/design/wire.md#quic-settings. Units: bytes.
 
 use std::cell::{Cell, OnceCell};
@@ -161,7 +162,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Metered<'_, S> {
 
 /// The windows with which a connection begins. They carry 1.3 MB a second over a round trip of 50 ms.
 pub(crate) const NARROW_BYTES: u32 = 64 << 10;
-/// With this many, about a thousand writes of one length can be unacknowledged. Further answers wait, and leave in one longer write.
+/// With this many, about a thousand writes of one length can be unacknowledged. Further responses wait, and leave in
+/// one larger write.
 const RECENT_WRITES_COUNT: usize = 256;
 
 #[cfg(test)]

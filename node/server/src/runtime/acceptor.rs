@@ -92,7 +92,7 @@ async fn accept(endpoint: Endpoint, acceptor: Acceptor) {
     }
 }
 
-/// Begins the handshake when it is the turn of the connection's address, and serves the connection.
+/// Begins the handshake when the round robin reaches the connection's address, and serves the connection.
 async fn admit(incoming: Incoming, turn: impl Future<Output = FairSlot>, acceptor: Rc<Acceptor>) {
     let slot = turn.await;
     let from = incoming.remote_address();

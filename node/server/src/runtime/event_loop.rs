@@ -1,12 +1,12 @@
 //! An event loop of a node: the only place where time, messages and results of disk work reach the `Node`.
 //!
 //! Shape: the loop waits for any of them, passes a batch to the node, performs the effects of the whole
-//! batch, and waits again. So all log records of a batch are written and synced as one group, and all frames
+//! batch, and waits again. So all WAL records of a batch are written and synced as one group, and all frames
 //! for one connection leave in one write. A node has a loop for each of its `processors` (`shared_node`). The first one also
 //! gossips, and takes the orders of the program (`orders`).
-//! Invariants: the loop never waits for a connection, and blocks only until other loops have ended their turns. Results of storage are handled before
-//! new work. During a graceful stop every open request gets its answer (within `DRAIN_WITHIN`), and every
-//! connection gets a goodbye.
+//! Invariants: the loop never waits for a connection, and blocks only until other loops have ended their iterations.
+//! Results of storage are handled before new work. During a graceful stop every open request gets its response (within
+//! `DRAIN_WITHIN`), and every connection gets a goodbye.
 
 mod admission;
 mod orders;
@@ -75,7 +75,7 @@ pub(crate) struct EventLoop<'n> {
     pub(crate) gossip_links: GossipLinks,
     pub(crate) cut: BTreeSet<NodeId>,
     pub(crate) stage: StopStage,
-    /// Whether this loop has answered its last client during a stop.
+    /// Whether this loop has responded to its last client during a stop.
     pub(crate) is_drained: bool,
     pub(crate) is_abandoned: bool,
     /// Callers to be told when the node serves data.
@@ -123,8 +123,8 @@ impl EventLoop<'_> {
                 alarm_at = Some(next);
             }
 
-            // A timer would delay the waiting requests by a millisecond. The yield gives connection tasks
-            // their turn first.
+            // A timer would delay the waiting requests by a millisecond. The yield lets
+            // connection tasks run first.
             let woken = tokio::select! {
                 biased;
                 control = next_control(self.controls.as_mut()) => Woken::Control(control),
@@ -194,7 +194,7 @@ impl EventLoop<'_> {
         for (cell, done) in results.drain(..) {
             done.into_iter().for_each(|done| self.handle(Input::Stored { cell, done }));
         }
-        // Connections get their turn even when storage returns results without a pause.
+        // Connections run even when storage returns results without a pause.
         for _ in 0..BATCH_COUNT_MAX {
             let Ok(event) = self.events.try_recv() else { break };
             self.take(event);
@@ -282,7 +282,8 @@ impl EventLoop<'_> {
 
     /// Tells the node, the meter, the audit log and the tracer that clients have disconnected.
     fn clients_gone(&mut self, connections: BTreeSet<ConnectionId>) {
-        // Otherwise the audit log would take the refused changes of this turn for ones without an answer, and log each.
+        // Otherwise the audit log would take the refused changes of this loop iteration for ones without a response,
+        // and log each.
         self.perform();
         let now = self.node.now();
         self.meter.gone(&connections);
@@ -312,7 +313,7 @@ impl EventLoop<'_> {
     }
 
     /// Passes an input to the node. `name` is set for HTTP requests. A stopping node refuses requests of
-    /// clients and still answers those of other nodes.
+    /// clients and still responds to those of other nodes.
     fn input(&mut self, now: Now, input: Input, name: Option<&RequestName>) {
         if let Input::ClientCall { connection, request, caller, call } = &input {
             let of = (*connection, *request);
@@ -433,10 +434,10 @@ fn stopping() -> RequestError {
 
 /// An input that takes this long is measured again, in processor time.
 const MEASURED_MIN: Duration = Duration::from_millis(1);
-/// After a turn of this length, the tasks of the connections run first.
+/// After an iteration of this length, the tasks of the connections run first.
 const LONG_TURN: Duration = Duration::from_millis(5);
 /// Most inputs handled before their effects are performed. Guess: about as many small writes as one sync of
-/// the log covers.
+/// the WAL covers.
 const BATCH_COUNT_MAX: usize = 1_024;
 /// Interval of looking for HTTP requests without a client. Guess: long compared with a request, short
 /// compared with a watch.

@@ -57,7 +57,7 @@ pub(crate) struct Common {
     pub(crate) authenticator: Authenticator,
     pub(crate) rates: Rates,
     pub(crate) links: LinkCounts,
-    /// The loops that have answered their last client during a stop.
+    /// The loops that have responded to their last client during a stop.
     pub(crate) drained_count: AtomicUsize,
     config: ServerConfig,
     web: Web,

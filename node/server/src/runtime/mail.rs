@@ -34,7 +34,7 @@ pub(crate) enum LoopOrder {
     Abandon,
     /// Use another certificate for new connections.
     Renew(Arc<Sides>),
-    /// Keep a link to this node. `found_at` is the seed at which it has answered.
+    /// Keep a link to this node. `found_at` is the seed at which it has responded.
     Learn { member: Arc<Member>, found_at: Option<String> },
     /// Close the connections to the earlier processes of this node.
     Supersede { node: NodeId, boot_nonce: u64 },

@@ -154,7 +154,7 @@ impl RunningServer {
         }
     }
 
-    /// Stops gracefully: refuses new requests, answers the open ones, says goodbye to all connections, and
+    /// Stops gracefully: refuses new requests, responds to the open ones, says goodbye to all connections, and
     /// syncs everything.
     ///
     /// # Errors

@@ -1,12 +1,13 @@
 //! Lets several event loops run one node.
 //!
-//! Shape: for each turn, a loop takes its own `Worker` and may read the rest of the node, as all loops do at the same time.
-//! If the loop needs more, it *gathers* the node: it waits until the others have ended their turns, returns all workers to the
-//! node, and has it alone until the end of its turn. The only loop of a node keeps it gathered.
+//! Shape: for each iteration, a loop takes its own `Worker` and may read the rest of the node, as all loops do at the
+//! same time. If the loop needs more, it *gathers* the node: it waits until the others have ended their iterations,
+//! returns all workers to the node, and has it alone until the end of its iteration. The only loop of a node keeps it
+//! gathered.
 //! Source: docs/decisions/0052.
 //! Invariants: a loop sends its mail before it releases the node, and reads its mail after it has taken the node. So
 //! the effects for one store or connection keep their order, whichever loops have caused them. A loop reads the clock after it
-//! has taken the node, so time never goes back for a room.
+//! has taken the node, so time never goes back for a module.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -31,9 +32,9 @@ pub(crate) struct SharedNode {
 
 /// What other loops can reach of one loop.
 struct Desk {
-    /// The loop's worker, between its turns.
+    /// The loop's worker, between its iterations.
     worker: Mutex<Option<Worker>>,
-    /// The worker's load after its last turn.
+    /// The worker's load after its last loop iteration.
     load: Mutex<WorkerLoad>,
     mailbox: UnboundedSender<Vec<Mail>>,
 }
@@ -57,7 +58,7 @@ pub(crate) struct NodeAccess<'n> {
     letters: Vec<Option<Vec<Mail>>>,
     /// The node's own deadline after this loop last gathered it. The loop that gathers it next takes over.
     rooms_due: Option<Instant>,
-    /// The needs of this loop's worker at the end of its last turn.
+    /// The needs of this loop's worker at the end of its last iteration.
     next_turn: NextTurn,
 }
 
@@ -69,11 +70,11 @@ enum TakenPart<'n> {
     Whole(RwLockWriteGuard<'n, Node>, Vec<Option<Instant>>),
 }
 
-/// When a loop must take its next turn, if nothing arrives.
+/// When a loop must run its next iteration, if nothing arrives.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct NextTurn {
     pub(crate) deadline: Option<Instant>,
-    /// Whether requests wait for that turn.
+    /// Whether requests wait for that loop iteration.
     pub(crate) is_behind: bool,
 }
 
@@ -138,7 +139,7 @@ impl<'n> NodeAccess<'n> {
         self.id
     }
 
-    /// Returns the time to use in this turn. It is later after the node was gathered.
+    /// Returns the time to use in this loop iteration. It is later after the node was gathered.
     pub(crate) const fn now(&self) -> Now {
         self.now
     }
@@ -174,7 +175,7 @@ impl<'n> NodeAccess<'n> {
         }
     }
 
-    /// Releases the node, unless this is its only loop. Returns when the next turn is due.
+    /// Releases the node, unless this is its only loop. Returns when the next iteration is due.
     pub(crate) fn end_turn(&mut self) -> NextTurn {
         if let TakenPart::Whole(node, _) = &self.taken
             && self.shared.loops_count() == 1
@@ -251,7 +252,7 @@ impl<'n> NodeAccess<'n> {
         }
     }
 
-    /// Sends mail to another loop, at the end of this turn at the latest.
+    /// Sends mail to another loop, at the end of this iteration at the latest.
     pub(crate) fn send(&mut self, to: WorkerId, mail: Mail) {
         self.letters[usize::from(to.0)].get_or_insert_default().push(mail);
     }
@@ -296,7 +297,7 @@ impl<'n> NodeAccess<'n> {
         }
     }
 
-    /// Puts a worker on its desk. Its loop is woken if it needs a turn sooner than `before`.
+    /// Puts a worker on its desk. Its loop is woken if it needs an iteration sooner than `before`.
     fn put(&mut self, worker: Worker, before: Option<Instant>) {
         let next_turn = NextTurn { deadline: worker.next_deadline(), is_behind: worker.is_behind() };
         if worker.id() == self.id {

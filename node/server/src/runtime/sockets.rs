@@ -18,7 +18,7 @@ pub struct Sockets {
 pub(crate) struct LoopSockets {
     pub(crate) udp: UdpSocket,
     pub(crate) tcp: TcpListener,
-    /// A port from which only this loop dials. On a shared port, the answers could reach another loop.
+    /// A port from which only this loop dials. On a shared port, the responses could reach another loop.
     pub(crate) dialing: Option<UdpSocket>,
 }
 

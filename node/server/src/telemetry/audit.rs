@@ -28,7 +28,7 @@ use tracing::{Value, info, warn};
 use crate::auth::Auth;
 use crate::limits::rates::{Limiter, ManualClock};
 
-/// The requests under way that may need a line once they are answered.
+/// The requests in flight that may need a line once they are served.
 #[derive(Debug)]
 pub(crate) struct Audit {
     auth: Auth,
@@ -82,7 +82,7 @@ impl Audit {
         }
     }
 
-    /// Returns the principal of a request under way; without access control, only changes of the cluster have one.
+    /// Returns the principal of a request in flight; without access control, only changes of the cluster have one.
     pub(crate) fn principal(&self, of: (ConnectionId, RequestId)) -> Option<&Principal> {
         self.under_way.get(&of).map(|heard| &*heard.by)
     }

@@ -1,10 +1,10 @@
 //! Measures the duration and outcome of client requests for `/metrics`.
 //!
-//! Shape: the event loop reports the begin and the answer of each request. The results are shared with the
+//! Shape: the event loop reports the begin and the response of each request. The results are shared with the
 //! code that exports them.
 //! Units: seconds, in buckets that double from 250 µs to 8 s.
 //! Invariants: labels are names of this program, never data of a client. A request is not counted if its
-//! client disconnects before the answer.
+//! client disconnects before the response.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -80,7 +80,7 @@ impl Meter {
         self.under_way.insert(of, Request { operation: operation(request), began: now, id });
     }
 
-    /// Measures a request that was answered.
+    /// Measures a request that was served.
     pub(crate) fn answered(
         &mut self,
         of: (ConnectionId, RequestId),

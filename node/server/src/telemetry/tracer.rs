@@ -107,7 +107,7 @@ impl Tracer {
         recorder.requests.insert(of, span);
     }
 
-    /// Ends the span of a request that was answered. `failure` is the code of an error.
+    /// Ends the span of a request that was served. `failure` is the code of an error.
     pub(crate) fn answered(&mut self, of: (ConnectionId, RequestId), failure: Option<&'static str>, now: Instant) {
         let Some(recorder) = &mut self.0 else { return };
         if let Some(span) = recorder.requests.remove(&of) {
@@ -162,7 +162,7 @@ impl Tracer {
         }
     }
 
-    /// Ends the span of another node's request when its last answer is sent. `Admitted` is followed by
+    /// Ends the span of another node's request when its last response is sent. `Admitted` is followed by
     /// another one.
     pub(crate) fn peer_answered(&mut self, of: (LinkId, RequestId), response: &PeerResponse, clock: &Clock) {
         let Some(recorder) = &mut self.0 else { return };
@@ -174,7 +174,7 @@ impl Tracer {
         }
     }
 
-    /// Ends the span of another node's request that gets no answer.
+    /// Ends the span of another node's request that gets no response.
     pub(crate) fn peer_dropped(&mut self, of: (LinkId, RequestId), clock: &Clock) {
         let Some(recorder) = &mut self.0 else { return };
         if let Some(span) = recorder.answers.remove(&of) {
@@ -225,7 +225,7 @@ impl Recorder {
         let _ = self.finished.try_send(Span { ended: now, failure, ..span });
     }
 
-    /// Ends the spans of old requests whose answers no longer matter.
+    /// Ends the spans of old requests whose responses no longer matter.
     fn give_up(&mut self, now: Instant) {
         while let Some(oldest) = self.asks.first_entry()
             && now.since(oldest.get().began) > ANSWER_WITHIN
@@ -236,7 +236,7 @@ impl Recorder {
     }
 }
 
-/// Longest time in which an answer can arrive.
+/// Longest time in which a response can arrive.
 const ANSWER_WITHIN: Duration = Duration::from_secs(120);
 /// Most requests of other nodes that are recorded at a time. Guess: more than a node has open.
 const ANSWERS_COUNT_MAX: usize = 50_000;

@@ -1,7 +1,7 @@
 //! The directory of a backup: a manifest and files of records.
 //!
 //! Shape: `manifest.json`, and for each keyspace `NAME.NNNN.ndjson.gz`. Invariants: a file is durable before
-//! the manifest names it, and is not written again afterwards; a lock on the directory admits one writing
+//! the manifest names it, and is not written again afterwards; a lock on the directory allows one writing
 //! process.
 
 use std::fs::{File, TryLockError};
@@ -130,7 +130,7 @@ impl PartWriter {
         &self.part
     }
 
-    /// Counts a key that is too long to be read.
+    /// Counts a key that is too large to be read.
     pub(super) const fn leave_out(&mut self) {
         self.part.left_out += 1;
     }

@@ -50,7 +50,7 @@ pub(super) struct Part {
     pub(super) records: u64,
     /// Keys with values of several types after concurrent writes; each type has its own record.
     pub(super) conflicts: u64,
-    /// Keys that are missing, because their objects are too long to be read.
+    /// Keys that are missing, because their objects are too large to be read.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(super) left_out: u64,
     /// Uncompressed size.

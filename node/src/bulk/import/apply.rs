@@ -99,7 +99,7 @@ impl<'a> Applier<'a> {
     /// Applies every valid line of a chunk.
     ///
     /// # Errors
-    /// The cluster did not answer for `RETRY_FOR`, or an error would affect other lines as well.
+    /// The cluster did not respond for `RETRY_FOR`, or an error would affect other lines as well.
     pub(super) async fn apply(&self, chunk: LineChunk) -> Result<(ImportProgress, Vec<LineOutcome>), Failure> {
         let mut outcomes: Vec<LineOutcome> = chunk.bad.into_iter().map(|(number, why)| (number, Err(why))).collect();
         let mut open = self.open(chunk.lines, &mut outcomes);
@@ -124,7 +124,7 @@ impl<'a> Applier<'a> {
 
             match reason {
                 None => break,
-                // The cluster answers, and only slows the import down.
+                // The cluster responds, and only slows the import down.
                 Some(error) if open.len() < open_count || error.code() == "rate_limited" => waited = Duration::ZERO,
                 Some(error) if waited >= RETRY_FOR => return Err(error.into()),
                 Some(_) => {}
@@ -201,7 +201,7 @@ impl<'a> Applier<'a> {
             }
         }
 
-        // The operations of a line can be far longer than the line, so only those of one request are built at a time.
+        // The operations of a line can be far larger than the line, so only those of one request are built at a time.
         for some in batched.chunks(BATCH_COUNT_MAX) {
             let mut batch = self.client.batch();
             for (at, step) in some {
@@ -304,7 +304,7 @@ impl<'a> Applier<'a> {
                 let intent = Intent { place, spec, operation, observed, w: None, quorum: None };
                 match session.bind(now, &intent) {
                     Ok(bound) => return Ok(Ok(bound)),
-                    // The session is too old or has no room for another counter.
+                    // The session is too old or has no capacity for another counter.
                     Err(BindError::SessionOver) => over = Some(session.grant()),
                     Err(error) => return Ok(Err(error.to_string())),
                 }
@@ -370,7 +370,7 @@ fn add(batch: &mut Batch, key: &Key, snapshot: Option<&Snapshot>, operation: Ope
     }
 }
 
-/// Sends a batch and returns the answers; an empty batch is not sent.
+/// Sends a batch and returns the responses; an empty batch is not sent.
 async fn send(batch: Batch) -> Result<Vec<Result<BatchAnswer, Error>>, Failure> {
     if batch.is_empty() {
         return Ok(Vec::new());

@@ -5,7 +5,7 @@
 //! sends the same bytes, which count once.
 //! Shape: a file of entries, each a length and MessagePack. It only grows, and an incomplete last entry is
 //! cut off.
-//! Invariants: an operation is sent only after its entry is on disk; a lock admits one process.
+//! Invariants: an operation is sent only after its entry is on disk; a lock allows one process.
 
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};

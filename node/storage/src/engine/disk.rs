@@ -13,7 +13,7 @@ use crate::cell::CellId;
 pub trait Disk: Clone + std::fmt::Debug + Send + Sync + 'static {
     type File: StorageBackend;
 
-    /// A log file. It is read and written only in whole, aligned blocks from aligned memory (`log::Blocks`).
+    /// A WAL file. It is read and written only in whole, aligned blocks from aligned memory (`log::Blocks`).
     type LogFile: StorageBackend;
 
     /// Returns whether a file exists.
@@ -40,14 +40,14 @@ pub trait Disk: Clone + std::fmt::Debug + Send + Sync + 'static {
     /// The disk failed.
     fn open(&self, name: &str) -> io::Result<Self::File>;
 
-    /// Opens a log file; creates an empty one if it does not exist. The first sync after opening also makes
+    /// Opens a WAL file; creates an empty one if it does not exist. The first sync after opening also makes
     /// durable what earlier processes wrote to the file.
     ///
     /// # Errors
     /// The disk failed.
     fn open_log(&self, name: &str) -> io::Result<Self::LogFile>;
 
-    /// Returns how log files are written.
+    /// Returns how WAL files are written.
     fn log_mode(&self) -> LogMode;
 
     /// Renames a synced file and replaces the file of that name, if any. Durable when this returns.
@@ -76,7 +76,7 @@ pub trait Disk: Clone + std::fmt::Debug + Send + Sync + 'static {
     fn free_bytes(&self) -> io::Result<u64>;
 }
 
-/// How log writes become durable.
+/// How WAL writes become durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogMode {
     /// Writes bypass the page cache and are durable when they return (O_DIRECT, O_DSYNC).

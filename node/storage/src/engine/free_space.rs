@@ -3,7 +3,7 @@
 //!
 //! Shape: `Scarce` below twice the reserve, `Low` below the reserve, `None` below an eighth of it. At `None`
 //! the file `ballast` (an eighth of the reserve) is deleted, because a copy-on-write tree needs space even to
-//! delete (docs/design/storage.md#full-disks). The room grows again a quarter above each bound, and at
+//! delete (docs/design/storage.md#full-disks). The free space grows again a quarter above each bound, and at
 //! `Enough` the ballast is created again. Each store of a node watches the disk, and only the home store has
 //! a ballast. `Scarce` also counts the space that the unflushed records will take in the rows.
 //! Units: bytes.
@@ -70,7 +70,7 @@ impl RoomWatch {
         self.unflushed.retain(|(last, _)| *last > through);
     }
 
-    /// Checks the free space again. Returns the room if it changed.
+    /// Checks the free space again. Returns the free space if it changed.
     pub(super) fn look<D: Disk>(&mut self, disk: &D) -> io::Result<Option<DiskSpace>> {
         let free = match disk.free_bytes() {
             // If the system does not report free space, a full disk is noticed only by failing writes.
@@ -79,7 +79,7 @@ impl RoomWatch {
         };
 
         let before = self.room;
-        // The rows round the space for a long value up to a power of two.
+        // The rows round the space for a large value up to a power of two.
         let promised = 2 * self.unflushed.iter().map(|(_, bytes)| bytes).sum::<u64>();
         let above = |bytes: u64, was_above: bool| if was_above { bytes } else { bytes / 4 * 5 };
         self.room = if free < self.reserve_bytes / 8 {

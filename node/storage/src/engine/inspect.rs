@@ -1,6 +1,6 @@
 //! Inspection of a store that is not running.
 //!
-//! Shape: `inspect` counts the content. `verify` reads every row, digest, feed entry and log record and
+//! Shape: `inspect` counts the content. `verify` reads every row, digest, feed entry and WAL record and
 //! checks it. Neither changes what the next start finds, except that a file that was not closed properly is
 //! repaired, as the next start would do.
 
@@ -28,7 +28,7 @@ pub struct StoppedStore<'a, D: Disk> {
     rows: RowsWriter,
     /// Content of the meta file.
     pub identity: IdentityReport,
-    /// Named blobs: the system state and other data of the node.
+    /// Named blobs: the cluster metadata and other data of the node.
     pub blobs: BTreeMap<String, Bytes>,
 }
 
@@ -51,10 +51,10 @@ pub struct IdentityReport {
 pub struct Inspection {
     /// Names and lengths of all files.
     pub files: Vec<(String, u64)>,
-    /// How the log would be written on this system.
+    /// How the WAL would be written on this system.
     pub log_mode: LogMode,
     pub segments: Vec<SegmentInfo>,
-    /// Log records that are not in the rows.
+    /// WAL records that are not in the rows.
     pub log_records_count: u64,
     pub at: RowsAt,
     /// Partitions that have rows.
@@ -72,10 +72,10 @@ pub struct Inspection {
 pub struct Verification {
     /// Result for rows, digests and change feeds.
     pub rows: VerifyReport,
-    /// Log records read.
+    /// WAL records read.
     pub log_records_count: u64,
     pub log_damage: Vec<Damage>,
-    /// Log records that do not contain a valid object.
+    /// WAL records that do not contain a valid object.
     pub log_records_wrong: u64,
 }
 

@@ -1,8 +1,8 @@
-//! The lanes of an engine: three workers that can run in parallel, each on its own part of the files.
+//! The I/O threads of an engine: three workers that can run in parallel, each on its own part of the files.
 //!
-//! Shape: `LogLane` (log and meta file), `RowsLane` (everything that writes rows), `ReadLane`.
-//! Invariants: each lane runs under `guarded`; after a failure a lane reports `Failed` last and does nothing
-//! more; everything reported as done stays done.
+//! Shape: `LogLane` (WAL and meta file), `RowsLane` (everything that writes rows), `ReadLane`.
+//! Invariants: each I/O thread runs under `guarded`; after a failure an I/O thread reports `Failed` last and does
+//! nothing more; everything reported as done stays done.
 
 use super::free_space::RoomWatch;
 use super::meta::Meta;
@@ -19,7 +19,7 @@ pub trait Lane {
     /// The effects that it performs.
     type Effect;
 
-    /// Performs effects in order. `Failed` is always the last completion; after it, the lane performs
+    /// Performs effects in order. `Failed` is always the last completion; after it, the I/O thread performs
     /// nothing.
     fn perform(&mut self, effects: Vec<Self::Effect>) -> Vec<StoreDone>;
 
@@ -61,7 +61,7 @@ impl<T> Drop for Mortal<T> {
     }
 }
 
-/// Appends to the log, makes leases and blobs durable, and watches the free space.
+/// Appends to the WAL, makes leases and blobs durable, and watches the free space.
 #[derive(Debug)]
 pub struct LogLane<D: Disk>(Mortal<LogWork<D>>);
 
@@ -71,11 +71,11 @@ pub(super) struct LogWork<D: Disk> {
     pub(super) log: Log<D::LogFile>,
     pub(super) meta: Meta,
     pub(super) room: RoomWatch,
-    /// Length of the log when the last burst of writes was noticed.
+    /// Length of the WAL when the last burst of writes was noticed.
     pub(super) burst_at: u64,
-    /// How often the lane was idle since then.
+    /// How often the I/O thread was idle since then.
     pub(super) idle_count: u32,
-    /// Whether the log has given back all space since then. It does so only once, because a trickle of writes would
+    /// Whether the WAL has given back all space since then. It does so only once, because a trickle of writes would
     /// otherwise create a segment after each flush.
     pub(super) is_shrunk: bool,
 }
@@ -85,7 +85,7 @@ impl<D: Disk> LogLane<D> {
         Self(Mortal(Some(work)))
     }
 
-    /// Prepares a part of the next log segment, so that later appends do not wait for it. Call it after all
+    /// Prepares a part of the next WAL segment, so that later appends do not wait for it. Call it after all
     /// completions were delivered.
     pub fn keep_ahead(&mut self) -> Vec<StoreDone> {
         self.0.work(|work, _| work.log.keep_ahead(&work.disk))
@@ -106,7 +106,7 @@ impl<D: Disk> Lane for LogLane<D> {
     }
 
     /// Writes an empty group after the last one, so that damage in it cannot be mistaken for a torn write.
-    /// Also prepares the next segment and checks the free space. After a long quiet, shrinks the log.
+    /// Also prepares the next segment and checks the free space. After a long quiet, shrinks the WAL.
     fn idle(&mut self) -> Vec<StoreDone> {
         self.0.work(|work, done| {
             work.burst_at = work.log.position();
@@ -178,7 +178,7 @@ pub struct RowsLane {
     rest: Rest,
 }
 
-/// Called after every written chunk of rows. It may sleep to leave time for the other lanes.
+/// Called after every written chunk of rows. It may sleep to leave time for the other I/O threads.
 pub type Rest = Box<dyn FnMut(CommittedChunk) + Send>;
 
 impl RowsLane {
@@ -266,7 +266,7 @@ fn ingest(rows: &mut RowsWriter, loads: Vec<Ingest>, rest: &mut Rest) -> Result<
     Ok(loads.into_iter().map(done).collect())
 }
 
-/// Reads rows, without waiting for the other lanes. Clones can work in parallel.
+/// Reads rows, without waiting for the other I/O threads. Clones can work in parallel.
 #[derive(Clone, Debug)]
 pub struct ReadLane(Mortal<RowsReader>);
 
@@ -315,7 +315,7 @@ impl Lane for ReadLane {
     }
 }
 
-/// Bytes of log that count as a burst of writes. The free space is checked after each one.
+/// Bytes of WAL that count as a burst of writes. The free space is checked after each one.
 const BURST_BYTES: u64 = 4 << 20;
 /// Idle times, of about a second each, after which a burst of writes counts as over. Guess.
 const SHRINK_AFTER_IDLE_COUNT: u32 = 30;

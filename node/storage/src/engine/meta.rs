@@ -1,4 +1,4 @@
-//! The meta file: the store's identity, its leases, and named blobs such as the system state.
+//! The meta file: the store's identity, its leases, and named blobs such as the cluster metadata.
 //!
 //! Shape: one table, name -> sealed value. `identity` = format (4), store id (8), node (8), cluster (8, 0 =
 //! not known yet), the store's number on its node (1) and the number of stores (1); `leases` = incarnation

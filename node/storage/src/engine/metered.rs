@@ -1,7 +1,7 @@
 //! Counts the bytes that redb fetches from a file.
 //!
-//! redb fetches a whole page to look for a key, and the page of a long row is as long as the row. Short rows can share that
-//! page. So the search for a short row or an absent key can cost megabytes, which its result does not show.
+//! redb fetches a whole page to look for a key, and the page of a large row is as long as the row. Small rows can share
+//! that page. So the search for a small row or an absent key can cost megabytes, which its result does not show.
 //! Source: docs/design/storage.md#the-visible-object.
 
 use std::cell::Cell;
@@ -91,5 +91,5 @@ impl<F: StorageBackend> StorageBackend for MeteredFile<F> {
 
 /// Bytes that any search may fetch on its way from the root to a leaf.
 const BRANCHES_BYTES: usize = 64 << 10;
-/// The pages of 1,000 short rows, or of one row of the largest size.
+/// The pages of 1,000 small rows, or of one row of the largest size.
 const WASTED_BYTES_MAX: usize = 4 << 20;

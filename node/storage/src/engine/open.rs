@@ -1,8 +1,8 @@
 //! Opening and creating a store.
 //!
-//! Shape: free space -> meta (identity, leases, blobs) -> rows -> replay of the log. Both databases are
+//! Shape: free space -> meta (identity, leases, blobs) -> rows -> replay of the WAL. Both databases are
 //! created under a temporary name, filled, closed and renamed, rows first: a store exists once `meta.redb`
-//! exists. (redb cannot open a file after an interrupted creation.) The log creates its own files. Of a
+//! exists. (redb cannot open a file after an interrupted creation.) The WAL creates its own files. Of a
 //! node's stores, only the home store is created here; `cells` creates the others before it.
 //! Invariant: a data directory that belongs to another node, or has an unknown format, is refused and not
 //! changed.
@@ -145,7 +145,7 @@ impl<D: Disk> Engine<D> {
             return Err(damaged(ROWS_FILE, "the file is missing"));
         }
         if options.doubt == Doubt::Disk {
-            // The log rewrites its own last group when it is opened.
+            // The WAL rewrites its own last group when it is opened.
             rewrite(disk, META_FILE, COPY_FILE)?;
             rewrite(disk, ROWS_FILE, COPY_FILE)?;
         }
@@ -287,7 +287,7 @@ struct ReplayedLog {
     damaged_records: usize,
 }
 
-/// Joins the log records into a memtable. Leaves out rows that were dropped since, and treats a record as a
+/// Joins the WAL records into a memtable. Leaves out rows that were dropped since, and treats a record as a
 /// repair only if it still has the whole state of its row.
 fn replay<D: Disk>(
     disk: &D,
@@ -377,7 +377,7 @@ pub(super) const META_FILE: &str = "meta.redb";
 const META_NEW_FILE: &str = "meta.redb.new";
 const COPY_FILE: &str = "copy.redb.new";
 pub(super) const ROWS_FILE: &str = "rows.redb";
-/// Common prefix of the log files' names.
+/// Common prefix of the WAL files' names.
 pub(super) const LOG_FILES: &str = "log-";
 pub(super) const ROWS_NEW_FILE: &str = "rows.redb.new";
 

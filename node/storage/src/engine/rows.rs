@@ -82,7 +82,7 @@ pub(super) struct RowRules<'a> {
     pub(super) lww: &'a LwwKeyspaces,
     /// Key of the rows' digests.
     pub(super) digest_key: &'a DigestKey,
-    /// If space is scarce, changed rows do not make the feed longer.
+    /// If space is scarce, changed rows do not make the feed larger.
     pub(super) room: DiskSpace,
 }
 
@@ -149,7 +149,7 @@ impl RowsWriter {
         Ok(done)
     }
 
-    /// Commits a change of rows, and repeats it in the copy if a compaction is under way.
+    /// Commits a change of rows, and repeats it in the copy if a compaction is in progress.
     fn change_rows<T>(
         &mut self,
         work: impl FnOnce(&WriteTransaction, &mut RowTables<'_>) -> Result<T, StoreFailure>,
@@ -176,7 +176,7 @@ impl RowsWriter {
 
 impl RowsReader {
     /// Returns the last commit. Its pages cannot be reused while the snapshot is held, so keep it only for
-    /// one answer.
+    /// one response.
     pub(super) fn snapshot(&self) -> Arc<Snapshot> {
         Arc::clone(&self.current.lock().unwrap_or_else(PoisonError::into_inner))
     }
@@ -232,7 +232,7 @@ const TALLIES: Pairs = TableDefinition::new("tallies");
 const EXPIRIES: Pairs = TableDefinition::new("expiries");
 /// Name -> number.
 const STATE: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("state");
-/// Log records through this lsn are in the rows.
+/// WAL records through this lsn are in the rows.
 const REPLAY_FROM: &str = "replay_from";
 /// Objects ingested through this lsn are in the rows.
 const INGESTED: &str = "ingested";

@@ -21,7 +21,7 @@ impl<D: Disk> RowsFiles for DiskRowsFiles<D> {
     }
 
     fn has_room(&self, bytes: u64) -> bool {
-        // Without a figure, only a failing write shows that the disk is full.
+        // Without a measurement, only a failing write shows that the disk is full.
         !self.disk.free_bytes().is_ok_and(|free| free < bytes.saturating_add(self.options.reserve_bytes))
     }
 

@@ -1,9 +1,9 @@
-//! The log: every delta is synced here before it is acknowledged or shown.
+//! The write-ahead log (WAL): every delta is synced here before it is acknowledged or shown.
 //!
-//! Shape: the log consists of segments, files of equal length that are filled with zeros when created, and
+//! Shape: the WAL consists of segments, files of equal length that are filled with zeros when created, and
 //! reused. A segment contains groups, one for each sync. Appending writes a group after the last one in the
 //! active segment and returns when it is durable. Once a flush has brought records into the rows, segments
-//! without newer records become free. After opening, the log continues in a free segment under a new epoch,
+//! without newer records become free. After opening, the WAL continues in a free segment under a new epoch,
 //! never after the last group that was found. So remains of writes before a crash cannot be mistaken for new
 //! groups.
 //! Units: bytes, whole blocks of 4 KiB. Source: docs/design/storage.md#write-ahead-log; layout in docs/formats/wal.md.
@@ -14,7 +14,7 @@
 //!   by a successful sync. So all visible records survive a later crash, even if an earlier sync failed and
 //!   the page cache hides that.
 //! - A segment is reused only when all its records are at or below a durable `replay_from`.
-//! - After a failure nothing is written until the log was opened again.
+//! - After a failure nothing is written until the WAL was opened again.
 //! - Damage in synced data is never returned as data, and never taken for a torn write. The only exception is
 //!   the last group while nothing follows it, so `seal` writes an empty group after it.
 
@@ -46,7 +46,7 @@ pub struct LogOptions {
     pub secret: u64,
 }
 
-/// Options for a log that no client writes to, as in a benchmark.
+/// Options for a WAL that no client writes to, as in a benchmark.
 impl Default for LogOptions {
     fn default() -> Self {
         Self { segment_bytes: 64 << 20, secret: 0 }
@@ -75,7 +75,7 @@ pub struct SegmentInfo {
     pub state: SegmentState,
 }
 
-/// The log of one store, open for appending. `F` is the disk's `LogFile`.
+/// The WAL of one store, open for appending. `F` is the disk's `LogFile`.
 #[derive(Debug)]
 pub struct Log<F> {
     store_id: u64,
@@ -84,7 +84,7 @@ pub struct Log<F> {
     next_epoch: u64,
     /// Higher than every number in a file name.
     next_number: u64,
-    /// The last record in the log or in the rows.
+    /// The last record in the WAL or in the rows.
     last: Lsn,
     /// All records up to this one are durable in the rows.
     released: Lsn,
@@ -112,8 +112,8 @@ struct Active<F> {
 }
 
 impl<F: StorageBackend> Log<F> {
-    /// Opens the log of a store and calls `visit` for every record above `replay_from`, in order. Records at
-    /// or below it are durable in the rows. If there is no log yet, the first append creates it. If this
+    /// Opens the WAL of a store and calls `visit` for every record above `replay_from`, in order. Records at
+    /// or below it are durable in the rows. If there is no WAL yet, the first append creates it. If this
     /// returns an error, the visited records must be discarded.
     ///
     /// # Errors
@@ -164,7 +164,7 @@ impl<F: StorageBackend> Log<F> {
     /// Writes and syncs `records` with ascending lsns, in one group or as few as possible.
     ///
     /// # Errors
-    /// The disk failed. Some of the records may still be found when the log is opened again.
+    /// The disk failed. Some of the records may still be found when the WAL is opened again.
     ///
     /// # Panics
     /// Panics if an lsn is not higher than all previous ones.
@@ -253,7 +253,7 @@ impl<F: StorageBackend> Log<F> {
         })
     }
 
-    /// Removes the segments that a quiet log does not need. If all records are in the rows, one segment is left,
+    /// Removes the segments that a quiet WAL does not need. If all records are in the rows, one segment is left,
     /// as in a new store, and this returns `true`. Otherwise one free segment is kept beside those in use.
     ///
     /// # Errors
@@ -263,7 +263,7 @@ impl<F: StorageBackend> Log<F> {
         let has_records = self.active.as_ref().is_some_and(|active| active.segment.records.is_some());
         // Without a free segment, the disk is almost full.
         if is_flushed && has_records && !self.free.is_empty() {
-            // The log continues at the start of a segment, so that `keep_ahead` has time to prepare the next one.
+            // The WAL continues at the start of a segment, so that `keep_ahead` has time to prepare the next one.
             self.stopping(|log| log.activate(disk, Lsn(log.last.0 + 1), BLOCK_BYTES as u64))?;
             self.release(disk, self.released)?;
         }
@@ -278,7 +278,7 @@ impl<F: StorageBackend> Log<F> {
         })
     }
 
-    /// Returns the bytes appended since the log was opened, with padding.
+    /// Returns the bytes appended since the WAL was opened, with padding.
     #[must_use]
     pub fn position(&self) -> u64 {
         self.position
@@ -295,7 +295,7 @@ impl<F: StorageBackend> Log<F> {
         (self.options.segment_bytes / PIECES_COUNT).next_multiple_of(BLOCK_BYTES as u64)
     }
 
-    /// Runs `work`. After an error or a panic in it, the log refuses everything until it is opened again.
+    /// Runs `work`. After an error or a panic in it, the WAL refuses everything until it is opened again.
     fn stopping<T>(&mut self, work: impl FnOnce(&mut Self) -> Result<T, StoreFailure>) -> Result<T, StoreFailure> {
         if self.has_failed {
             return Err(StoreFailure::Io { reason: "the write-ahead log has failed and must be opened again".into() });
@@ -306,7 +306,7 @@ impl<F: StorageBackend> Log<F> {
         worked
     }
 
-    /// Starts a segment with room for a group of `bytes` bytes. Its header names the last record before it.
+    /// Starts a segment with space for a group of `bytes` bytes. Its header names the last record before it.
     fn activate<D: Disk<LogFile = F>>(&mut self, disk: &D, first: Lsn, bytes: u64) -> Result<(), StoreFailure> {
         if let Some(Active { segment, .. }) = self.active.take() {
             if segment.records.is_some() { self.full.push_back(segment) } else { self.free.push_back(segment) }
@@ -410,7 +410,7 @@ impl<F> Active<F> {
     }
 }
 
-/// Reads the log of a stopped store without changing it, and calls `visit` for every record above
+/// Reads the WAL of a stopped store without changing it, and calls `visit` for every record above
 /// `replay_from`.
 ///
 /// # Errors
@@ -425,7 +425,7 @@ pub fn inspect<D: Disk>(
     Ok((describe(found.free.iter(), found.full.iter(), std::iter::empty()), found.replayed))
 }
 
-/// Returns the names of the log's files.
+/// Returns the names of the WAL's files.
 ///
 /// # Errors
 /// The disk failed.

@@ -60,7 +60,7 @@ pub(crate) struct FeedWatches {
     held_back: Vec<(Lsn, WatchId)>,
     /// The rows of each running ingestion, oldest first. Keys and lsns ascend within each.
     ingesting: VecDeque<Arc<[IngestRow]>>,
-    /// Watches that can read now. The principals take turns.
+    /// Watches that can read now. The principals are served round robin.
     ready: BTreeMap<Option<PrincipalId>, ReadyWatches>,
     last_principal: Option<PrincipalId>,
     reading: BTreeMap<FeedId, WatchId>,
@@ -82,7 +82,7 @@ struct ReadyWatches {
     by_cursor: BTreeSet<(Lsn, WatchId)>,
     /// The same watches by partition, in the order in which they came. Entries that are not in `by_cursor` are outdated.
     queues: BTreeMap<Partition, VecDeque<(Lsn, WatchId)>>,
-    /// The partition whose queue had the last turn.
+    /// The partition whose queue had the last quantum.
     last_queue: Option<Partition>,
     is_turn_of_queues: bool,
 }
@@ -136,7 +136,7 @@ impl FeedWatches {
         })
     }
 
-    /// Returns the lsn up to which the feed has all changes in `scope`, if the log is complete up to `synced`.
+    /// Returns the lsn up to which the feed has all changes in `scope`, if the WAL is complete up to `synced`.
     fn limit(&self, scope: &[u8], synced: Lsn) -> Lsn {
         self.first_ingesting(scope).map_or(synced, |first| synced.min(Lsn(first.0 - 1)))
     }
@@ -146,7 +146,7 @@ impl FeedWatches {
         Some(self.limit(&self.by_id.get(self.reading.get(&feed)?)?.scope, synced))
     }
 
-    /// Forgets a page whose watch has ended. Returns whether `feed` is such a page.
+    /// Drops a page whose watch has ended. Returns whether `feed` is such a page.
     pub(crate) fn drop_orphan(&mut self, feed: FeedId) -> bool {
         let is_orphan = self.reading.get(&feed).is_some_and(|id| !self.by_id.contains_key(id));
         is_orphan && self.reading.remove(&feed).is_some()
@@ -189,7 +189,7 @@ impl FeedWatches {
         neighbours.is_some_and(|neighbours| neighbours.asleep.contains(&id))
     }
 
-    /// Returns the watch that reads next, if the log is complete up to `synced`.
+    /// Returns the watch that reads next, if the WAL is complete up to `synced`.
     fn take_next(&mut self, synced: Lsn) -> Option<WatchId> {
         while let Some((lsn, id)) = self.due.first().copied().filter(|(lsn, _)| *lsn <= synced) {
             self.due.pop_first();
@@ -250,7 +250,7 @@ impl FeedWatches {
 
 impl ReadyWatches {
     /// Removes and returns the watch that reads next. The watch with the latest cursor has least to read, so it gets every
-    /// second turn. The other turns go from partition to partition, so that no watch starves.
+    /// second quantum. The other quanta go from partition to partition, so that no watch starves.
     fn take_next(&mut self) -> Option<WatchId> {
         self.is_turn_of_queues = !self.is_turn_of_queues;
         let next = if self.is_turn_of_queues { self.take_queued() } else { self.by_cursor.pop_last() };
@@ -314,7 +314,7 @@ impl Store {
     }
 
     /// Starts to read the feeds that are complete enough. Only a few are read at a time, so that other reads
-    /// get their turn.
+    /// can run.
     pub(crate) fn read_for_watches(&mut self, out: &mut Vec<StoreEffect>) {
         let synced = self.synced();
         while self.watches.reading.len() < READING_MAX {

@@ -1,4 +1,4 @@
-//! The pass in which a store forgets the actors that have ended by the horizon.
+//! Tombstone garbage collection: the pass in which a store purges the actors that have ended by the horizon.
 //!
 //! Shape: sweeps read all rows of the complete partitions, chunk by chunk. A row of which nothing is left is removed. A row
 //! that becomes smaller is ingested again.
@@ -72,7 +72,7 @@ impl Store {
     }
 
     /// Begins a pass over partitions that have every write of the actors that ended by `horizon`. A failure of the store
-    /// ends the pass, because the log may have lost some of these writes.
+    /// ends the pass, because the WAL may have lost some of these writes.
     pub fn forget(&mut self, horizon: Day, partitions: Arc<BTreeSet<Partition>>, out: &mut Vec<StoreEffect>) {
         self.set_barrier(out);
         self.sweeper.forgetter.pass = Some(Pass { horizon, partitions, from: Vec::new() });

@@ -83,7 +83,7 @@ impl Store {
         }
     }
 
-    /// Joins canonical objects, in row order, into the rows without writing them to the log. They are durable
+    /// Joins canonical objects, in row order, into the rows without writing them to the WAL. They are durable
     /// and visible when `RepairEvent::Ingested` follows with this id. After a failure before that, any part of
     /// them may be stored. Returns `None` while the store does not serve or the digest key is not set.
     pub fn ingest(&mut self, rows: Vec<(RowKey, Bytes)>, out: &mut Vec<StoreEffect>) -> Option<IngestId> {
@@ -114,7 +114,7 @@ impl Store {
         let id = DropId(self.drops_count);
         self.drops_count += 1;
         let through = through.min(self.synced());
-        // All other deltas of the extent are in the rows when this work begins, because the same lane flushes
+        // All other deltas of the extent are in the rows when this work begins, because the same I/O thread flushes
         // them before it.
         self.memtables.drop_range(&extent, through);
         self.cache.forget_extent(&extent);
@@ -137,7 +137,7 @@ impl Store {
         id
     }
 
-    /// Returns the bytes written to the rows so far, and to the log since it was last opened.
+    /// Returns the bytes written to the rows so far, and to the WAL since it was last opened.
     #[must_use]
     pub fn written(&self) -> (WriteVolume, u64) {
         (self.written, self.memtables.log_end())

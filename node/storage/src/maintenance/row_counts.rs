@@ -1,4 +1,4 @@
-//! The stock of a store: how many rows of each kind its keyspaces have.
+//! The row counts of a store: how many rows of each kind its keyspaces have.
 //!
 //! Units: rows, and bytes of their keys and values. Memtables are not included.
 
@@ -14,7 +14,7 @@ pub struct Stock {
     pub keyspaces: BTreeMap<KeyspaceId, RowTally>,
     /// When the next row is due to lose expired values, or to be removed.
     pub next_expiry: Option<WallTime>,
-    /// Number of stored tallies, which a sweep has to read.
+    /// Number of stored row counts, which a sweep has to read.
     pub tallies_count: usize,
     /// By how many bytes the rows have shrunk since their peak in this file. A compaction gives that space back.
     pub reclaimable_bytes: u64,
@@ -24,10 +24,10 @@ pub struct Stock {
 /// Whether the rows are copied into a smaller file (docs/design/storage.md#compaction), by ascending priority.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Compaction {
-    /// Too little would be gained, or the disk has no room for the copy.
+    /// Too little would be gained, or the disk has no free space for the copy.
     #[default]
     Needless,
-    /// The store waits for its turn.
+    /// The store waits for its quantum.
     Wanted,
     Running,
 }
@@ -61,7 +61,7 @@ impl RowTally {
         self.bytes += other.bytes;
     }
 
-    /// Returns this tally without `other`; `None` if it cannot have contained it.
+    /// Returns this row count without `other`; `None` if it cannot have contained it.
     pub(crate) fn without(&self, other: &Self) -> Option<Self> {
         Some(Self {
             live: self.live.checked_sub(other.live)?,

@@ -1,12 +1,12 @@
-//! Sweeps: free the rows of dropped keyspaces, rows that have ended, the bytes of expired values, and what is forgotten
+//! Sweeps: free the rows of dropped keyspaces, rows that have ended, the bytes of expired values, and what is purged
 //! (`forgetting`). They also count what is left.
 //!
-//! Shape: a sweep is one bounded piece of work for the lane that writes rows. It runs when the rows have changed or
-//! a value has expired, at most once a second. If work is left, the next sweep follows at once. A sweep sees only
+//! Shape: a sweep is one bounded piece of work for the I/O thread that writes rows. It runs when the rows have changed
+//! or a value has expired, at most once a second. If work is left, the next sweep follows at once. A sweep sees only
 //! the rows, so removals and expiring values stay in a memtable for a few seconds at most.
 //! Source: docs/design/storage.md#sweeps.
 //! Invariant: a sweep finds its work in the rows, and needs no note of what has happened. So a crash, a replay of
-//! the log, or a late transfer only causes another sweep.
+//! the WAL, or a late transfer only causes another sweep.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,9 +34,9 @@ pub struct Sweep {
     pub expired_by: Option<WallTime>,
     /// Keyspaces that keep only the last writer's value.
     pub lww: Arc<LwwKeyspaces>,
-    /// Whether a compaction may begin or go on. If not, one that is under way is given up.
+    /// Whether a compaction may begin or go on. If not, one that is in progress is given up.
     pub may_compact: bool,
-    /// The next part of a pass that forgets.
+    /// The next part of a pass that purges.
     pub pass: Option<Pass>,
     /// If space is scarce, a row keeps expired values whose removal could take more space than it frees.
     pub room: DiskSpace,
@@ -47,11 +47,11 @@ pub struct Sweep {
 pub struct Swept {
     /// Partitions that have lost rows.
     pub purged: BTreeSet<Partition>,
-    /// The removed rows: those of expiring keyspaces, and forgotten ones.
+    /// The removed rows: those of expiring keyspaces, and purged ones.
     pub ended: Vec<RowKey>,
     /// What the sweep's part of a pass has done.
     pub passed: Option<Passed>,
-    /// Objects without their expired values or forgotten actors, in row order. The store must still ingest them.
+    /// Objects without their expired values or purged actors, in row order. The store must still ingest them.
     pub expired: Vec<(RowKey, Bytes)>,
     pub stock: Stock,
     /// Whether the sweep has left work for another one.
@@ -140,7 +140,8 @@ impl Store {
             return;
         }
         let tallies_count = u32::try_from(self.sweeper.stock.tallies_count).unwrap_or(u32::MAX);
-        // Writing rows takes room before it frees any. Without room the store would fail, and stop its reads, too.
+        // Writing rows takes free space before it frees any. Without free space the store would fail, and stop its
+        // reads, too.
         let has_room = self.room < DiskSpace::None;
         let pass = self.next_pass().filter(|_| has_room).cloned();
         let period = if pass.is_some() { PASS_PERIOD } else { PERIOD_MIN };
@@ -203,7 +204,7 @@ impl Store {
 const PERIOD_MIN: Duration = Duration::from_secs(1);
 /// Time between two sweeps while a pass runs. Guess: several times as long as it takes to read a chunk of rows.
 const PASS_PERIOD: Duration = Duration::from_millis(50);
-/// Time between two sweeps for each stored tally. Guess: a hundred times as long as it takes to read one.
+/// Time between two sweeps for each stored row count. Guess: a hundred times as long as it takes to read one.
 const PERIOD_PER_TALLY: Duration = Duration::from_micros(20);
 /// Longest stay of a removal or an expiring value in the active memtable. Guess: a busy store fills a memtable in
 /// this time anyway, and an operator can wait this long for the counts.

@@ -1,9 +1,9 @@
-//! Counts the work that a memtable will cause in its flush, beyond the work for its own bytes.
+//! Flush debt: counts the work that a memtable will cause in its flush, beyond the work for its own bytes.
 //!
 //! A flush decodes the whole row of each entry, so a delta of 40 bytes can cost as much as 4 MB. The size of a memtable
 //! does not show that.
 //! Shape: the first delta of a key counts with the weight of its object, if the object is cached. For the other keys
-//! a sample of the rows is read. A memtable is frozen when its *flush work* reaches a limit.
+//! a sample of the rows is read. A memtable is frozen when its *flush debt* reaches a limit.
 //! Units: bytes of weight. Source: docs/design/storage.md#flush-debt.
 
 use crate::Store;
@@ -11,13 +11,13 @@ use crate::effect::{ReadEffect, StoreEffect};
 use crate::key::RowKey;
 
 impl Store {
-    /// Returns the flush work that was counted since the store was opened.
+    /// Returns the flush debt that was counted since the store was opened.
     #[must_use]
     pub const fn flush_work(&self) -> u64 {
         self.memtables.counted_work()
     }
 
-    /// Returns whether the active memtable has reached its limit of flush work, and must wait for the flush before it.
+    /// Returns whether the active memtable has reached its limit of flush debt, and must wait for the flush before it.
     #[must_use]
     pub fn is_flush_behind(&self) -> bool {
         self.memtables.has_most_work()
@@ -37,7 +37,7 @@ impl Store {
     }
 }
 
-/// Returns the flush work of a delta of `bytes` whose flush decodes an object of `weight`.
+/// Returns the flush debt of a delta of `bytes` whose flush decodes an object of `weight`.
 pub(crate) const fn flush_work(weight: usize, bytes: usize) -> usize {
     if weight >= bytes + COUNTED_WEIGHT { weight - bytes } else { 0 }
 }

@@ -1,11 +1,11 @@
 //! The two memtables of a store: the active one takes deltas; the frozen one is moved into the rows piece by
 //! piece.
 //!
-//! Shape: `active` is frozen when it reaches its limit in memory, in the log or in flush work. The flush begins once
-//! everything in it is synced, so rows never have data that the log lacks. Pieces are taken from the end, and
+//! Shape: `active` is frozen when it reaches its limit in memory, in the WAL or in flush debt. The flush begins once
+//! everything in it is synced, so rows never have data that the WAL lacks. Pieces are taken from the end, and
 //! each is dropped once it is in the rows, so memory becomes free while the flush is running. `replay_from`
 //! is set with the last piece. If the flush of a piece pauses, the remainder of that piece is the next one.
-//! Units: bytes as `Memtable::bytes` counts them, and bytes of the log as `Synced` reports them.
+//! Units: bytes as `Memtable::bytes` counts them, and bytes of the WAL as `Synced` reports them.
 //! Invariant: at most one memtable is frozen, and at most one of its pieces is being flushed; no key is in
 //! both the piece and the rest.
 
@@ -25,14 +25,14 @@ use crate::key::{Extent, RowKey, RowRange};
 pub(crate) struct Memtables {
     active: Memtable,
     frozen: Option<FrozenMemtable>,
-    /// Length of the log.
+    /// Length of the WAL.
     log_end: u64,
     /// The lsn and the memory of each record that waits for the disk. A repeated delta grows no memtable, and its client may have left.
     unsynced: VecDeque<(Lsn, usize)>,
     unsynced_bytes: usize,
-    /// Length of the log when `active` began.
+    /// Length of the WAL when `active` began.
     active_from: u64,
-    /// The flush work of all memtables so far, and of those before `active`.
+    /// The flush debt of all memtables so far, and of those before `active`.
     work: u64,
     work_before: u64,
     budget: StoreBudget,
@@ -67,7 +67,7 @@ pub(crate) struct Piece {
 pub(crate) type Parts<T> = [Option<T>; 3];
 
 impl Memtables {
-    /// Starts with the replayed log, all of which is synced.
+    /// Starts with the replayed WAL, all of which is synced.
     pub(crate) fn new(budget: StoreBudget, replayed: Memtable) -> Self {
         let (unsynced, unsynced_bytes) = Default::default();
         Self {
@@ -185,7 +185,7 @@ impl Memtables {
         self.active.get(key).is_some()
     }
 
-    /// Counts flush work for the active memtable.
+    /// Counts flush debt for the active memtable.
     pub(crate) const fn add_work(&mut self, weight: usize) {
         self.work += weight as u64;
     }
@@ -194,19 +194,19 @@ impl Memtables {
         self.work
     }
 
-    /// Returns whether the active memtable has reached its limit of flush work.
+    /// Returns whether the active memtable has reached its limit of flush debt.
     pub(crate) fn has_most_work(&self) -> bool {
         self.work - self.work_before >= self.budget.flush_work_max() as u64 && !self.active.is_empty()
     }
 
-    /// Returns whether both memtables together have so much flush work that the flush must not rest.
+    /// Returns whether both memtables together have so much flush debt that the flush must not rest.
     pub(crate) fn is_urgent(&self) -> bool {
         let before = self.frozen.as_ref().map_or(self.work_before, |frozen| frozen.work_before);
         self.work - before >= self.budget.flush_work_max() as u64 / 4
     }
 
-    /// Returns whether the active memtable should be frozen. While space is short, the log must not grow into the reserve. Without
-    /// any room, a flush could fail.
+    /// Returns whether the active memtable should be frozen. While space is scarce, the WAL must not grow into the
+    /// reserve. Without any free space, a flush could fail.
     pub(crate) fn is_big(&self, room: DiskSpace) -> bool {
         let log_bytes_max = match room {
             DiskSpace::Enough | DiskSpace::None => self.budget.log_bytes / 2,
@@ -281,8 +281,8 @@ impl Memtables {
     }
 
     /// Returns 0 while the memtables together hold less than the size at which one is frozen and at most half
-    /// of the log is used, 1 when memtables or log are full, and more beyond that. Unsynced records count like memtables.
-    /// While space is short, a far shorter log counts as full, but only for large writers.
+    /// of the WAL is used, 1 when memtables or WAL are full, and more beyond that. Unsynced records count like
+    /// memtables. While space is scarce, a far smaller WAL counts as full, but only for large writers.
     pub(crate) fn pressure(&self, room: DiskSpace) -> f32 {
         let log_from = self.frozen.as_ref().map_or(self.active_from, |frozen| frozen.log_from);
         let log = (self.log_end - log_from) as f32 / self.budget.log_bytes as f32;
@@ -298,9 +298,9 @@ impl Memtables {
     }
 }
 
-/// While space is short, the log is full at its size divided by this: by default a quarter of the disk's reserve.
+/// While space is scarce, the WAL is full at its size divided by this: by default a quarter of the disk's reserve.
 const SHORT_LOG_PART: f32 = 8.0;
-/// The log can be long already when space becomes short. This pressure stops all large writers, and no others.
+/// The WAL can be large already when space becomes scarce. This pressure stops all large writers, and no others.
 const SHORT_LOG_PRESSURE_MAX: f32 = 1.75;
 /// Memory of a record beside its key and its delta.
 const RECORD_BYTES: usize = size_of::<LogRecord>();

@@ -4,7 +4,7 @@
 //! Shape: a map, and a clock hand over its keys (second chance), so that eviction depends only on use. A removed
 //! key stays in the clock until the hand reaches it, or until most of the clock consists of removed keys; so the
 //! cost of removing is in proportion to what is removed.
-//! Objects are held in canonical bytes, the form that rows, log and readers use; it takes a third of the memory
+//! Objects are held in canonical bytes, the form that rows, WAL and readers use; it takes a third of the memory
 //! of a decoded object. A write decodes the object, unless one value overwrites another. An object with many small writes stays decoded.
 //! Units: bytes, including a flat cost per slot, updated whenever an object changes its form.
 
@@ -350,7 +350,7 @@ const CHANCES_MAX: usize = 256;
 /// Flat cost of a slot in bytes: its place in a map that is two thirds full, its clock entry, and the
 /// allocator's overhead.
 const SLOT_BYTES: usize = (size_of::<RowKey>() + size_of::<CacheSlot>()) * 3 / 2 + size_of::<(RowKey, u64)>() + 96;
-/// An object up to this many times as heavy as the delta is logged as a whole. Guess: the log grows by it,
+/// An object up to this many times as heavy as the delta is logged as a whole. Guess: the WAL grows by it,
 /// but only by this factor.
 const WHOLE_WEIGHT_MAX: usize = 2;
 /// An object that is overwritten may have this many bytes more. Guess: the context of some 80 sessions.

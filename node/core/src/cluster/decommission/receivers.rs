@@ -1,7 +1,7 @@
 //! Chooses the nodes that get this node's hints.
 //!
 //! Invariant: a hint goes to a node other than its target only if the target no longer holds the partition or is away
-//! for days, or if this node is departing.
+//! for days, or if this node is draining or leaving.
 
 use shoal_protocol::id::{NodeId, Partition};
 use shoal_protocol::member::Presence;
@@ -18,9 +18,9 @@ pub(crate) struct Receivers {
 
 impl Departure {
     /// Returns the nodes that are to get the hints for `target`: the target itself; the present holders, if
-    /// it is no longer one of them; or, if this node departs and cannot reach it, a fallback that keeps the hints in
-    /// this node's place. Without such a fallback the reachable holders get them, if there are at least W. They
-    /// also get them if the target `is_away` for so long that the horizon does not wait for it.
+    /// it is no longer one of them; or, if this node drains or leaves and cannot reach it, a fallback that keeps the
+    /// hints in this node's place. Without such a fallback the reachable holders get them, if there are at least W.
+    /// They also get them if the target `is_away` for so long that the horizon does not wait for it.
     pub(crate) fn receivers(
         &self,
         view: &DepartureView<'_>,

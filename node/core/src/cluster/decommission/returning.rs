@@ -1,10 +1,10 @@
-//! Nodes that return: they first get the writes that they missed, and are compared with this node afterwards.
+//! Nodes that return: they first get the writes that they missed, and are repaired by anti-entropy afterwards.
 //!
-//! A comparison would find the same keys, and so send them a second time while clients wait. So this node
-//! begins no comparison with such a peer, and puts off the peer's own questions for roots. Source: Dynamo
+//! An anti-entropy exchange would find the same keys, and so send them a second time while clients wait. So this node
+//! begins no exchange with such a peer, and puts off the peer's own requests for roots. Source: Dynamo
 //! §4.6, §4.7; docs/decisions/0035.
 //! Invariants: a node that has lost its store is not put off, because it cannot serve before it has pulled
-//! its data. No node is put off for longer than `PUT_OFF_MAX`, even if the delivery of missed writes never
+//! its data. No node is put off for longer than `PUT_OFF_MAX`, even if the delivery of pending handoffs never
 //! ends.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,12 +33,12 @@ impl Returning {
         self.returned_at.remove(&node);
     }
 
-    /// Notes a question of a peer. It can come before this node can reach the peer, or although it never can.
+    /// Notes a request of a peer. It can come before this node can reach the peer, or although it never can.
     pub(super) fn asks(&mut self, now: Instant, node: NodeId) {
         self.returned_at.entry(node).or_insert(now);
     }
 
-    /// Tells repair which peers are getting missed writes, if that has changed.
+    /// Tells repair which peers are getting pending handoffs, if that has changed.
     pub(super) fn notify_repair(&mut self, now: Instant, view: &DepartureView<'_>, out: &mut Vec<Effect>) {
         let put_off = self.put_off(now, view);
         if put_off != self.told {
@@ -47,14 +47,14 @@ impl Returning {
         }
     }
 
-    /// Returns the peers that are getting missed writes, and are not compared meanwhile.
+    /// Returns the peers that are getting pending handoffs, and are exempt from anti-entropy meanwhile.
     pub(super) fn put_off(&self, now: Instant, view: &DepartureView<'_>) -> BTreeSet<NodeId> {
         let is_settled = view.rings.is_some_and(|rings| rings.older().is_empty()) && view.data.is_synced;
         let is_back = |node: &NodeId| !view.replaced.contains_key(node) && self.is_back(now, *node);
         view.handoff.missed_write_targets().into_iter().filter(|node| is_settled && is_back(node)).collect()
     }
 
-    /// Returns whether a peer came back so recently that it may still be getting missed writes, or is still away.
+    /// Returns whether a peer came back so recently that it may still be getting pending handoffs, or is still away.
     fn is_back(&self, now: Instant, node: NodeId) -> bool {
         self.returned_at.get(&node).is_none_or(|at| now < *at + PUT_OFF_MAX)
     }
@@ -67,7 +67,7 @@ const PUT_OFF_MAX: Duration = Duration::from_secs(60);
 mod tests {
     use super::*;
 
-    /// Missed writes cannot be delivered to such a node, so only a comparison can repair it.
+    /// Pending handoffs cannot be delivered to such a node, so only anti-entropy can repair it.
     #[test]
     fn a_node_that_asks_but_cannot_be_reached_is_not_put_off_for_ever() {
         let mut returning = Returning::default();

@@ -1,6 +1,6 @@
-//! Asks other nodes to confirm the leases of this node's stores, and counts their answers.
+//! Asks other nodes to confirm the leases of this node's stores, and counts their responses.
 //!
-//! Shape: one question covers all stores. It is repeated until it is answered, and replaced when a lease changes.
+//! Shape: one request covers all stores. It is repeated until it has a response, and replaced when a lease changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,13 +13,13 @@ use shoal_storage::{CellId, CellPlace};
 
 use super::{Effect, LeaseAnswer, LeaseCheck, Leases, LeasesView};
 
-/// The question whether this node's leases are confirmed.
+/// The request that checks whether this node's leases are confirmed.
 #[derive(Debug)]
 pub(super) struct Confirmation {
     stores: BTreeMap<CellId, StoreLease>,
     confirmed_by: BTreeSet<NodeId>,
     asked: BTreeMap<u64, NodeId>,
-    /// When the nodes that have not answered are asked again.
+    /// When the nodes that have not responded are asked again.
     again_at: Instant,
     is_answered: bool,
     /// Whether a node refused because another process of this node is running.
@@ -43,7 +43,7 @@ impl<T: Copy> Leases<T> {
         let cells = own.iter().filter_map(|(cell, store)| Some((*cell, store.lease_to_confirm()?)));
         let stores: BTreeMap<CellId, StoreLease> = cells.collect();
         if stores.is_empty() || view.is_renewing || !self.witness.is_listed {
-            // When a new lease is durable, the question is asked again.
+            // When a new lease is durable, the request is sent again.
             self.question = None;
             return;
         }
@@ -78,7 +78,7 @@ impl<T: Copy> Leases<T> {
         self.count_confirmations(now, view, out);
     }
 
-    /// Asks the nodes again that have not answered in time.
+    /// Asks the nodes again that have not responded in time.
     pub(super) fn tick(&mut self, now: Instant, view: &LeasesView<'_>, out: &mut Vec<Effect<T>>) {
         if self.next_deadline().is_none_or(|at| at > now) {
             return;
@@ -94,7 +94,7 @@ impl<T: Copy> Leases<T> {
         self.confirm(now, view, out);
     }
 
-    /// Asks all nodes again, including those that have answered.
+    /// Asks all nodes again, including those that have responded.
     pub(super) fn confirm_anew(&mut self, now: Instant, view: &LeasesView<'_>, out: &mut Vec<Effect<T>>) {
         self.question = None;
         self.confirm(now, view, out);
@@ -109,7 +109,7 @@ impl<T: Copy> Leases<T> {
         }
     }
 
-    /// Handles the answer to a question about leases.
+    /// Handles the response to a request about leases.
     pub(super) fn confirmation_answered(
         &mut self,
         now: Instant,
@@ -127,7 +127,7 @@ impl<T: Copy> Leases<T> {
             return self.found_rival(view, from, out);
         }
 
-        // After any other refusal the node counts as asked, until the question is repeated.
+        // After any other refusal the node counts as asked, until the request is repeated.
         if let PeerResponse::Leases { seen } = response {
             question.asked.remove(&number);
             let own = self.boot_nonce;
@@ -163,7 +163,7 @@ impl<T: Copy> Leases<T> {
         let Some(question) = &mut self.question else { return };
 
         let confirmed = question.confirmed_by.iter().filter(|node| layout.lists(**node)).count();
-        // The node that knows better need not be among the first to answer. So every lease waits for all nodes that
+        // The node that knows better need not be among the first to respond. So every lease waits for all nodes that
         // were asked, and the first one also for members that are not connected. After `ANSWER_WITHIN` a majority
         // is enough.
         let is_complete = self.is_proven || confirmed == layout.members().len();

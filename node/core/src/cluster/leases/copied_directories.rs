@@ -1,12 +1,12 @@
-//! Two processes of one node that run on copies of one data directory.
+//! Duplicate nodes: two processes of one node that run on copies of one data directory.
 //!
 //! The second process looks like a restart of the first, because both list the same earlier processes. So if
 //! a node is connected to one process and gets a claim from the other, it first asks the connected one
-//! whether it still runs. If that one answers, the claim is refused. The refused process continues as a new
+//! whether it still runs. If that one responds, the claim is refused. The refused process continues as a new
 //! incarnation, and repeats its claim until it is alone.
 //! Source: docs/design/membership.md#two-processes-of-one-node. If no member can reach the older process, the
 //! clash is not detected (docs/decisions/0016).
-//! Invariants: only a process with confirmed leases can stop another one; a process that does not answer
+//! Invariants: only a process with confirmed leases can stop another one; a process that does not respond
 //! within a second counts as ended.
 
 use std::collections::BTreeMap;
@@ -19,10 +19,10 @@ use shoal_storage::CellId;
 
 use super::{Claim, Effect, GONE_AFTER, LeaseAnswer, LeaseCheck, Leases, LeasesView};
 
-/// Claims that wait for the answer of another process of the same node.
+/// Claims that wait for the response of another process of the same node.
 #[derive(Debug)]
 pub(super) struct Rivals<T> {
-    /// The claims by the number of the question, each with the end of its wait.
+    /// The claims by the number of the request, each with the end of its wait.
     disputed: BTreeMap<u64, (Claim<T>, Instant)>,
     /// Whether a witness has reported another running process of this node.
     has_own: bool,
@@ -49,7 +49,7 @@ impl<T> Rivals<T> {
 }
 
 impl<T: Copy> Leases<T> {
-    /// Answers a node that asks whether it may mint under these leases.
+    /// Responds to a node that asks whether it may mint under these leases.
     pub(super) fn claimed(&mut self, now: Instant, view: &LeasesView<'_>, claim: Claim<T>, out: &mut Vec<Effect<T>>) {
         if claim.stores.len().max(claim.held.len()) > STORES_COUNT_MAX || claim.earlier.len() > EARLIER_MAX {
             return out.push(claim.refuse(Refusal::Malformed));
@@ -82,7 +82,7 @@ impl<T: Copy> Leases<T> {
         None
     }
 
-    /// Answers another node that asks whether this process still runs.
+    /// Responds to another node that asks whether this process still runs.
     fn answer_rival(&mut self, view: &LeasesView<'_>, claim: &Claim<T>) -> Effect<T> {
         if !self.is_proven() || view.system.is_superseded() {
             // That node will confirm the other process now, and one node must not count for both.
@@ -93,7 +93,7 @@ impl<T: Copy> Leases<T> {
         Effect::Answer { to: claim.tag, response }
     }
 
-    /// Handles the answer to a question of `ask_rival`.
+    /// Handles the response to a request of `ask_rival`.
     pub(super) fn rival_answered(&mut self, answer: LeaseAnswer<'_>, out: &mut Vec<Effect<T>>) {
         let LeaseAnswer { from, number, response } = answer;
         let disputed = &mut self.rivals.disputed;
@@ -108,7 +108,7 @@ impl<T: Copy> Leases<T> {
         }
     }
 
-    /// Accepts the claims for which the other process did not answer in time.
+    /// Accepts the claims for which the other process did not respond in time.
     pub(super) fn forget_rivals(&mut self, now: Instant, out: &mut Vec<Effect<T>>) {
         let disputed = &mut self.rivals.disputed;
         let gone: Vec<_> = disputed.extract_if(.., |_, (_, until)| *until <= now).collect();

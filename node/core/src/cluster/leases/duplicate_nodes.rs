@@ -1,13 +1,13 @@
-//! Two processes of one node: the process that the other nodes already work with stays.
+//! Duplicate nodes: of two processes of one node, the one that the other nodes already work with stays.
 //!
 //! Shape: a node that is connected to one process refuses another process of the same node, as long as the
-//! first one answers and its data was confirmed. The refused process serves no requests, forms no cluster and
+//! first one responds and its data was confirmed. The refused process serves no requests, forms no cluster and
 //! connects to no node until `REFUSED_FOR` has passed without a refusal. So a second copy of a deployment, with
 //! empty or with copied disks, does not change the first one. (`rivals.rs` is for processes that get
 //! past this check and then claim the same leases.)
 //! Source: docs/decisions/0040.
 //! Invariants: a confirmed process that is linked to a majority of the members ignores refusals. After a node has confirmed one process, it
-//! admits another one only if the first has given that confirmation up or cannot be asked.
+//! accepts another one only if the first has given that confirmation up or cannot be asked.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,13 +35,13 @@ pub(super) struct Doubles {
     was_superseded: bool,
 }
 
-/// The question to a connected process whether it still runs.
+/// The request to a connected process whether it still runs.
 #[derive(Debug)]
 struct Inquiry {
     process: u64,
     question: u64,
     at: Instant,
-    /// Whether the process stays; `None` before it has answered.
+    /// Whether the process stays; `None` before it has responded.
     stays: Option<bool>,
 }
 
@@ -101,7 +101,7 @@ impl<T: Copy> Leases<T> {
             }
             Some(Inquiry { stays: None, .. }) => Err(not_yet(ASKS)),
             Some(Inquiry { stays: Some(_), .. }) | None => {
-                // If another process uses the address by now, this question ends the connection at once.
+                // If another process uses the address by now, this request ends the connection at once.
                 let question = self.ask_if_running(LeaseCheck::Double, node, out);
                 self.doubles.asked.insert(node, Inquiry { process: linked, question, at: now, stays: None });
                 Err(not_yet(ASKS))
@@ -109,7 +109,7 @@ impl<T: Copy> Leases<T> {
         }
     }
 
-    /// Handles the answer to a question of `admit_process`.
+    /// Handles the response to a request of `admit_process`.
     pub(super) fn double_answered(&mut self, answer: LeaseAnswer<'_>) {
         let LeaseAnswer { from, number, response } = answer;
         let inquiry = self.doubles.asked.get_mut(&from).filter(|inquiry| inquiry.question == number);
@@ -138,7 +138,7 @@ impl<T: Copy> Leases<T> {
         self.doubles.refused_until = Some(now + REFUSED_FOR);
     }
 
-    /// Gives up this node's stores if the system state says that their data no longer counts.
+    /// Gives up this node's stores if the cluster metadata says that their data no longer counts.
     pub(super) fn check_own_store(&mut self, view: &LeasesView<'_>, out: &mut Vec<Effect<T>>) {
         if view.is_renewing {
             return;
@@ -171,7 +171,7 @@ fn not_yet(reason: &str) -> RequestError {
 }
 
 const ASKS: &str = "another process of that node is connected; this node is asking whether it still runs";
-/// How long the answer of a process counts. Guess: a few attempts of the other process.
+/// How long the response of a process counts. Guess: a few attempts of the other process.
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// How long a refusal counts: longer than a process waits between two attempts to link.
 const REFUSED_FOR: Duration = Duration::from_secs(5);

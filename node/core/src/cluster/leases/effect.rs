@@ -12,7 +12,7 @@ use shoal_storage::CellId;
 pub(crate) enum Effect<T> {
     /// Ask another node. `Input::Answered` follows with this check and number.
     Ask { to: NodeId, check: LeaseCheck, number: u64, within: Duration, request: NodeRequest },
-    /// Answer a claim.
+    /// Respond to a claim.
     Answer { to: T, response: PeerResponse },
     /// Write the notes to the home store. `Input::Persisted` follows.
     Persist(Bytes),
@@ -24,7 +24,7 @@ pub(crate) enum Effect<T> {
     Renew(Vec<CellId>),
 }
 
-/// The purpose of a question to another node.
+/// The purpose of a request to another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LeaseCheck {
     /// This node needs its leases confirmed.

@@ -30,7 +30,7 @@ pub(crate) enum Input<'a, T> {
     HomeReopened,
     /// The home store has a new incarnation, which no other node has confirmed.
     HomeRenewed,
-    /// The durable system state has changed.
+    /// The durable cluster metadata has changed.
     SystemChanged,
     /// Another node refuses this process, because it is connected to another process of this node.
     RefusedAsDouble,
@@ -57,7 +57,7 @@ impl<T: Copy> Claim<T> {
     }
 }
 
-/// Another node's answer to an `Effect::Ask`.
+/// Another node's response to an `Effect::Ask`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LeaseAnswer<'a> {
     pub(crate) from: NodeId,

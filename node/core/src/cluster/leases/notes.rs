@@ -60,7 +60,7 @@ impl LeaseNotes {
     }
 
     /// Notes leases of a process that used its directory after the processes in `earlier`. Returns `None` if
-    /// there is no room.
+    /// there is no capacity.
     pub(super) fn note(&mut self, stores: &[StoreLease], boot_nonce: u64, earlier: &[u64]) -> Option<()> {
         let new = stores.iter().filter(|store| !self.seen.contains_key(&store.incarnation)).count();
         if self.seen.len() + new > SEEN_COUNT_MAX {

@@ -1,4 +1,4 @@
-//! Notes the leases that other nodes claim, and answers each claim when its note is durable.
+//! Notes the leases that other nodes claim, and responds to each claim when its note is durable.
 //!
 //! Shape: at most one write of the notes is pending. A claim that adds a note meanwhile waits for the next one.
 
@@ -20,7 +20,7 @@ pub(super) struct Witness<T> {
     waiting: Vec<WaitingClaim<T>>,
 }
 
-/// A claim that is answered when the notes on its stores are durable.
+/// A claim that is served when the notes on its stores are durable.
 #[derive(Debug)]
 struct WaitingClaim<T> {
     tag: T,
@@ -34,7 +34,7 @@ impl<T: Copy> Witness<T> {
         Self { notes, acked: Acked::default(), is_listed: false, is_writing: false, waiting: Vec::new() }
     }
 
-    /// Notes the leases of a claim that no other process disputes. The answer follows when the note is
+    /// Notes the leases of a claim that no other process disputes. The response follows when the note is
     /// durable.
     pub(super) fn note_leases(&mut self, claim: Claim<T>, out: &mut Vec<Effect<T>>) {
         if self.acked.is_beyond(&claim) {
@@ -53,7 +53,7 @@ impl<T: Copy> Witness<T> {
         }
     }
 
-    /// Writes the notes. If there is nothing new to write, answers all claims that wait.
+    /// Writes the notes. If there is nothing new to write, responds to all claims that wait.
     pub(super) fn write_notes(&mut self, out: &mut Vec<Effect<T>>) {
         self.waiting.iter_mut().for_each(|claim| claim.needs_next_write = false);
         if std::mem::take(&mut self.notes.is_behind) {

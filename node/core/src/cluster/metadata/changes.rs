@@ -2,10 +2,10 @@
 //!
 //! Shape: a change alters the working state at once. It is *stored* when a majority of each active layout's
 //! members hold it durably, under their newest incarnations. A store that replaced another one counts only
-//! after it has rejoined (see `state`), because its predecessor may have been told of a rival creation.
+//! after it has rejoined (see `state`), because its predecessor may have been told of a competing creation.
 //! Creating a keyspace takes two such steps, propose and establish (see `keyspaces`). A creator withdraws if
-//! it sees an established rival or an older proposed one; the oldest proposal waits until the others are
-//! gone. Any two majorities share a member, so of two rivals at least one sees the other before it
+//! it sees an established competitor or an older proposed one; the oldest proposal waits until the others are
+//! gone. Any two majorities share a member, so of two competitors at least one sees the other before it
 //! establishes.
 //! A change has a deadline, after which the caller is told what is true then.
 //! Source: docs/design/layouts.md#cluster-metadata.

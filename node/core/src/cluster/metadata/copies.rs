@@ -1,4 +1,4 @@
-//! The two copies of a node's system state: the working one has everything joined so far; only the durable
+//! The two copies of a node's cluster metadata: the working one has everything joined so far; only the durable
 //! one is shown to others.
 //!
 //! Invariants: the durable copy only grows; the cached values belong to the durable copy.

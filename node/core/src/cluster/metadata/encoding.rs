@@ -1,4 +1,4 @@
-//! Encoding of the system state, for disk and network.
+//! Encoding of the cluster metadata, for disk and network.
 //!
 //! Shape: a version byte, then MessagePack of plain tuples and sorted lists (structs as arrays). The encoding
 //! is canonical: `decode` encodes the result again and rejects any difference. Ids that are hashes are
@@ -28,10 +28,10 @@ use super::layouts::{Fenced, StoresId, Synced};
 use super::stability::Stability;
 use super::state::SystemState;
 
-/// Why bytes could not be decoded as a system state. The state of the node did not change.
+/// Why bytes could not be decoded as cluster metadata. The state of the node did not change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StateError {
-    /// Longer than any state that a node creates.
+    /// Larger than any state that a node creates.
     #[error("cluster metadata has {bytes} bytes; the limit is {STATE_BYTES_MAX}")]
     TooLong { bytes: usize },
     /// Written by a newer version. Upgrade this node first.
@@ -220,7 +220,7 @@ fn set<T: Ord>(items: Vec<T>) -> GSet<T> {
     set
 }
 
-/// Longest encoded state in bytes: room for 100,000 dropped keyspaces, all live ones, and all credentials
+/// Largest encoded state in bytes: space for 100,000 dropped keyspaces, all live ones, and all credentials
 /// with ordinary grants.
 pub(super) const STATE_BYTES_MAX: usize = 4 << 20;
 const VERSION: u8 = 2;

@@ -4,7 +4,7 @@
 //! durable before other nodes see it. A store proposes only if
 //! - it knows no formed layout, and no proposal that may still be formed;
 //! - `expect` members, itself included, are reachable, and it has read their states: none has a layout;
-//! - every configured seed is one of them, so rival proposals share the common seed;
+//! - every configured seed is one of them, so competing proposals share the common seed;
 //! - its node has the smallest id that it has heard of;
 //! - for a cluster of one node (`expect` 1, no seeds), the operator asked for that explicitly.
 //!
@@ -83,7 +83,7 @@ pub(super) struct Formation {
     role: NodeRole,
     store: Actor,
     config: FormationConfig,
-    /// The nodes that answered at the configured seed addresses.
+    /// The nodes that responded at the configured seed addresses.
     seeds: BTreeMap<String, NodeId>,
 }
 
@@ -97,7 +97,7 @@ impl Formation {
         self.store = store;
     }
 
-    /// Notes which node answered at a configured seed address.
+    /// Notes which node responded at a configured seed address.
     pub(super) fn seed_found(&mut self, seed: String, node: NodeId) {
         self.seeds.insert(seed, node);
     }

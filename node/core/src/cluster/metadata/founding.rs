@@ -5,7 +5,7 @@
 //! that it names. It is *dead* when a member voted in the same or a later round without having voted for it,
 //! because that member never will. A store that voted continues in a later round only when everything it
 //! voted for is dead.
-//! Why rounds: if each store had a single vote, two rival proposals could split the votes and both stay
+//! Why rounds: if each store had a single vote, two competing proposals could split the votes and both stay
 //! unformed for ever.
 //! Why this is safe: two formed proposals would share a member, because both contain the common seed. If they
 //! had the same round, that member voted for one of them only. Otherwise it voted in the later round only
@@ -99,7 +99,7 @@ impl Founding {
             .iter()
             .filter(|(id, p)| names_me(p) && last.is_none_or(|&last| p.round > last) && !self.is_dead(**id))
             // Prefer the lowest round: then every member of a live proposal votes in its round or makes it
-            // dead. Among rivals prefer the one with the smallest member, so that most stores choose the
+            // dead. Among competitors prefer the one with the smallest member, so that most stores choose the
             // same.
             .min_by_key(|(id, p)| (p.round, p.layout.stores().keys().next().copied(), **id))
             .map(|(&id, p)| (p.round, id))
@@ -116,7 +116,7 @@ impl Founding {
 }
 
 /// Most attempts to form a cluster; bounds the state. A guess: each failed attempt needs a new pair of
-/// rivals, and rivals know each other afterwards.
+/// competitors, and competitors know each other afterwards.
 pub(super) const ROUNDS_MAX: u32 = 64;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Messages between a node and its system state, and between the system states of two nodes.
+//! Messages between a node and its cluster metadata, and between the cluster metadata of two nodes.
 
 use bytes::Bytes;
 use shoal_protocol::error::RequestError;
@@ -11,7 +11,7 @@ use super::layouts::StoresId;
 use super::stability::Stability;
 use super::state::StateError;
 
-/// An event that the node reports to its system state.
+/// An event that the node reports to its cluster metadata.
 #[derive(Clone, Debug)]
 pub enum SystemInput {
     /// A peer is reachable, or its description changed. May be repeated.
@@ -32,17 +32,17 @@ pub enum SystemInput {
         seed: String,
         node: NodeId,
     },
-    /// A peer asks a question. It gets one `Answer` with the same request.
+    /// A peer sends a request. It gets one `Answer` with the same request.
     Asked {
         from: NodeId,
-        /// Repeated in the answer.
+        /// Repeated in the response.
         request: RequestId,
         ask: SystemAsk,
     },
-    /// A peer answers the last `Ask`. A failed `Ask` needs no input: it expires.
+    /// A peer responds to the last `Ask`. A failed `Ask` needs no input: it expires.
     Answered {
         from: NodeId,
-        /// Round of the question.
+        /// Round of the request.
         round: u64,
         answer: SystemAnswer,
     },
@@ -62,7 +62,7 @@ pub enum SystemInput {
     Proven,
     /// This store knows these layouts durably, and refuses requests that do not know them.
     Fenced { layouts: Vec<LayoutId> },
-    /// This store has pulled its partitions of a class under `to` from enough holders of `from`.
+    /// This store has pulled its partitions of a replication class under `to` from enough holders of `from`.
     Synced {
         /// The older layout.
         from: LayoutId,
@@ -83,15 +83,15 @@ pub enum SystemInput {
         /// The version from the effect.
         version: u64,
     },
-    /// Change a keyspace. One `Verdict` answers.
+    /// Change a keyspace. One `Verdict` follows.
     Change(KeyspaceCall),
-    /// Change the layout or a credential. One `Intended` answers.
+    /// Change the layout or a credential. One `Intended` follows.
     Intend(IntentCall),
     /// Time has passed.
     Tick,
 }
 
-/// What the node must do for its system state.
+/// What the node must do for its cluster metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SystemEffect {
     /// Replace the stored state by these bytes, sync, then send `Persisted`. There is at most one `Persist`
@@ -108,11 +108,11 @@ pub enum SystemEffect {
     /// Ask a peer.
     Ask {
         to: NodeId,
-        /// Repeated with the answer. It proves that the answer is at least as new as this question.
+        /// Repeated with the response. It proves that the response is at least as new as this request.
         round: u64,
         ask: SystemAsk,
     },
-    /// Answer a peer.
+    /// Respond to a peer.
     Answer {
         to: NodeId,
         /// The request of `Asked`.
@@ -129,17 +129,17 @@ pub enum SystemEffect {
         /// Success when a majority stored the change.
         result: Result<(), RequestError>,
     },
-    /// A peer sent bytes that are not a valid system state. They were ignored; log the error and close the
+    /// A peer sent bytes that are not valid cluster metadata. They were ignored; log the error and close the
     /// connection.
     Distrust { node: NodeId, error: StateError },
 }
 
-/// A question about the system state, from one node to another.
+/// A request about the cluster metadata, from one node to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SystemAsk {
-    /// Compare fingerprints. The answer is `Same` or `State`.
+    /// Compare fingerprints. The response is `Same` or `State`.
     Compare(SystemId),
-    /// Join this state. The answer is `State` with the result once it is durable, or `Malformed`.
+    /// Join this state. The response is `State` with the result once it is durable, or `Malformed`.
     Join(Bytes),
 }
 
@@ -147,10 +147,10 @@ pub enum SystemAsk {
 pub enum SystemAnswer {
     /// The fingerprints are equal.
     Same,
-    /// The durable state of the answering node.
+    /// The durable state of the responding node.
     State(Bytes),
-    /// The bytes were not a valid system state and were ignored.
+    /// The bytes were not valid cluster metadata and were ignored.
     Malformed,
-    /// The asked store may not answer for its node yet: as far as it knows, another store is the newest.
+    /// The asked store may not respond for its node yet: as far as it knows, another store is the newest.
     NotYet,
 }

@@ -5,7 +5,7 @@
 //! keyspaces (`changes`). An operator can give one command to one node and then the opposite command to
 //! another. So a node first reads the states of a majority (*hears* them) before it changes roles; then the
 //! last command wins, whichever node got it.
-//! The verdict on a layout says that the change will happen, not that the transition is over. The verdict on
+//! The verdict on a layout says that the change will happen, not that the rebalancing is over. The verdict on
 //! a credential waits for every node that can be reached, so that a new token is good everywhere at once, and
 //! a revoked one nowhere.
 //! Sources: docs/design/layouts.md#cluster-metadata; for reading from a majority before writing to one, Attiya,
@@ -165,7 +165,7 @@ impl Sought {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Intents {
     pending: Vec<PendingIntent>,
-    /// Number of changes begun so far. An answer to a question of this round is newer than all of them.
+    /// Number of changes begun so far. A response to a request of this round is newer than all of them.
     round: u64,
 }
 
@@ -182,13 +182,13 @@ impl Intents {
         Ok(())
     }
 
-    /// Returns the current round. Questions carry it; an answer with this round is newer than every pending
+    /// Returns the current round. Requests carry it; a response with this round is newer than every pending
     /// change.
     pub(super) const fn round(&self) -> u64 {
         self.round
     }
 
-    /// Returns whether a change still waits for such answers.
+    /// Returns whether a change still waits for such responses.
     pub(super) fn is_hearing(&self) -> bool {
         self.pending.iter().any(|pending| matches!(pending.step, IntentStage::Hear { .. }))
     }
@@ -350,7 +350,7 @@ fn changed(
     Ok(changed)
 }
 
-/// Refuses a departure while another node is catching up.
+/// Refuses a decommission while another node is catching up.
 fn may_leave(node: NodeId, state: &SystemState) -> Result<(), RequestError> {
     let is_waited_for = |other: &NodeId| *other != node && !state.is_given_up(*other);
     match state.replaced().keys().find(|other| is_waited_for(other)) {

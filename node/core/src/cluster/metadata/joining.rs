@@ -1,6 +1,6 @@
-//! Admission of new members: nodes of the cluster that the target layout does not list.
+//! Acceptance of new members: nodes of the cluster that the target layout does not list.
 //!
-//! Shape: the reachable member with the smallest id admits new nodes. With `JoinMode::Auto` it collects them
+//! Shape: the reachable member with the smallest id accepts new nodes. With `JoinMode::Auto` it collects them
 //! for `GATHER` and publishes one layout; with `Manual` it stages them, and an operator commits. A node that
 //! is leaving or has left is not new. Members that publish at the same time do no harm: layouts join.
 //! Source: docs/design/layouts.md#publishing-a-layout.
@@ -42,7 +42,7 @@ impl FromStr for JoinMode {
     }
 }
 
-/// This node's part in admitting others.
+/// This node's part in accepting others.
 #[derive(Clone, Debug)]
 pub(super) struct Joining {
     node: NodeId,
@@ -79,7 +79,7 @@ impl Joining {
         state.may_publish() && state.publish(changes, |_| false)
     }
 
-    /// Returns the new nodes, if it is this node's turn to admit them.
+    /// Returns the new nodes, if this node is the one to accept them.
     fn newcomers(&self, state: &SystemState, peers: &SystemPeers) -> BTreeMap<NodeId, NodeRole> {
         let Some(target) = state.target() else { return BTreeMap::new() };
         let up = || peers.by_id.iter().filter(|(_, peer)| peer.is_up).map(|(&node, peer)| (node, &peer.role));
@@ -99,5 +99,5 @@ impl Joining {
     }
 }
 
-/// Time to collect new nodes, so that nodes started together need only one transition.
+/// Time to collect new nodes, so that nodes started together need only one rebalancing.
 const GATHER: Duration = Duration::from_secs(2);

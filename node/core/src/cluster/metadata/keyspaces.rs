@@ -1,7 +1,7 @@
 //! Keyspaces as replicated records.
 //!
 //! Shape: id -> record, and the ids that were dropped. A record is first *proposed* and not visible to
-//! clients. Only its creator can *establish* it, once a majority holds it and no rival of the same name is
+//! clients. Only its creator can *establish* it, once a majority holds it and no competitor of the same name is
 //! known. So at most one of two concurrent creations ever becomes visible, and no client writes into a
 //! keyspace that is withdrawn later. A drop is permanent and removes the record. Settings that can change are
 //! registers; their marker (hlc, store incarnation) is unique.
@@ -135,7 +135,7 @@ impl KeyspaceTable {
         self.records.iter().filter(|(_, r)| r.is_established).map(|(&id, r)| (id, r.info(id))).collect()
     }
 
-    /// Returns the classes of all records.
+    /// Returns the replication classes of all records.
     pub(super) fn classes(&self) -> BTreeSet<Class> {
         self.records.values().map(|record| record.created_as.class).collect()
     }

@@ -1,4 +1,4 @@
-//! Layouts in the system state: which are active, which one is the target, and the progress of transitions
+//! Layouts in the cluster metadata: which are active, which one is the target, and the progress of rebalancing
 //! between them.
 //!
 //! Shape: the first layout is formed by votes. Any node that needs a change publishes a later layout, and any
@@ -27,7 +27,7 @@ pub struct Fenced {
     pub layout: LayoutId,
 }
 
-/// Statement that a store has pulled its partitions of a class under `to` from enough holders of `from`.
+/// Statement that a store has pulled its partitions of a replication class under `to` from enough holders of `from`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Synced {
     pub store: Actor,
@@ -108,7 +108,7 @@ impl SystemState {
         !self.retired.contains(&fenced.layout) && self.fenced.insert(fenced)
     }
 
-    /// Records that a store has pulled a class.
+    /// Records that a store has pulled a replication class.
     pub(super) fn sync(&mut self, synced: Synced) -> bool {
         let is_over = self.retired.contains(&synced.from) || self.retired.contains(&synced.to);
         !is_over && self.synced.insert(synced)
@@ -128,7 +128,7 @@ impl SystemState {
         &self.fenced
     }
 
-    /// Returns which stores have pulled which classes, between active layouts.
+    /// Returns which stores have pulled which replication classes, between active layouts.
     #[must_use]
     pub const fn synced(&self) -> &BTreeSet<Synced> {
         &self.synced
@@ -155,7 +155,7 @@ impl SystemState {
         self.incarnation(node).is_some_and(|store| self.given_up.contains(&store))
     }
 
-    /// Returns the classes of all keyspaces, including those being created.
+    /// Returns the replication classes of all keyspaces, including those being created.
     #[must_use]
     pub fn classes(&self) -> BTreeSet<Class> {
         self.keyspaces.classes()

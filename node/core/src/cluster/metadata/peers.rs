@@ -1,6 +1,6 @@
-//! The other nodes, as the exchange of system states sees them.
+//! The other nodes, as the exchange of cluster metadata sees them.
 //!
-//! Invariants: at most one question per peer is open. `has_answered` is set only by a state from the peer's
+//! Invariants: at most one request per peer is open. `has_answered` is set only by a state from the peer's
 //! current incarnation, so an older store's "no layout" is never believed.
 
 use std::collections::BTreeMap;
@@ -19,14 +19,14 @@ pub(super) struct SystemPeer {
     pub(super) has_answered: bool,
     /// Fingerprint of the state that the peer was last known to hold.
     pub(super) known: Option<SystemId>,
-    /// The open question.
+    /// The open request.
     pub(super) asked: Option<OpenSystemAsk>,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OpenSystemAsk {
     pub(super) about: SystemId,
-    /// When the question expires.
+    /// When the request expires.
     pub(super) until: Instant,
 }
 
@@ -56,26 +56,26 @@ impl SystemPeers {
         }
     }
 
-    /// Forgets the peer's known fingerprint, so that the state is sent again.
+    /// Drops the peer's known fingerprint, so that the state is sent again.
     pub(super) fn differs(&mut self, node: NodeId) {
         if let Some(peer) = self.by_id.get_mut(&node) {
             peer.known = None;
         }
     }
 
-    /// Forgets the known fingerprints of all peers.
+    /// Drops the known fingerprints of all peers.
     pub(super) fn all_differ(&mut self) {
         self.by_id.values_mut().for_each(|peer| peer.known = None);
     }
 
-    /// Drops expired questions.
+    /// Drops expired requests.
     pub(super) fn expire(&mut self, now: Instant) {
         for peer in self.by_id.values_mut() {
             peer.asked = peer.asked.filter(|asked| asked.until > now);
         }
     }
 
-    /// Selects the peers to send the state `mine` to: reachable, without an open question, and not known to
+    /// Selects the peers to send the state `mine` to: reachable, without an open request, and not known to
     /// hold it.
     pub(super) fn begin_push(&mut self, mine: SystemId, now: Instant) -> Vec<NodeId> {
         let asked = OpenSystemAsk { about: mine, until: now + ANSWER_TIMEOUT };
@@ -112,5 +112,5 @@ impl SystemPeers {
     }
 }
 
-/// Timeout of a question; an exchange takes one round trip and one sync.
+/// Timeout of a request; an exchange takes one round trip and one sync.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,4 +1,4 @@
-//! Simulation of several nodes' system states, with an unreliable network and crashes that lose unsynced
+//! Simulation of several nodes' cluster metadata, with an unreliable network and crashes that lose unsynced
 //! data.
 //!
 //! Shape: virtual time. The seed decides which messages are lost, duplicated or delayed, which connections
@@ -264,7 +264,7 @@ impl World {
         }
     }
 
-    /// Proves the store's state after a delay, as members need time to answer whether they know more of it.
+    /// Proves the store's state after a delay, as members need time to respond whether they know more of it.
     fn prove(&mut self, node: usize) {
         let when = Instant(self.now.0 + self.below(400_000));
         let boot = self.machines[node].boot;
@@ -282,7 +282,7 @@ impl World {
             }
             SystemEffect::NoteSpreading(note) => self.machines[node].spreading = Some(note),
             SystemEffect::Ask { to, round, ask } => {
-                // The request id contains the asking node, so that the answer can be delivered.
+                // The request id contains the asking node, so that the response can be delivered.
                 let request = RequestId(round << 8 | node as u64);
                 let input = SystemInput::Asked { from: node_id(node), request, ask };
                 self.send(node, to, input);

@@ -1,6 +1,7 @@
-//! The part of the system state that says what may be forgotten: the day, the horizon, and the progress of each member.
+//! The part of the cluster metadata that says what may be purged: the day, the horizon, and the progress of each
+//! member.
 //!
-//! Shape: every field is merged by taking the greater value. The room `forgetting` decides what to write.
+//! Shape: every field is merged by taking the greater value. The module `forgetting` decides what to write.
 //! Source: docs/design/tombstone-gc.md.
 //! Invariant: the state is empty until all members understand it.
 
@@ -24,7 +25,7 @@ pub struct Horizon {
     pub day: Day,
     /// The stores of the round. All others are behind.
     pub stores: BTreeSet<Actor>,
-    /// The classes of the round. Other classes have no writes from before it.
+    /// The replication classes of the round. Other classes have no writes from before it.
     pub classes: BTreeSet<Class>,
 }
 
@@ -41,7 +42,7 @@ pub struct MemberProgress {
     pub settled: Option<(Day, RoundId)>,
 }
 
-/// Names the conditions of a round: the horizon before it, the layout, the stores and the classes.
+/// Names the conditions of a round: the horizon before it, the layout, the stores and the replication classes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RoundId(pub u64);
 

@@ -1,7 +1,7 @@
 //! The replicated state itself: one value with a join.
 //!
 //! What: proposals of first layouts with their votes, later layouts with the evidence for retiring them, the
-//! newest store of each member, keyspaces, credentials, and what may be forgotten.
+//! newest store of each member, keyspaces, credentials, and what may be purged.
 //! Join is commutative, associative and idempotent; equal states have equal bytes (`encoding`).
 //! The newest store of a member is a register with a count as its marker. A store that finds another one
 //! under its node's name writes its own above it, so no clock decides which is newer.
@@ -91,14 +91,14 @@ impl SystemState {
     /// Decodes canonical bytes.
     ///
     /// # Errors
-    /// The bytes are too long, have an unknown version, or are not canonical.
+    /// The bytes are too large, have an unknown version, or are not canonical.
     pub fn decode(bytes: &[u8]) -> Result<Self, StateError> {
         encoding::decode(bytes)
     }
 
     /// Returns the fingerprint of everything that decides where data is: layouts, votes, retirements,
-    /// incarnations, the horizon. It leaves out the evidence of transitions, which changes often and has no effect until a
-    /// layout is retired.
+    /// incarnations, the horizon. It leaves out the evidence of rebalancing, which changes often and has no effect
+    /// until a layout is retired.
     #[must_use]
     pub fn view(&self) -> ViewId {
         let Self { founding, layouts, retired, incarnations, given_up, stability, .. } = self.clone();

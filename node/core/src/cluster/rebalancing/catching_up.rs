@@ -1,7 +1,7 @@
 //! Decides which requests a node may serve while it is catching up.
 //!
 //! Shape: a node is *synced* if every active layout that lists it names its store. With any other store,
-//! after a wiped or restored directory or a log that lost acknowledged writes, the node is *catching up*. It
+//! after a wiped or restored directory or a WAL that lost acknowledged writes, the node is *catching up*. It
 //! first exchanges views with enough other holders of a partition. Then it stores and acknowledges writes,
 //! but refuses to read, scan, watch and mint, so that it never calls a lost object absent. This ends when it has
 //! pulled everything that is missing (`steps`). Source: docs/design/layouts.md#catching-up.

@@ -20,7 +20,7 @@ use super::{Effect, TransitionView};
 /// The partitions that this node gave away and still has rows of.
 #[derive(Debug, Default)]
 pub(super) struct DroppedPartitions {
-    /// Partitions that must still be compared, because their owners may lack something.
+    /// Partitions that need anti-entropy, because their owners may lack something.
     pub(super) unsynced_leftovers: BTreeSet<Partition>,
     /// Partitions to delete as soon as their loss is noted durably.
     partitions: BTreeSet<Partition>,
@@ -39,7 +39,7 @@ impl DroppedPartitions {
     /// Handles the list of partitions of which a store has rows.
     pub(super) fn listed(&mut self, view: &TransitionView<'_>, partitions: BTreeSet<Partition>, out: &mut Vec<Effect>) {
         let given_away = partitions.into_iter().filter(|partition| view.is_given_away(*partition));
-        // Without a keyspace in the partition's class, all its data was dropped, and there is nothing to
+        // Without a keyspace in the partition's replication class, all its data was dropped, and there is nothing to
         // compare.
         let has_keyspaces =
             |partition: &Partition| view.system.keyspaces().values().any(|info| info.spec.class == partition.class);
@@ -95,7 +95,7 @@ impl DroppedPartitions {
         self.dropping.insert((cell, id), partition);
     }
 
-    /// Notes that a store has deleted rows. Returns whether this room had asked for that; handoff deletes rows, too.
+    /// Notes that a store has deleted rows. Returns whether this module had asked for that; handoff deletes rows, too.
     pub(super) fn finished(&mut self, cell: CellId, id: DropId) -> bool {
         self.dropping.remove(&(cell, id)).is_some()
     }
@@ -105,7 +105,7 @@ impl DroppedPartitions {
         self.dropping.values().any(|dropping| *dropping == partition)
     }
 
-    /// Forgets the pending work of a store that has failed.
+    /// Drops the pending work of a store that has failed.
     pub(super) fn failed(&mut self, cell: CellId) {
         self.dropping.retain(|(of, _), _| *of != cell);
     }

@@ -8,20 +8,20 @@ use crate::cluster::metadata::SystemInput;
 
 #[derive(Debug)]
 pub(crate) enum Effect {
-    /// Record a completed step in the system state.
+    /// Record a completed step in the cluster metadata.
     Attest(SystemInput),
     /// Let repair pull exactly these partitions, each from its node. `Input::Pulled` or `NotPulled` follows for each.
     Pull(BTreeSet<(Partition, NodeId)>),
-    /// Let repair forget all pulls, so that it repeats completed ones if they are wanted again.
+    /// Let repair drop all pulls, so that it repeats completed ones if they are wanted again.
     /// `Input::PullsWithdrawn` follows at once, and continues the check.
     WithdrawPulls,
     /// Let gossip forget a member.
     Forget(NodeId),
     /// Ask each store for its partitions. `Input::Listed` follows for each.
     ListPartitions,
-    /// Let repair compare `Transition::unsynced_leftovers` with their owners.
+    /// Let repair run anti-entropy on `Transition::unsynced_leftovers` with their owners.
     CompareLeftovers,
-    /// A leftover was compared, so a departing node may be ready to stop.
+    /// A leftover was compared, so a leaving node may be ready to stop.
     LeftoverCompared,
     /// Note durably that the rows of these partitions are lost. `Input::LossNoted` follows.
     NoteLoss(BTreeSet<Partition>),

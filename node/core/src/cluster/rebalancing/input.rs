@@ -9,11 +9,11 @@ use shoal_storage::{CellId, DropId};
 pub(crate) enum Input {
     /// The time of `Transition::next_deadline` has come.
     Tick,
-    /// The durable system state or the set of reachable nodes has changed.
+    /// The durable cluster metadata or the set of reachable nodes has changed.
     Changed,
     /// `Effect::WithdrawPulls` was performed.
     PullsWithdrawn,
-    /// This store has met `peers_count` peers. A meeting changes no system state, so it causes no `Changed`.
+    /// This store has met `peers_count` peers. A meeting changes no cluster metadata, so it causes no `Changed`.
     Met { peers_count: usize },
     /// A lease has become durable, perhaps that of a new incarnation.
     Leased,
@@ -31,7 +31,7 @@ pub(crate) enum Input {
     LossNoted,
     /// A store has begun an `Effect::Drop`.
     Dropping { cell: CellId, id: DropId, partition: Partition },
-    /// A store has deleted rows, for this room or another one.
+    /// A store has deleted rows, for this module or another one.
     Dropped { cell: CellId, id: DropId },
     /// A store will not complete its pending work.
     StoreFailed(CellId),

@@ -1,6 +1,6 @@
 //! Chooses the nodes to pull partitions from, and notes the progress.
 //!
-//! Shape: a `PartitionPull` takes a partition from several of its sources. All pulls that a step of the transition
+//! Shape: a `PartitionPull` takes a partition from several of its sources. All pulls that a step of rebalancing
 //! needs begin together, and the step is checked again when the last of them is done. So the cost of a
 //! completed pull does not grow with their number.
 //! Invariants: a completed pull counts until its source gets another store. That store may have taken writes

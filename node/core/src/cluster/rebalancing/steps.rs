@@ -1,4 +1,4 @@
-//! The check: takes every step of a transition that the durable system state and the completed pulls allow.
+//! The check: takes every step of rebalancing that the durable cluster metadata and the completed pulls allow.
 //!
 //! Invariant: pulls that no longer count are withdrawn from repair before new ones are chosen.
 
@@ -102,7 +102,7 @@ impl Transition {
         }
     }
 
-    /// Chooses the pulls of partitions that come in from an older layout. Attests each class for which they
+    /// Chooses the pulls of partitions that come in from an older layout. Attests each replication class for which they
     /// are complete.
     fn take_in(
         &mut self,
@@ -205,7 +205,7 @@ fn forget_former_members(view: &TransitionView<'_>, rings: &Rings, out: &mut Vec
     out.extend(gone.map(|(member, _)| member.node).filter(is_former).map(Effect::Forget));
 }
 
-/// Returns what the system state tells of the stores of both layouts' members.
+/// Returns what the cluster metadata tells of the stores of both layouts' members.
 pub(crate) fn evidence(state: &SystemState, step: TransitionStep<'_>) -> Evidence {
     let (from, to) = (step.from.layout().id(), step.to.layout().id());
     let members = || step.from.layout().members().iter().chain(step.to.layout().members()).copied();

@@ -33,7 +33,7 @@ pub(crate) struct TransitionView<'a> {
 }
 
 impl TransitionView<'_> {
-    /// Returns the classes of all keyspaces, also of those that are only proposed.
+    /// Returns the replication classes of all keyspaces, also of those that are only proposed.
     pub(super) fn classes(&self) -> BTreeSet<Class> {
         self.system.state().classes()
     }

@@ -4,7 +4,7 @@
 //! Shape: a minimum-cost flow. Each partition sends `replicas` units through its zones to nodes, at most the
 //! zone cap through each zone. A unit costs the node's score. Without caps on nodes, the cheapest flow gives
 //! every partition its best nodes; this is the start. While a node is above its cap, the cheapest chain of
-//! exchanges moves one unit from it to a node with room. (Successive shortest paths: Busacker & Gowen 1960.
+//! exchanges moves one unit from it to a node with capacity. (Successive shortest paths: Busacker & Gowen 1960.
 //! Giving up a replica has a negative cost, so the search is Bellman & Ford with a queue.) If no chain
 //! exists, the node stays above its cap.
 //! Why not a stable matching: there, a full node refuses the partitions that it scores worst, without regard
@@ -100,7 +100,7 @@ impl<'a> Assignment<'a> {
         }
     }
 
-    /// Finds the cheapest path from a node above its cap to a node with room.
+    /// Finds the cheapest path from a node above its cap to a node with capacity.
     fn cheapest_path(&self) -> Option<Vec<Stop>> {
         let mut search = Search::new(self.index(Stop::Zone(self.partitions_count, 0)));
         for node in (0..self.loads.len()).filter(|&node| self.loads[node] > self.shares.caps[node]) {

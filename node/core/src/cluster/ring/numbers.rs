@@ -1,7 +1,7 @@
-//! Quorum numbers: how many replicas a class has in a layout, and how many of them a request needs.
+//! Quorum numbers: how many replicas a replication class has in a layout, and how many of them a request needs.
 //!
-//! Shape: N = min(n, nodes). R and W are a majority of N if the class asks for 0, else min(r, N), min(w, N).
-//! Three more numbers control the transition from an older layout to its successor. P = N - W + 1 old holders
+//! Shape: N = min(n, nodes). R and W are a majority of N if the replication class asks for 0, else min(r, N), min(w,
+//! N). Three more numbers control the rebalancing from an older layout to its successor. P = N - W + 1 old holders
 //! have every acknowledged write among them, so a new holder pulls from that many. F = max(N - R + 1,
 //! N - W + 1, N / 2 + 1, W) old holders must know the successor before the older layout is retired. They
 //! refuse requests that do not know it, so no quorum is left under the older layout alone, and of two nodes
@@ -12,7 +12,7 @@
 use shoal_protocol::id::Class;
 use shoal_storage::rules::Rule;
 
-/// Quorum numbers of one class in one layout.
+/// Quorum numbers of one replication class in one layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Numbers {
     /// Replicas.
@@ -21,7 +21,7 @@ pub struct Numbers {
     pub r: u8,
     /// Acks that a write needs.
     pub w: u8,
-    /// Whether the layout has fewer nodes than the class wants replicas.
+    /// Whether the layout has fewer nodes than the replication class wants replicas.
     pub under_replicated: bool,
 }
 

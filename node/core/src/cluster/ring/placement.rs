@@ -2,7 +2,7 @@
 //!
 //! Shape: each node has a score for every partition (`rendezvous`) and a cap on its number of partitions
 //! (`shares`). Partitions go to the nodes with the best scores at the lowest total cost within the caps
-//! (`assignment`). If the caps leave no room, some nodes go above theirs.
+//! (`assignment`). If the caps leave no capacity, some nodes go above theirs.
 //! Source: docs/design/layouts.md#placement; docs/decisions/0013.
 //! Invariants: a partition's owners are different nodes, at most the zone cap in one zone; the map is a pure
 //! function of (intent, replicas, partitions), whatever layouts came before.
@@ -21,7 +21,7 @@ use super::shares::{ShareHolder, Shares};
 pub struct PreferenceList {
     /// The owners, best score first.
     pub primaries: Vec<NodeId>,
-    /// Nodes that stand in for unavailable owners, in this order: zones without an owner first, then by
+    /// Fallbacks for unavailable owners, in this order: zones without an owner first, then by
     /// score.
     pub fallbacks: Vec<NodeId>,
 }

@@ -1,4 +1,4 @@
-//! The transition from an older layout to the target: which node pulls which partition, and when the older
+//! The rebalancing from an older layout to the target: which node pulls which partition, and when the older
 //! layout can be retired.
 //!
 //! Shape: `TransitionStep` has two rings. If the same stores hold a partition under both, every quorum under one is a
@@ -16,7 +16,7 @@ use shoal_protocol::id::{Class, NodeId, PARTITIONS_COUNT, Partition};
 
 use super::Ring;
 
-/// The transition from an older layout to the target.
+/// The rebalancing from an older layout to the target.
 #[derive(Clone, Copy, Debug)]
 pub struct TransitionStep<'a> {
     /// Ring of the older layout.
@@ -30,7 +30,7 @@ pub struct TransitionStep<'a> {
 pub struct Evidence {
     /// Nodes that know the target durably.
     pub fenced: BTreeSet<NodeId>,
-    /// Nodes that have pulled everything of a class that they must hold, from the older layout.
+    /// Nodes that have pulled everything of a replication class that they must hold, from the older layout.
     pub synced: BTreeSet<(NodeId, Class)>,
     /// Nodes whose store is lost for ever. No count waits for them.
     pub gone: BTreeSet<NodeId>,
@@ -58,13 +58,13 @@ impl TransitionStep<'_> {
         self.from.numbers(partition.class) != self.to.numbers(partition.class) || holders(self.from) != holders(self.to)
     }
 
-    /// Returns the partitions of a class that a node must pull.
+    /// Returns the partitions of a replication class that a node must pull.
     pub fn incoming(&self, class: Class, node: NodeId) -> impl Iterator<Item = Partition> + '_ {
         partitions(class)
             .filter(move |partition| self.to.preference(*partition).is_primary(node) && self.moves(*partition))
     }
 
-    /// Returns whether the older layout can be retired, given the classes of all keyspaces.
+    /// Returns whether the older layout can be retired, given the replication classes of all keyspaces.
     pub fn is_over(&self, classes: impl IntoIterator<Item = Class>, evidence: &Evidence) -> bool {
         let layout = self.from.layout();
         // If two nodes are given weight 0 at the same time, the target can be empty. Then the older layout

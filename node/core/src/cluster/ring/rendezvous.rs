@@ -17,8 +17,8 @@ use shoal_protocol::id::NodeId;
 pub(super) struct Score(pub(super) i64);
 
 impl Score {
-    /// Computes the scores of a node for all partition indexes. They do not depend on the class, so a class
-    /// with fewer replicas has a subset of the owners.
+    /// Computes the scores of a node for all partition indexes. They do not depend on the replication class, so a
+    /// replication class with fewer replicas has a subset of the owners.
     pub(super) fn of_node(node: NodeId, weight: u32, partitions_count: u16) -> Vec<Self> {
         let mut hashes: Vec<(u64, usize)> =
             (0..partitions_count).map(|index| (hash(node, index), usize::from(index))).collect();

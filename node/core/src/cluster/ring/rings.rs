@@ -1,4 +1,4 @@
-//! The rings of all active layouts. During a transition, a request needs its quorum in each of them.
+//! The rings of all active layouts. During rebalancing, a request needs its quorum in each of them.
 //!
 //! Shape: the ring of the target layout, then those of the older ones.
 //! Source: docs/design/layouts.md#rebalancing. Invariant: there is at least one.

@@ -1,11 +1,11 @@
-//! Starts requests in a fair order when clients send more than the node can start at once.
+//! Fair queuing: starts requests in a fair order when clients send more than the node can start at once.
 //!
-//! Shape: a *turn* is everything that the node handles at one `now`, which is one round of the host's event
-//! loop. Requests start at once until they have used up the turn. The others wait here, and each later turn
-//! takes one request from every client, over and over. So a client that sends little waits for one turn at
+//! Shape: an *iteration* is everything that the node handles at one `now`, which is one round of the host's event
+//! loop. Requests start at once until they have used up the iteration. The others wait here, and each later iteration
+//! takes one request from every client, over and over. So a client that sends little waits for one iteration at
 //! most, however much the others send.
-//! If an input keeps the event loop busy for long, turns get short. Requests of a client that pauses
-//! (`crate::admission::Pauses`) wait until its pause has ended.
+//! If an input keeps the event loop busy for long, iterations get short. Requests of a client that is throttled
+//! (`crate::admission::Pauses`) wait until its throttle has ended.
 //! Invariants: requests of one client start in the order in which they came. A tick that comes `SWEEP_EVERY` after the
 //! deadline of a request leaves that request nowhere in a queue.
 
@@ -20,7 +20,7 @@ use shoal_protocol::time::Instant;
 use crate::admission::LONG_INPUT;
 use crate::coordinator::{Call, ReplySlot};
 
-/// A request that waits for its turn.
+/// A request that waits in the backlog.
 #[derive(Debug)]
 pub(crate) struct PendingCall<T> {
     pub(crate) reply: ReplySlot<T>,
@@ -31,17 +31,17 @@ pub(crate) struct PendingCall<T> {
 #[derive(Debug)]
 pub(crate) struct Backlog<T> {
     queues: BTreeMap<PrincipalId, VecDeque<PendingCall<T>>>,
-    /// The clients that pause, each with the end of its pause and its waiting requests.
+    /// The clients that are throttled, each with the end of its throttle and its waiting requests.
     pausing: BTreeMap<PrincipalId, (Instant, VecDeque<PendingCall<T>>)>,
     /// Number of requests in `queues`.
     count: usize,
     /// The client whose request started last.
     last: Option<PrincipalId>,
-    /// The `now` of the current turn.
+    /// The `now` of the current loop iteration.
     turn: Instant,
-    /// The cost of the requests that this turn has started.
+    /// The cost of the requests that this loop iteration has started.
     spent: usize,
-    /// The cost of the requests that a turn may start.
+    /// The cost of the requests that a loop iteration may start.
     turn_cost_max: usize,
     /// When expired requests were last removed.
     swept_at: Instant,
@@ -66,7 +66,7 @@ impl<T: Copy> Backlog<T> {
         self.count + self.pausing.values().map(|(_, queue)| queue.len()).sum::<usize>()
     }
 
-    /// Returns whether a request waits for the next turn. Requests of pausing clients wait for longer.
+    /// Returns whether a request waits for the next loop iteration. Requests of throttled clients wait for longer.
     pub(crate) const fn is_behind(&self) -> bool {
         self.count > 0
     }
@@ -91,7 +91,7 @@ impl<T: Copy> Backlog<T> {
         }
     }
 
-    /// Removes and returns the request that starts next; `None` if this turn is used up.
+    /// Removes and returns the request that starts next; `None` if this loop iteration is used up.
     pub(crate) fn pop(&mut self, now: Instant) -> Option<PendingCall<T>> {
         self.end_pauses(now);
         if self.count == 0 || !self.has_time(now) {
@@ -114,7 +114,7 @@ impl<T: Copy> Backlog<T> {
         Some(late)
     }
 
-    /// Adapts the turns to the time that the last input has taken.
+    /// Adapts the loop iterations to the time that the last input has taken.
     pub(crate) fn took(&mut self, time: Duration) {
         self.turn_cost_max = if time < LONG_INPUT { (2 * self.turn_cost_max).min(TURN_COST) } else { 1 };
     }
@@ -127,7 +127,7 @@ impl<T: Copy> Backlog<T> {
         pause.1.extend(queue);
     }
 
-    /// Returns the end of a client's pause; a time in the past if it has none.
+    /// Returns the end of a client's throttle; a time in the past if it has none.
     pub(crate) fn paused_until(&self, principal: PrincipalId) -> Instant {
         self.pausing.get(&principal).map_or(Instant(0), |(until, _)| *until)
     }
@@ -183,7 +183,7 @@ impl<T: Copy> Backlog<T> {
         }
     }
 
-    /// Returns whether the turn has time for another request. A new `now` begins a new turn.
+    /// Returns whether the loop iteration has time for another request. A new `now` begins a new iteration.
     fn has_time(&mut self, now: Instant) -> bool {
         if std::mem::replace(&mut self.turn, now) != now {
             self.spent = 0;
@@ -192,7 +192,7 @@ impl<T: Copy> Backlog<T> {
     }
 }
 
-/// Returns the cost of starting a request: 1 for a short one.
+/// Returns the cost of starting a request: 1 for a small one.
 fn cost(request: &DataRequest) -> usize {
     1 + decoded_bytes(request) / DELTA_BYTES_PER_COST
 }
@@ -205,10 +205,10 @@ pub(crate) fn decoded_bytes(request: &DataRequest) -> usize {
 
 /// Least time between two searches for expired requests. A search of ten thousand requests takes far less.
 pub(crate) const SWEEP_EVERY: Duration = Duration::from_millis(10);
-/// Cost of the requests that one turn may start. They take about a millisecond, measured with gets and small
-/// puts. A turn must be short, because a request waits for several turns of several nodes.
+/// Cost of the requests that one loop iteration may start. They take about a millisecond, measured with gets and small
+/// puts. An iteration must be short, because a request waits for several iterations of several nodes.
 const TURN_COST: usize = 32;
-/// Bytes of a value that cost as much as a short request. Guess: half of what was measured, because replicas
+/// Bytes of a value that cost as much as a small request. Guess: half of what was measured, because replicas
 /// read them, too.
 const BYTES_PER_COST: usize = 16 << 10;
 /// The same for a delta or a context, which may consist of many small parts. Measured with maps of counters.

@@ -9,7 +9,7 @@ use shoal_protocol::id::PrincipalId;
 
 use crate::coordinator::{Coordinator, OpId, PeerResponse};
 
-/// The bytes and the client of the largest request or answer of an input. Of equal ones, the last counts.
+/// The bytes and the client of the largest request or response of an input. Of equal ones, the last counts.
 #[derive(Debug, Default)]
 pub(crate) struct HeaviestWork(Option<(usize, PrincipalId)>);
 
@@ -23,18 +23,18 @@ impl HeaviestWork {
 
 impl<T: Copy> Coordinator<T> {
     /// Takes the time that the event loop has spent on the last input. Returns the bytes and the client of the largest
-    /// request or answer of that input.
+    /// request or response of that input.
     pub fn took(&mut self, time: Duration) -> Option<(usize, PrincipalId)> {
         self.backlog.took(time);
         self.heaviest.0.take()
     }
 
-    /// Counts work on an answer that has left the coordinator.
+    /// Counts work on a response that has left the coordinator.
     pub fn note_work(&mut self, principal: PrincipalId, bytes: usize) {
         self.heaviest.note(principal, bytes);
     }
 
-    /// Counts the objects in the answer of a replica as work for the client of the operation `id`.
+    /// Counts the objects in the response of a replica as work for the client of the operation `id`.
     pub(crate) fn weigh_answer(&mut self, id: OpId, response: &PeerResponse) {
         if let Some(entry) = self.ops.get(&id)
             && let bytes @ 1.. = entry.op.work_bytes(response)

@@ -1,4 +1,4 @@
-//! Counts the memory of answers against the client's share.
+//! Counts the memory of responses against the client's share.
 
 use shoal_protocol::client::{ClientResponse, Row};
 use shoal_protocol::error::RequestError;
@@ -8,30 +8,30 @@ use crate::coordinator::op::Op;
 use crate::coordinator::overloaded;
 use crate::coordinator::step::Step;
 
-/// Counts the bytes of a step's result in `held`. If there is no room for them, a read is refused; the second
+/// Counts the bytes of a step's result in `held`. If there is no capacity for them, a read is refused; the second
 /// value tells whether this has happened.
 pub(crate) fn hold(held: &mut Hold, op: &Op, step: Step) -> (Step, bool) {
     let needed = match &step {
         Step::Pending => op.held_bytes(),
         Step::Answer(result) if result.is_ok() || result_bytes(result) > 0 => result_bytes(result),
-        // The open questions of a scan take over its memory (`unanswered`).
+        // The open replica requests of a scan take over its memory (`unanswered`).
         Step::Answer(_) if matches!(op, Op::Scan(_)) => 0,
         Step::Answer(_) => return (step, false),
     };
     match op {
-        // Never refused: there was room for each item, and the client must learn the results of its writes.
+        // Never refused: there was capacity for each item, and the client must learn the results of its writes.
         Op::Batch(_) => held.set(needed),
         // Never refused, because a replica may have the write. The client's next reads are refused instead.
         Op::Write(_) if needed > held.bytes() => held.set(needed),
         Op::Write(_) => {}
         Op::Proposing(proposing) if proposing.is_write() => {}
-        // Otherwise one long row could keep a backup from passing it while another client holds the budget.
+        // Otherwise one large row could keep a backup from passing it while another client holds the budget.
         Op::Scan(_) if matches!(step, Step::Answer(_)) && held.overdraw_to(needed) => held.set(needed),
         Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Proposing(_) | Op::Confirming(_) if !held.grow_to(needed) => {
             return (overloaded(), true);
         }
         Op::Read(_) | Op::Scan(_) | Op::Watch(_) | Op::Proposing(_) | Op::Confirming(_) => {
-            // The answer can be smaller than all that replicas have shown.
+            // The response can be smaller than all that replicas have shown.
             if matches!(step, Step::Answer(_)) {
                 held.set(needed);
             }
@@ -40,7 +40,7 @@ pub(crate) fn hold(held: &mut Hold, op: &Op, step: Step) -> (Step, bool) {
     (step, false)
 }
 
-/// Returns the approximate size of the objects and contexts in an answer.
+/// Returns the approximate size of the objects and contexts in a response.
 pub(crate) fn result_bytes(result: &Result<ClientResponse, RequestError>) -> usize {
     match result {
         Ok(response) => bytes_of(response),

@@ -48,7 +48,7 @@ impl Waiting {
     }
 
     /// Returns when to check again whether there is memory. A timer is needed because clients free memory by
-    /// reading their answers, and the coordinator is not told.
+    /// reading their responses, and the coordinator is not told.
     pub(crate) const fn next_deadline(&self) -> Option<Instant> {
         self.look_at
     }
@@ -59,5 +59,5 @@ impl Waiting {
     }
 }
 
-/// Pause between two checks. Guess: a few round trips between nodes.
+/// Delay between two checks. Guess: a few round trips between nodes.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(5);

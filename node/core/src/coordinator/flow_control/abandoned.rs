@@ -1,6 +1,6 @@
-//! Questions that replicas have not answered when their operation ends.
+//! Requests that replicas have not responded to when their operation ends.
 //!
-//! Invariant: a client cannot pile up work at replicas by leaving, or by short deadlines. The questions of a watch are
+//! Invariant: a client cannot pile up work at replicas by leaving, or by short deadlines. The requests of a watch are
 //! cancelled or no longer sent, like those of a read or a write. The pages of a scan count against the client's share until they
 //! arrive, but never with more than the scan had reserved.
 
@@ -33,7 +33,7 @@ impl AbandonedPages {
 }
 
 impl<T: Copy> Coordinator<T> {
-    /// Gives up the open questions of an operation that has ended.
+    /// Gives up the open replica requests of an operation that has ended.
     pub(crate) fn give_up_questions(&mut self, now: Instant, ended: &RunningOp<T>) {
         if !ended.op.asks_outstanding() {
             return;

@@ -1,6 +1,6 @@
-//! The questions that wait for room in a window, in the order in which they are due.
+//! The replica requests that wait for capacity in a window, in the order in which they are due.
 //!
-//! Invariant: only `drop_expired` looks at all questions. One client can make tens of thousands of them wait.
+//! Invariant: only `drop_expired` looks at all requests. One client can make tens of thousands of them wait.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,9 +11,9 @@ use super::{Ask, delta_bytes};
 
 #[derive(Debug)]
 pub(super) struct AskQueue<T> {
-    /// Each question, with the number at which it is due.
+    /// Each request, with the number at which it is due.
     asks: BTreeMap<RequestId, (u64, Ask<T>)>,
-    /// The order of the questions of each client that has any.
+    /// The order of the requests of each client that has any.
     orders: BTreeMap<Option<PrincipalId>, BTreeSet<(u64, RequestId)>>,
     delta_bytes: usize,
 }
@@ -35,7 +35,7 @@ impl<T> AskQueue<T> {
         self.orders.contains_key(&principal)
     }
 
-    /// Returns the bytes of all deltas and operations in the questions.
+    /// Returns the bytes of all deltas and operations in the requests.
     pub(super) const fn delta_bytes(&self) -> usize {
         self.delta_bytes
     }
@@ -46,7 +46,7 @@ impl<T> AskQueue<T> {
         self.asks.insert(ask.ask, (due, ask));
     }
 
-    /// Looks at the first question of each client, and returns the selected one that is due first.
+    /// Looks at the first request of each client, and returns the selected one that is due first.
     pub(super) fn first_among(&self, is_selected: impl Fn(&Ask<T>) -> bool) -> Option<&Ask<T>> {
         let firsts = self.orders.values().filter_map(|order| self.asks.get(&order.first()?.1));
         firsts.filter(|(_, ask)| is_selected(ask)).min_by_key(|(due, ask)| (*due, ask.ask)).map(|(_, ask)| ask)

@@ -1,4 +1,4 @@
-//! Decides when a read asks one more replica: when an answer takes longer than 95 % of the recent ones did.
+//! Hedged reads: a read asks one more replica when a response takes longer than 95 % of the recent ones did.
 //!
 //! Shape: the last `SAMPLES_COUNT` latencies in a ring buffer, for all replicas together and for each one. The percentile is computed again after every
 //! `REFRESH_COUNT` samples. Units: `Duration` on the monotonic clock. Source: Dean & Barroso, The Tail at
@@ -17,7 +17,7 @@ pub(crate) struct Hedge {
 }
 
 impl Hedge {
-    /// Adds the latency of a replica's answer.
+    /// Adds the latency of a replica's response.
     pub(crate) fn record(&mut self, node: NodeId, latency: Duration) {
         self.all.record(latency);
         self.by_node.entry(node).or_default().record(latency);
@@ -62,11 +62,11 @@ impl Latencies {
 /// Latencies that are kept: enough for a stable 95th percentile, few enough to follow a change within
 /// seconds.
 const SAMPLES_COUNT: usize = 256;
-/// Answers between two computations. Each one looks at all samples.
+/// Responses between two computations. Each one looks at all samples.
 const REFRESH_COUNT: usize = 64;
 /// The delay before anything was measured. Guess, to be measured by the benchmarks.
 const DELAY_FIRST: Duration = Duration::from_millis(50);
-/// The shortest delay. With a shorter one, the additional questions cost more than they save.
+/// The shortest delay. With a shorter one, the additional replica requests cost more than they save.
 const DELAY_MIN: Duration = Duration::from_millis(2);
 /// The longest delay: even if most replicas are slower than this, another one is asked.
 const DELAY_MAX: Duration = Duration::from_millis(500);

@@ -32,7 +32,7 @@ impl Read {
                     continue;
                 }
                 let delta = held.map_or_else(|| merged.clone(), |(_, held)| merged.delta_for(held)).encode();
-                // If a later answer changes the merged object, the replica gets only the difference.
+                // If a later response changes the merged object, the replica gets only the difference.
                 *shown = digest;
                 let place = self.place.clone();
                 cx.notify(*node, ReplicaRequest::Apply { place, delta, cause: ApplyCause::ReadRepair });

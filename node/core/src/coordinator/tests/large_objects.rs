@@ -1,4 +1,4 @@
-//! Reads of long objects from other nodes, under flow control.
+//! Reads of large objects from other nodes, under flow control.
 
 use super::*;
 
@@ -53,7 +53,7 @@ fn long_answers_wait_while_their_client_pauses() {
     scene.wait(9);
     assert!(scene.answered.is_none());
 
-    // Each turn handles one answer, and a read needs two.
+    // Each loop iteration handles one response, and a read needs two.
     (0..6).for_each(|_| scene.wait(1));
     assert_eq!(scene.trace.matches("response 9 got").count(), 3, "{}", scene.trace);
 }
@@ -108,7 +108,7 @@ fn answered_reads_do_not_pile_up_for_a_slow_replica() {
     scene.deadline = Duration::from_secs(60);
     for _ in 0..2 * LATE_READS_MAX {
         scene.start(get(Some(1)));
-        // After the hedge delay, two replicas are asked. One of them answers.
+        // After the hedge delay, two replicas are asked. One of them responds.
         while scene.asks.len() < 2 {
             scene.wait(1);
         }

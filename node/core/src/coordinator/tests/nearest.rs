@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Reads a key until the own replica has answered. Returns the other replicas that were asked.
+/// Reads a key until the own replica has responded. Returns the other replicas that were asked.
 fn read(scene: &mut Scene) -> Vec<u64> {
     scene.start(get(None));
     let fresh = scene.state(&put(1));

@@ -15,7 +15,7 @@ fn scene_of(count: u64, quorum: QuorumMode) -> Scene {
 }
 
 impl Scene {
-    /// Returns the primaries of the key in the order in which they are asked to admit a write, and the
+    /// Returns the primaries of the key in the order in which they are asked to validate a write, and the
     /// fallbacks.
     fn preference(&self) -> (Vec<u64>, Vec<u64>) {
         let list = self.rings.target().preference(place().partition(CLASS));
@@ -39,8 +39,8 @@ fn a_missed_write_is_delivered_by_one_primary_that_acknowledged_it() {
     scene.answer(1, PeerResponse::Admitted);
     scene.answer(1, applied());
     scene.answer(2, applied());
-    // The coordinator waits for a slow replica after it has answered the client. The missed write is noted at the
-    // deadline.
+    // The coordinator waits for a slow replica after it has responded to the client. The pending handoff is noted at
+    // the deadline.
     scene.alive.insert(NodeId(3));
     scene.start(write(None));
     scene.answer(1, PeerResponse::Admitted);

@@ -30,7 +30,7 @@ impl Scene {
         self.coordinator.budget.held()
     }
 
-    /// Returns the error code of the last answer; empty if it was a success, or if there was none.
+    /// Returns the error code of the last response; empty if it was a success, or if there was none.
     fn refusal(&mut self) -> &'static str {
         self.answered.take().and_then(Result::err).map_or("", |error| error.code())
     }
@@ -127,7 +127,7 @@ fn short_removals_count_with_the_context_that_they_have_read() {
 
 #[test]
 fn scans_wait_for_room_and_the_client_that_holds_least_comes_first() {
-    // Room for two pages.
+    // Capacity for two pages.
     let mut scene = Scene::with_budget(256 << 10);
     (0..4).for_each(|_| scene.ask_as("hog", scan()));
     scene.ask_as("bob", scan());
@@ -401,7 +401,7 @@ fn answered_writes_do_not_pile_up_for_a_slow_replica_and_are_noted_as_missed() {
     assert!(kept_count < 40, "{kept_count} MiB are in flight or wait");
     assert_eq!(scene.trace.matches("1 hands off to 2").count(), 100 - kept_count);
 
-    // The replica answers again, and gets only the writes that were kept.
+    // The replica responds again, and gets only the writes that were kept.
     while let Some((ask, _)) = scene.asks.pop() {
         scene.run(|coordinator, around, out| coordinator.answered(around, ask, applied(), out));
     }

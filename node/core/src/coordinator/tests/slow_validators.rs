@@ -1,4 +1,4 @@
-//! Writes whose first replica does not answer.
+//! Writes whose first replica does not respond.
 
 use shoal_protocol::client::Operate;
 use shoal_protocol::object::Totals;
@@ -6,7 +6,7 @@ use shoal_protocol::object::Totals;
 use super::*;
 
 /// Creates a scene in which the node's own replica is asked last, because it is catching up. So other
-/// replicas must admit the write, and they can be slow.
+/// replicas must validate the write, and they can be slow.
 fn scene() -> Scene {
     let mut scene = Scene::new();
     scene.replaced.insert(NodeId(1), store_generation(1));
@@ -51,7 +51,7 @@ fn a_replica_that_was_too_slow_can_still_admit_the_write_after_another_one_has_r
     assert_eq!(scene.answered, Some(Err(RequestError::ContextMismatch)));
 }
 
-/// Returns the answer of a replica that has bound the operation of `operate`.
+/// Returns the response of a replica that has bound the operation of `operate`.
 fn bound(author: u64) -> PeerResponse {
     let author = Actor::incarnation(author);
     let mint = Mint { dot: Dot { actor: author, n: 7 }, prev: 5, hlc: Hlc(1), total: Some(Totals { p: 1, n: 0 }) };

@@ -12,7 +12,7 @@ fn bound(actor: Actor, operation: &Operation, observed: &Object) -> Object {
     bind(operation, &mint, observed).unwrap()
 }
 
-/// Returns the counter of a replica that has not forgotten yet, but has received a sum with a reset.
+/// Returns the counter of a replica that has not purged yet, but has received a sum with a reset.
 fn counter_with_sum_and_no_floor() -> Object {
     let whole = bound(Actor::incarnation(1).until(SUMMED), &Operation::CounterAdd { by: 5 }, &Object::default());
     let mut summed = whole.clone();

@@ -1,4 +1,4 @@
-//! Watches: which replicas are asked, when the client gets an answer, and what its cursor contains.
+//! Watches: which replicas are asked, when the client gets a response, and what its cursor contains.
 
 use bytes::Bytes;
 use shoal_protocol::client::Row;
@@ -31,7 +31,7 @@ impl Scene {
         }
     }
 
-    /// Gives `node`'s answer to all open questions to it. Returns the rows that watches got.
+    /// Gives `node`'s response to all open replica requests to it. Returns the rows that watches got.
     fn answer_all(&mut self, node: u64, response: &PeerResponse) -> Vec<Row> {
         let (asks, others) = self.asks.drain(..).partition::<Vec<_>, _>(|(_, to)| to.0 == node);
         self.asks = others;
@@ -49,7 +49,7 @@ impl Scene {
         rows
     }
 
-    /// Lets ten watches read a key that replica 1 has reported. Returns the number of questions for it.
+    /// Lets ten watches read a key that replica 1 has reported. Returns the number of requests for it.
     fn watch_tenfold(&mut self) -> usize {
         self.deadline = Duration::from_secs(20);
         let cursor = self.cursor();
@@ -146,7 +146,7 @@ fn the_watches_of_a_pausing_client_merge_nothing_until_the_pause_has_ended() {
     assert_eq!(scene.changes().rows.len(), 1);
 }
 
-/// Starts five watches to which replica 1 shows different long objects. They share the one open question, to replica 2.
+/// Starts five watches to which replica 1 shows different large objects. They share the one open request, to replica 2.
 fn show_different_long_objects(scene: &mut Scene) {
     scene.deadline = Duration::from_secs(20);
     let cursor = scene.cursor();

@@ -1,4 +1,4 @@
-//! The words for questions and answers in traces.
+//! The words for replica requests and responses in traces.
 
 use super::*;
 

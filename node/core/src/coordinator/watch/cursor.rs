@@ -26,7 +26,7 @@ impl ReplicaProgress {
     }
 }
 
-/// The client's position: it comes with each answer and is sent back with the next request.
+/// The client's position: it comes with each response and is sent back with the next request.
 #[derive(Debug, Serialize, Deserialize)]
 struct Cursor {
     version: u8,
@@ -57,5 +57,5 @@ pub(super) fn place_hash(place: &Place, partition: Option<u16>) -> u64 {
 }
 
 const CURSOR_VERSION: u8 = 1;
-/// Room for marks of a hundred replicas, many more than a partition has.
+/// Space for marks of a hundred replicas, many more than a partition has.
 const CURSOR_BYTES_MAX: usize = 4 << 10;

@@ -1,8 +1,8 @@
 //! The rows that watches share: merged, encoded and sealed once, however many clients watch the key.
 //!
-//! Shape: `Shows` hands one answer of a replica to many watches, one after the other. Most of them have been
+//! Shape: `Shows` hands one response of a replica to many watches, one after the other. Most of them have been
 //! shown the same objects, so the row of the first one is also that of the others. The rows are dropped when
-//! all watches have the answer.
+//! all watches have the response.
 //! Invariant: objects are decoded only if replicas have shown different ones.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +13,7 @@ use shoal_protocol::causality::{ContextKeys, EncodedContext};
 use shoal_protocol::client::Row;
 use shoal_protocol::object::{Conflict, DecodeError, Object};
 
-/// The rows of one answer, by place and by the objects that they were merged from.
+/// The rows of one response, by place and by the objects that they were merged from.
 #[derive(Debug, Default)]
 pub(crate) struct SharedRows {
     rows: BTreeMap<(Place, BTreeSet<Bytes>), Row>,

@@ -1,14 +1,14 @@
-//! Shares answers between watches: a changed object is fetched once from each node, however many clients
+//! Shares responses between watches: a changed object is fetched once from each node, however many clients
 //! watch it.
 //!
-//! Shape: the first question for an object is sent. While it is not answered, further questions for the same
-//! object *follow* it: they are not sent, and get its answer. If that answer is older than the change that a
+//! Shape: the first request for an object is sent. While it has no response, further requests for the same
+//! object *follow* it: they are not sent, and get its response. If that response is older than the change that a
 //! watch has heard of, the watch asks again. A watch also asks again if the replica has refused another principal as overloaded.
-//! `shared_rows` merges the answers once for all watches.
-//! An answer can have thousands of followers. So they get it in portions, over several turns of the event loop.
-//! Invariant: a question never waits for one that may stay without an answer. When the first question is
+//! `shared_rows` merges the responses once for all watches.
+//! A response can have thousands of followers. So they get it in portions, over several iterations of the event loop.
+//! Invariant: a request never waits for one that may stay without a response. When the first request is
 //! close to its deadline, the next one with a later deadline is sent, and takes over the followers. A principal can delay its
-//! own questions at a replica, so the followers of other principals ask again after `PATIENCE`.
+//! own requests at a replica, so the followers of other principals ask again after `PATIENCE`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -20,17 +20,17 @@ use shoal_protocol::time::Instant;
 
 use crate::coordinator::{Ask, ClusterView, Coordinator, Effect};
 
-/// The questions for changed objects that are not answered yet.
+/// The requests for changed objects that have no response yet.
 #[derive(Debug, Default)]
 pub(crate) struct Shows {
-    /// The question that others can follow, for each node and object.
+    /// The request that others can follow, for each node and object.
     leading: BTreeMap<(NodeId, Place), RequestId>,
     open: BTreeMap<RequestId, OpenShow>,
-    /// The questions that other principals follow, by the time at which these ask again.
+    /// The requests that other principals follow, by the time at which these ask again.
     followed: BTreeSet<(Instant, RequestId)>,
-    /// The answers that some followers have not got yet. They take turns.
+    /// The responses that some followers have not got yet. They are served round robin.
     due: VecDeque<(SharedAnswer, VecDeque<RequestId>)>,
-    /// The current turn, and the followers that it has served.
+    /// The current loop iteration, and the followers that it has served.
     served: (Instant, usize),
 }
 
@@ -45,19 +45,19 @@ struct OpenShow {
     followed_until: Option<Instant>,
 }
 
-/// The answer to a question that has followers.
+/// The response to a request that has followers.
 #[derive(Clone, Debug)]
 struct SharedAnswer {
     place: Place,
-    /// The principal that the replica has answered.
+    /// The principal that the replica has responded to.
     principal: Option<PrincipalId>,
-    /// `None` if the followers get no answer, and must ask again.
+    /// `None` if the followers get no response, and must ask again.
     response: Option<PeerResponse>,
 }
 
 impl Shows {
-    /// Returns whether a question for the object at `place` must be sent. If not, it follows a question that was sent
-    /// before. It follows none of another principal that `is_waiting` for room, because that can take long.
+    /// Returns whether a request for the object at `place` must be sent. If not, it follows a request that was sent
+    /// before. It follows none of another principal that `is_waiting` for capacity, because that can take long.
     pub(crate) fn is_first<T>(
         &mut self,
         now: Instant,
@@ -83,7 +83,7 @@ impl Shows {
             followers = self.remove(first).map(|open| open.followers).unwrap_or_default();
         }
 
-        // Drop expired questions whenever the table has doubled.
+        // Drop expired requests whenever the table has doubled.
         if self.open.len() >= OPEN_COUNT_MIN && self.open.len().is_power_of_two() {
             self.open.retain(|_, open| is_live(open) || open.followed_until.is_some());
             self.leading.retain(|_, first| *first == ask || self.open.contains_key(first));
@@ -125,7 +125,7 @@ impl Shows {
         }
     }
 
-    /// Keeps the answer to `ask` for the questions that follow it.
+    /// Keeps the response to `ask` for the requests that follow it.
     pub(crate) fn answered(&mut self, ask: RequestId, response: &PeerResponse) {
         self.end(ask, Some(response));
     }
@@ -147,7 +147,7 @@ impl Shows {
         }
     }
 
-    /// Returns an answer with some of its followers; `None` if this turn has served enough of them.
+    /// Returns a response with some of its followers; `None` if this loop iteration has served enough of them.
     fn next_portion(&mut self, now: Instant) -> Option<(SharedAnswer, Vec<RequestId>)> {
         self.release_followers(now);
         let served_count = if self.served.0 == now { self.served.1 } else { 0 };
@@ -160,24 +160,24 @@ impl Shows {
         Some((answer, portion))
     }
 
-    /// Takes back the rest of a portion, and serves no further one in this turn.
+    /// Takes back the rest of a portion, and serves no further one in this loop iteration.
     fn end_turn(&mut self, answer: SharedAnswer, followers: VecDeque<RequestId>) {
         self.served.1 = TURN_COUNT;
         self.due.push_back((answer, followers));
     }
 
-    /// Returns whether followers wait only for the next turn.
+    /// Returns whether followers wait only for the next loop iteration.
     pub(crate) fn has_due_answers(&self) -> bool {
         !self.due.is_empty()
     }
 
-    /// Returns when further followers get their answers.
+    /// Returns when further followers get their responses.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let due = self.has_due_answers().then(|| self.served.0 + Duration::from_micros(1));
         due.or(self.followed.first().map(|(until, _)| *until))
     }
 
-    /// Forgets the questions to `node`, because the connection to it is lost.
+    /// Drops the requests to `node`, because the connection to it is lost.
     pub(crate) fn lost(&mut self, node: NodeId) {
         self.leading.retain(|(to, _), _| *to != node);
         self.open.retain(|_, open| open.to != node);
@@ -185,7 +185,7 @@ impl Shows {
 }
 
 impl<T: Copy> Coordinator<T> {
-    /// Gives followers their answers, as far as this turn has time for them.
+    /// Gives followers their responses, as far as this loop iteration has time for them.
     pub(crate) fn serve_followers(&mut self, around: ClusterView<'_>, out: &mut Vec<Effect<T>>) {
         // Followers that were shown different objects share no row.
         let work_bytes_max = self.shared_rows.work_bytes() + TURN_BYTES;
@@ -223,17 +223,17 @@ impl<T: Copy> Coordinator<T> {
     }
 }
 
-/// Followers that get an answer in one turn. Guess: about a millisecond.
+/// Followers that get a response in one loop iteration. Guess: about a millisecond.
 const TURN_COUNT: usize = 256;
-/// Bytes of objects that are merged for followers, after which their turn ends.
+/// Bytes of objects that are merged for followers, after which their loop iteration ends.
 const TURN_BYTES: usize = 32 << 10;
-/// Followers that get an answer before the next answer has its turn.
+/// Followers that get a response before the next response is served.
 const PORTION_COUNT: usize = 64;
-/// Time that a question must have until its deadline so that others can follow it. Guess.
+/// Time that a request must have until its deadline so that others can follow it. Guess.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
-/// Longest time that a question follows that of another principal. Guess: more than a round trip around the world.
+/// Longest time that a request follows that of another principal. Guess: more than a round trip around the world.
 const PATIENCE: Duration = Duration::from_millis(500);
-/// Expired questions are removed only when at least this many questions are open.
+/// Expired requests are removed only when at least this many requests are open.
 const OPEN_COUNT_MIN: usize = 1_024;
 
 #[cfg(test)]

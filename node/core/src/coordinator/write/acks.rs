@@ -130,7 +130,7 @@ mod tests {
                 let known = vec![(NodeId(of), store_generation(later, later, again))];
                 acks.take(NodeId(from), Applied { store: store_generation(generation, generation, refill), cell: 0, lsn: Lsn(1), known });
             };
-            // Each replica answers once.
+            // Each replica responds once.
             let mut answers = answers;
             answers.sort_unstable();
             answers.dedup_by_key(|answer| answer.0);

@@ -73,7 +73,7 @@ impl Write {
     }
 
     /// Starts the write after its `read_before`. If that read has failed, the binding replica goes by its own object and clock.
-    /// But a removal whose client has no room for the object has none for its context either.
+    /// But a removal whose client has no capacity for the object has none for its context either.
     pub(crate) fn start_after(&mut self, cx: &mut StepContext<'_>, read: Result<ClientResponse, RequestError>) -> Step {
         let Payload::Unbound { operation, observed, dated_after, .. } = &mut self.payload else {
             return self.start(cx);
@@ -93,7 +93,8 @@ impl Write {
         self.start(cx)
     }
 
-    /// Returns the memory of the write's context and of its copy in a question. A short removal can have a very long context.
+    /// Returns the memory of the write's context and of its copy in a replica request. A small removal can have a very
+    /// large context.
     pub(crate) fn held_bytes(&self) -> usize {
         let context = match &self.payload {
             Payload::Unbound { observed, .. } => observed.as_ref(),
@@ -116,7 +117,7 @@ impl Write {
         self.decide(cx)
     }
 
-    /// Handles the late answer of a replica that was asked to bind the operation, after another one has bound
+    /// Handles the late response of a replica that was asked to bind the operation, after another one has bound
     /// or refused it. The late delta is not used. But `node` binds nothing more for this key under the same
     /// actor before it knows that (`PeerResponse::Bound`), so it is told. Then it gets the write, like all others.
     pub(super) fn bound_late(&mut self, cx: &mut StepContext<'_>, node: NodeId, response: &PeerResponse) -> Step {

@@ -1,4 +1,5 @@
-//! Settles a write after its answer: notes the replicas that may miss it, and the replica that can deliver it.
+//! Settles a write for hinted handoff, after its response: notes the replicas that may miss it, and the replica that
+//! can deliver it.
 
 use bytes::Bytes;
 use shoal_protocol::address::Place;
@@ -9,7 +10,7 @@ use super::payload::Payload;
 use super::{Write, WriteStage};
 
 impl Write {
-    /// Notes the primaries that missed an answered write, once no more acks are expected. Until then, frees the delta
+    /// Notes the primaries that missed a completed write, once no more acks are expected. Until then, frees the delta
     /// if possible. `is_over` says that the time to wait for acks has ended.
     pub(super) fn settle(&mut self, cx: &mut StepContext<'_>, is_over: bool) {
         if self.stage != WriteStage::Answered {
@@ -41,8 +42,8 @@ impl Write {
         }
     }
 
-    /// Lets every pair of replicas compare the partition, if no replica has acknowledged the write and any of them may
-    /// have it. This happens to a coordinator that can send to the replicas and receives nothing from them.
+    /// Lets every pair of replicas run anti-entropy on the partition, if no replica has acknowledged the write and any
+    /// of them may have it. This happens to a coordinator that can send to the replicas and receives nothing from them.
     fn compare_replicas(&self, cx: &mut StepContext<'_>) {
         if !self.may_apply() {
             return;

@@ -1,7 +1,7 @@
-//! Stand-ins: fallbacks that hold a sloppy write for primaries that cannot be reached.
+//! Sloppy quorum: fallbacks hold a write for primaries that cannot be reached.
 //!
 //! Shape: fallbacks are asked in the order of the preference list, each once, and one for each missing
-//! primary. The ack of a stand-in counts in the place of its primary's. A strict write has no stand-ins.
+//! primary. The ack of a fallback counts in the place of its primary's. A strict write has no fallbacks.
 //! Source: Dynamo §4.6; docs/design/requests.md#sloppy-writes.
 //! Invariant: no node stands in for two primaries of one write.
 
@@ -12,26 +12,26 @@ use shoal_protocol::id::{NodeId, Partition};
 
 use crate::coordinator::ClusterView;
 
-/// The stand-ins of one write.
+/// The fallbacks of one write.
 #[derive(Debug, Default)]
 pub(crate) struct StandIns {
     /// Fallbacks that were not asked yet.
     fallbacks: VecDeque<NodeId>,
-    /// The stand-ins that were asked, each with its primary.
+    /// The fallbacks that were asked, each with its primary.
     asked: BTreeMap<NodeId, NodeId>,
-    /// The stand-ins that have stored the write.
+    /// The fallbacks that have stored the write.
     holding: BTreeSet<NodeId>,
     /// Whether a fallback refused because its hint store is full.
     is_full: bool,
 }
 
 impl StandIns {
-    /// Creates the stand-ins of a sloppy write from the fallbacks that can be asked, in order.
+    /// Creates the fallbacks of a sloppy write from the nodes that can be asked, in order.
     pub(crate) fn new(fallbacks: impl IntoIterator<Item = NodeId>) -> Self {
         Self { fallbacks: fallbacks.into_iter().collect(), ..Self::default() }
     }
 
-    /// Creates the stand-ins of a write to `partition`: none if `mode` is strict.
+    /// Creates the fallbacks of a write to `partition`: none if `mode` is strict.
     pub(crate) fn of(around: ClusterView<'_>, mode: QuorumMode, partition: Partition, primaries: &[NodeId]) -> Self {
         match mode {
             QuorumMode::Strict => Self::default(),
@@ -48,7 +48,7 @@ impl StandIns {
         self.fallbacks.len()
     }
 
-    /// Chooses a fallback to stand in for `primary`. Returns `None` if `primary` has a stand-in already, or
+    /// Chooses a fallback to stand in for `primary`. Returns `None` if `primary` has a fallback already, or
     /// if no fallback is left.
     pub(crate) fn ask(&mut self, primary: NodeId, can_be_asked: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         if self.stands_in(primary) {
@@ -68,12 +68,12 @@ impl StandIns {
         self.asked.get(&node).copied()
     }
 
-    /// Returns whether `primary` has a stand-in that has not refused.
+    /// Returns whether `primary` has a fallback that has not refused.
     pub(crate) fn stands_in(&self, primary: NodeId) -> bool {
         self.asked.values().any(|of| *of == primary)
     }
 
-    /// Returns the number of stand-ins that have not answered yet.
+    /// Returns the number of fallbacks that have not responded yet.
     pub(crate) fn open_count(&self) -> usize {
         self.asked.len() - self.holding.len()
     }
@@ -85,13 +85,13 @@ impl StandIns {
         Some(primary)
     }
 
-    /// Removes the stand-in `node`, which has refused or is lost; returns its primary.
+    /// Removes the fallback `node`, which has refused or is lost; returns its primary.
     pub(crate) fn lose(&mut self, node: NodeId) -> Option<NodeId> {
         self.holding.remove(&node);
         self.asked.remove(&node)
     }
 
-    /// Returns whether a stand-in has stored the write for `primary`.
+    /// Returns whether a fallback has stored the write for `primary`.
     pub(crate) fn holds_for(&self, primary: NodeId) -> bool {
         self.holding.iter().any(|node| self.asked.get(node) == Some(&primary))
     }

@@ -1,4 +1,4 @@
-//! The first half of a write: finds a replica that admits it, then sends it to all other primaries.
+//! The first half of a write: finds a replica that validates it, then sends it to all other primaries.
 //!
 //! Invariant: a refusal reaches the client only if no replica can have accepted the write.
 
@@ -23,13 +23,13 @@ impl Write {
         }
     }
 
-    /// Asks the next replica to admit the write, because the current one is too slow.
+    /// Asks the next replica to validate the write, because the current one is too slow.
     pub(super) fn pass_by(&mut self, cx: &mut StepContext<'_>) -> Step {
         self.admitters.pass_by();
         self.ask_next_admitter(cx)
     }
 
-    /// Continues a write that no primary has admitted. Fallbacks can still hold a bound one, unless a primary has
+    /// Continues a write that no primary has validated. Fallbacks can still hold a bound one, unless a primary has
     /// refused it for its content, for lack of space, or for the load of its sender: hints are not checked when they are delivered.
     fn not_admitted(&mut self, cx: &mut StepContext<'_>) -> Step {
         if matches!(self.payload, Payload::Bound { .. }) && self.stand_ins.left() > 0 && !self.is_unfit {
@@ -41,7 +41,7 @@ impl Write {
         self.answer(Err(self.outcome_unknown()))
     }
 
-    /// Notes that `node` has admitted the delta, and sends it to all others.
+    /// Notes that `node` has validated the delta, and sends it to all others.
     pub(super) fn admitted_by(&mut self, cx: &mut StepContext<'_>, node: NodeId) {
         self.may_be_stored = true;
         if !self.admitters.open(node) {
@@ -56,7 +56,7 @@ impl Write {
         self.may_be_stored = true;
         for other in std::mem::take(&mut self.others) {
             if self.waiting.contains(&other) {
-                // This replica was asked to admit or to bind the write, and has not answered.
+                // This replica was asked to validate or to bind the write, and has not responded.
             } else if cx.around.alive.contains(&other) {
                 self.send(cx, other);
             } else {
@@ -101,7 +101,7 @@ impl Write {
                     }
                     self.ask_next_admitter(cx)
                 }
-                // A replica that was asked before may still admit the write, so this refusal is not final.
+                // A replica that was asked before may still validate the write, so this refusal is not final.
                 Refusal::Request(_) if self.admitters.has_passed() && !self.is_unbound() => {
                     self.admitters.settle();
                     self.ask_next_admitter(cx)

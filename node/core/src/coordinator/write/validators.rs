@@ -1,10 +1,11 @@
-//! Chooses the replica that admits a write.
+//! Chooses the replica that validates a write.
 //!
-//! An *admitter* is a replica that was asked to admit the write, which means to check it against the stored
+//! A *validating replica* is one that was asked to check the write against the stored
 //! object.
-//! Shape: the write waits for one admitter at a time. If an admitter on another node does not answer within
-//! `ADMIT_TIMEOUT`, it is *passed*: the next replica is asked, but the passed one may still admit the write.
-//! Invariant: if several replicas admit the write, only the first answer causes it to be sent to the others.
+//! Shape: the write waits for one validating replica at a time. If a validating replica on another node does not
+//! respond within `ADMIT_TIMEOUT`, it is *passed*: the next replica is asked, but the passed one may still validate the
+//! write.
+//! Invariant: if several replicas validate the write, only the first response causes it to be sent to the others.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,14 +16,14 @@ use shoal_protocol::time::Instant;
 
 use crate::coordinator::ClusterView;
 
-/// The admitters of one write that is not admitted yet.
+/// The validating replicas of one write that is not validated yet.
 #[derive(Debug)]
 pub(crate) struct Admitters {
     /// Replicas that were not asked yet, the preferred ones first.
     candidates: Vec<NodeId>,
-    /// The replica that must answer next.
+    /// The replica that must respond next.
     at: Option<NodeId>,
-    /// Replicas that were too slow, and may still admit the write.
+    /// Replicas that were too slow, and may still validate the write.
     passed: SortedSet<NodeId>,
     /// When to ask the next replica. `None`: wait for this one until the deadline.
     until: Option<Instant>,
@@ -54,7 +55,7 @@ impl Admitters {
     }
 
     /// Keeps only the candidates with full disks, if they are most of the `primaries_count`. Repair would bring them
-    /// whatever another replica admits, so they must decide which writes get their last space.
+    /// whatever another replica validates, so they must decide which writes get their last space.
     pub(crate) fn leave_to_full(&mut self, full: &FullReplicas, primaries_count: usize, now: Instant) {
         if self.candidates.iter().filter(|node| full.contains(**node, now)).count() > primaries_count / 2 {
             self.candidates.retain(|node| full.contains(*node, now));
@@ -66,12 +67,12 @@ impl Admitters {
         !self.candidates.is_empty()
     }
 
-    /// Returns whether a replica that was too slow may still admit the write.
+    /// Returns whether a replica that was too slow may still validate the write.
     pub(crate) fn has_passed(&self) -> bool {
         !self.passed.is_empty()
     }
 
-    /// Returns the replica that must answer next. `None`: the write is admitted, or has its result.
+    /// Returns the replica that must respond next. `None`: the write is validated, or has its result.
     pub(crate) const fn at(&self) -> Option<NodeId> {
         self.at
     }
@@ -115,7 +116,7 @@ impl Admitters {
         self.until.filter(|_| self.at.is_some())
     }
 
-    /// Notes that `node` has admitted the write; returns whether it is the first to do so.
+    /// Notes that `node` has validated the write; returns whether it is the first to do so.
     pub(crate) fn open(&mut self, node: NodeId) -> bool {
         let is_first = self.at == Some(node) || self.passed.contains(&node);
         if is_first {
@@ -130,7 +131,7 @@ impl Admitters {
     }
 }
 
-/// How long a replica may take to admit a write before the next one is asked as well. Guess: longer than a
+/// How long a replica may take to validate a write before the next one is asked as well. Guess: longer than a
 /// busy disk takes, and short enough that a write ends within half a second if its first replica has just
 /// died.
 const ADMIT_TIMEOUT: Duration = Duration::from_millis(200);

@@ -141,8 +141,8 @@ impl Accounts {
     }
 }
 
-/// The questions about the cluster that were admitted in this turn of the event loop, by principal. They need a limit
-/// of their own, because they do not pass the coordinator, which shares the node's time between clients.
+/// The requests about the cluster that were admitted in this iteration of the event loop, by principal. They need a
+/// limit of their own, because they do not pass the coordinator, which shares the node's time between clients.
 #[derive(Debug, Default)]
 pub(super) struct QuickAnswers {
     turn: Instant,
@@ -150,7 +150,7 @@ pub(super) struct QuickAnswers {
 }
 
 impl QuickAnswers {
-    /// Counts a question, unless its client has asked too many in this turn.
+    /// Counts a request, unless its client has sent too many in this loop iteration.
     fn admit(&mut self, now: Instant, principal: &Arc<str>) -> bool {
         if std::mem::replace(&mut self.turn, now) != now {
             self.counts.clear();
@@ -161,8 +161,8 @@ impl QuickAnswers {
     }
 }
 
-/// Questions about the cluster that a client can ask in one turn. Together they take about 5 ms. Many clients with one
-/// credential may connect at the same time.
+/// Requests about the cluster that a client can send in one loop iteration. Together they take about 5 ms. Many clients
+/// with one credential may connect at the same time.
 const QUICK_ANSWERS_MAX: usize = 128;
 /// Longest time that a request may take; longer deadlines are shortened to it.
 const DEADLINE_MS_MAX: u32 = 120_000;

@@ -1,4 +1,4 @@
-//! A worker's share of the requests and answers of other nodes: those for data.
+//! A worker's share of the requests and responses of other nodes: those for data.
 
 use std::time::Duration;
 
@@ -34,7 +34,8 @@ impl WorkerRun<'_> {
         }
     }
 
-    /// Returns whether too many requests wait in the cells. A client with short lines can exceed the limit by a reserve.
+    /// Returns whether too many requests wait in the cells. A client with short queues can exceed the limit by a
+    /// reserve.
     fn is_full_for(&self, principal: Option<PrincipalId>) -> bool {
         let count = self.cells.iter().map(Replica::waiting_count).sum::<usize>() + self.state.others.waiting_count;
         let count_max = self.node.config.limits.replica_requests_max;
@@ -56,7 +57,7 @@ impl WorkerRun<'_> {
         }
     }
 
-    /// Passes a question to the proposer, or to the cell of its partition. Hints have partitions of their own.
+    /// Passes a request to the proposer, or to the cell of its partition. Hints have partitions of their own.
     pub(in crate::node) fn serve_question(&mut self, turn: &mut Turn<'_>, question: Question<Asker>) {
         let Question { from, deadline, partition, .. } = question;
         if let ReplicaRequest::Propose(proposal) = question.request {
@@ -76,7 +77,7 @@ impl WorkerRun<'_> {
         }
     }
 
-    /// Passes another node's answer to the coordinator or the proposer, if one of them has asked.
+    /// Passes another node's response to the coordinator or the proposer, if one of them has asked.
     pub(super) fn peer_answered(&mut self, turn: &mut Turn<'_>, answer: PeerAnswer) {
         let PeerAnswer { from, request, response } = answer;
         match CallId::read(request) {

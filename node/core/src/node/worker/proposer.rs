@@ -15,7 +15,7 @@ use crate::paxos::{ProposalRequest, ProposerEffect, ProposerInput, VoteQuestion}
 use crate::replica::Question;
 
 impl WorkerRun<'_> {
-    /// Passes an input to the proposer, and adds the effects to the turn's queue.
+    /// Passes an input to the proposer, and adds the effects to the step's queue.
     pub(in crate::node) fn run_proposer(&mut self, turn: &mut Turn<'_>, input: ProposerInput<Asker>) {
         let Some(view) = self.node.cluster.view(self.node.config.node, turn.now) else { return };
         let mut effects = Vec::new();

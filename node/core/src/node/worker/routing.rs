@@ -1,4 +1,4 @@
-//! Carries questions and answers between a worker's coordinator, proposer and cells.
+//! Carries requests and responses between a worker's coordinator, proposer and cells.
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ impl WorkerRun<'_> {
         }
     }
 
-    /// Runs the coordinator, sends its questions, and adds its effects to the turn's queue.
+    /// Runs the coordinator, sends its requests, and adds its effects to the step's queue.
     pub(in crate::node) fn run_coordinator(
         &mut self,
         turn: &mut Turn<'_>,
@@ -54,7 +54,7 @@ impl WorkerRun<'_> {
         }
     }
 
-    /// Runs the replica of a cell. Its storage work goes to the host, and its other effects to the turn's queue.
+    /// Runs the replica of a cell. Its storage work goes to the host, and its other effects to the step's queue.
     pub(in crate::node) fn run_cell(
         &mut self,
         turn: &mut Turn<'_>,
@@ -69,7 +69,7 @@ impl WorkerRun<'_> {
         effects.shrink_to(QUEUE_KEPT_COUNT);
     }
 
-    /// Passes a question to the cell of its partition, which belongs to this worker.
+    /// Passes a request to the cell of its partition, which belongs to this worker.
     pub(in crate::node) fn ask_cell(&mut self, turn: &mut Turn<'_>, question: Question<Asker>) {
         let now = turn.now;
         let cell = self.node.cells.id_of(question.partition);
@@ -77,12 +77,12 @@ impl WorkerRun<'_> {
         self.run_cell(turn, cell, |replica, effects| replica.ask(now, question, effects));
     }
 
-    /// Refuses a question before it has reached a cell.
+    /// Refuses a request before it has reached a cell.
     pub(super) fn refuse(&self, turn: &mut Turn<'_>, to: Asker, why: Refusal) {
         turn.work.push_back(Work::Worker(self.id, WorkerWork::Answer { to, response: PeerResponse::Refused(why) }));
     }
 
-    /// Passes an answer to the coordinator, to the proposer, or to the other node that has asked.
+    /// Passes a response to the coordinator, to the proposer, or to the other node that has asked.
     pub(super) fn answer_asker(&mut self, turn: &mut Turn<'_>, to: Asker, response: PeerResponse) {
         match to {
             Asker::Peer { link, request, .. } => turn.out.push(Effect::AnswerPeer { link, request, response }),
@@ -103,7 +103,7 @@ impl WorkerRun<'_> {
         }
     }
 
-    /// Passes a question of the coordinator to a cell of this worker, or sends it.
+    /// Passes a request of the coordinator to a cell of this worker, or sends it.
     fn route_ask(&mut self, turn: &mut Turn<'_>, question: Ask<ClientTag>) {
         let Ask { to, ask, deadline, request, partition, principal, horizon, caller } = question;
         let is_read_repair = matches!(request, ReplicaRequest::Apply { cause: ApplyCause::ReadRepair, .. });
@@ -129,7 +129,8 @@ impl WorkerRun<'_> {
         }
     }
 
-    /// Counts a write that this worker asks of its own cells. Other writes are counted when their questions arrive.
+    /// Counts a write that this worker asks of its own cells. Other writes are counted when their replica requests
+    /// arrive.
     pub(super) fn count_own_write(&mut self, principal: Option<PrincipalId>, request: &ReplicaRequest) {
         if let Some(principal) = principal.filter(|_| request.written_bytes().is_some()) {
             let left = self.write_space();
@@ -152,7 +153,7 @@ impl WorkerRun<'_> {
         }
     }
 
-    /// Keeps a missed write for handoff. While a node is down every write is missed, and passing each would stop the
+    /// Keeps a pending handoff for handoff. While a node is down every write is missed, and passing each would stop the
     /// other workers all the time.
     pub(super) fn write_missed(&mut self, turn: &Turn<'_>, missed: coordinator::MissedWrite) {
         if self.state.missed.is_empty() {
@@ -172,7 +173,7 @@ impl WorkerRun<'_> {
                 self.answer_asker(turn, to, PeerResponse::Voted(Box::new(voted)));
             }
             ReplicaEffect::Dropped { to } => {
-                // The rooms of this node have deadlines for their questions.
+                // The modules of this node have deadlines for their requests.
                 if let Asker::Peer { link, request, .. } = to {
                     turn.out.push(Effect::DropPeerCall { link, request });
                 }
@@ -188,5 +189,6 @@ impl WorkerRun<'_> {
     }
 }
 
-/// How long a worker keeps missed writes from handoff. Guess: many turns, and far less than their delivery takes.
+/// How long a worker keeps pending handoffs from handoff. Guess: many loop iterations, and far less than their delivery
+/// takes.
 const MISSED_WITHIN: Duration = Duration::from_millis(20);

@@ -1,4 +1,4 @@
-//! Connects the pauses of costly clients with the coordinator, the replicas and the requests of other nodes.
+//! Connects the throttles of costly clients with the coordinator, the replicas and the requests of other nodes.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::node::{Asker, Effect, PeerTag};
 use crate::replica::Replica;
 
 impl WorkerState {
-    /// Takes the processor time of the last input, and lets its client pause if that was long.
+    /// Takes the processor time of the last input, and throttles its client if that was long.
     pub(in crate::node) fn took(&mut self, cells: &mut [Replica<Asker>], now: Now, time: Duration) {
         let heaviest = cells.iter_mut().filter_map(Replica::take_heaviest).max();
         let coordinated = self.coordinator.took(time);
@@ -34,7 +34,7 @@ impl WorkerState {
 }
 
 impl WorkerRun<'_> {
-    /// Handles a request of another node, or lets it wait while its client pauses.
+    /// Handles a request of another node, or lets it wait while its client is throttled.
     pub(super) fn peer_called(&mut self, turn: &mut Turn<'_>, peer: PeerTag, call: PeerCall) {
         let (now, pauses) = (turn.now.instant, &mut self.state.pauses);
         call.principal.into_iter().for_each(|principal| pauses.asked(now, principal));
@@ -44,7 +44,7 @@ impl WorkerRun<'_> {
         }
     }
 
-    /// Refuses the requests that have waited too long, and serves one whose pause has ended.
+    /// Refuses the requests that have waited too long, and serves one whose throttle has ended.
     pub(super) fn resume_paused(&mut self, turn: &mut Turn<'_>) {
         while let Some((peer, _)) = self.state.pauses.pop_overdue(turn.now.instant) {
             turn.out.push(refuse(peer));
@@ -60,8 +60,8 @@ impl WorkerRun<'_> {
 
 /// Returns whether only the request's own client waits for it.
 const fn may_wait(request: &PeerRequest) -> bool {
-    // Rounds share their answers, and an unused delta keeps an author from other clients. The replica itself lets a watch
-    // wait before it reads an object.
+    // Rounds share their responses, and an unused delta keeps an author from other clients. The replica itself lets a
+    // watch wait before it reads an object.
     !matches!(
         request,
         PeerRequest::Replica(
@@ -79,7 +79,7 @@ fn refuse(peer: PeerTag) -> Effect {
 /// From this size of a request with its object on, the time of an input is taken for the request's own. Guess: four
 /// times a usual one.
 const HEAVY_BYTES: usize = 8 << 10;
-/// Pause suggested to a client that has more requests waiting than its pauses allow.
+/// Delay suggested to a client that has more requests waiting than its throttles allow.
 const RETRY_AFTER_MS: u32 = 1_000;
 
 #[cfg(test)]

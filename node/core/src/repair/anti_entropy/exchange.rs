@@ -1,8 +1,8 @@
-//! An exchange: the comparison of several partitions with one peer.
+//! An anti-entropy exchange: one round that compares several partitions with one peer.
 //!
 //! Shape: both sides are asked for the roots of up to `ROOTS_MAX` partitions. Where the roots differ, a
-//! descent compares the partition; a few descents run at once. For the roots, each side first writes its
-//! memtables to the rows, so a comparison includes everything that was synced when it began.
+//! Merkle diff compares the partition; a few Merkle diffs run at once. For the roots, each side first writes its
+//! memtables to the rows, so an exchange includes everything that was synced when it began.
 //! Invariant: every partition gets exactly one verdict, unless it is abandoned.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -27,7 +27,7 @@ pub(crate) struct Exchange {
     pub(crate) number: u64,
     todo: VecDeque<Partition>,
     roots: Option<Roots>,
-    /// Partitions with different roots, for which no descent has begun.
+    /// Partitions with different roots, for which no Merkle diff has begun.
     differing: VecDeque<Partition>,
     descents: BTreeMap<Partition, Descent>,
     verdicts: Vec<(Partition, PartitionVerdict)>,
@@ -77,7 +77,7 @@ pub(crate) enum PartitionVerdict {
     NoSource { is_shown: bool },
     /// The peer lacks most of the partition, and will copy it from this node.
     Fills,
-    /// A question got no answer, or an object could not be merged.
+    /// A request got no response, or an object could not be merged.
     Failed,
 }
 
@@ -88,7 +88,7 @@ impl PartitionVerdict {
     }
 }
 
-/// The question that an answer belongs to.
+/// The request that a response belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tag {
     Roots,
@@ -102,10 +102,10 @@ pub(crate) enum ExchangeAction {
     Ingest { partition: Partition, rows: Vec<(RowKey, Bytes)> },
 }
 
-/// The state of partitions that descents need.
+/// The state of partitions that Merkle diffs need.
 #[derive(Debug, Default)]
 pub(crate) struct PartitionStates {
-    /// The keyspaces of each class.
+    /// The keyspaces of each replication class.
     pub(crate) keyspaces: BTreeMap<Class, BTreeSet<KeyspaceId>>,
     /// Where to continue the streams that were interrupted.
     pub(crate) positions: BTreeMap<Partition, StreamPosition>,
@@ -136,7 +136,7 @@ impl Exchange {
         }
     }
 
-    /// Returns the next step, or `None` while answers are missing.
+    /// Returns the next step, or `None` while responses are missing.
     pub(crate) fn next(&mut self, states: &PartitionStates) -> Option<ExchangeAction> {
         while self.descents.len() < states.stride.descents_max
             && let Some(at) = self.differing.iter().position(|partition| !states.busy.contains(partition))
@@ -144,7 +144,7 @@ impl Exchange {
         {
             let keyspaces = states.keyspaces.get(&partition.class).cloned().unwrap_or_default();
             let position = states.positions.get(&partition).cloned();
-            // The root is removed, so the next comparison includes all rows again, in case looking only at
+            // The root is removed, so the next exchange includes all rows again, in case looking only at
             // changes has missed one.
             let takes_over = self.behind.contains(&partition);
             let since = self.equal.remove(&partition).filter(|_| !takes_over);
@@ -174,7 +174,7 @@ impl Exchange {
         Some(ExchangeAction::Ask { side, tag: Tag::Roots, request: Box::new(PeerRequest::Repair(ask)) })
     }
 
-    /// Handles an answer. Returns what it moved.
+    /// Handles a response. Returns what it moved.
     pub(crate) fn answered(&mut self, side: ExchangeSide, tag: Tag, mut response: PeerResponse) -> Moved {
         match tag {
             Tag::Roots => {
@@ -218,7 +218,7 @@ impl Exchange {
         }
     }
 
-    /// Handles a question that got no answer.
+    /// Handles a request that got no response.
     pub(crate) fn unanswered(&mut self, tag: Tag) {
         match tag {
             Tag::Roots => self.give_up(),
@@ -232,7 +232,7 @@ impl Exchange {
     }
 
     /// Ends the exchange: all partitions without a verdict have failed. Used when the peer or this node's own
-    /// store does not answer.
+    /// store does not respond.
     pub(crate) fn give_up(&mut self) {
         let roots = self.roots.take().into_iter().flat_map(|roots| roots.partitions);
         let descents = std::mem::take(&mut self.descents).into_keys();
@@ -249,7 +249,7 @@ impl Exchange {
         self.abandoned.extend(asked.filter(|partition| !is_needed(**partition)));
     }
 
-    /// Returns the partitions that descents are comparing now.
+    /// Returns the partitions that Merkle diffs are comparing now.
     pub(crate) fn open(&self) -> impl Iterator<Item = Partition> {
         self.descents.keys().copied()
     }

@@ -1,12 +1,12 @@
-//! The comparison of one partition with a peer, from different roots down to the objects that differ.
+//! Merkle diff of one partition with a peer, from different roots down to the objects that differ.
 //!
-//! Shape: this node asks the peer and itself the same questions. First come tree nodes, level by level, but
+//! Shape: this node sends the peer and itself the same requests. First come tree nodes, level by level, but
 //! only below nodes that differ; then the keys of buckets that differ; then the objects (`objects`). If this
 //! node lacks the partition or most of it, the rows are copied first (`stream`) and compared afterwards.
 //! Source: docs/design/repair.md#anti-entropy.
-//! Invariants: after a successful descent, everything that the peer had synced when it was asked for its root
+//! Invariants: after a successful Merkle diff, everything that the peer had synced when it was asked for its root
 //! is durable here, because each hash, key and object was compared with the peer's state at a later moment.
-//! An answer of the wrong shape ends the descent as failed.
+//! A response of the wrong shape ends the Merkle diff as failed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +32,7 @@ pub(crate) enum ExchangeSide {
     There,
 }
 
-/// The kind of question that an answer belongs to.
+/// The kind of request that a response belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DescentQuestion {
     Nodes,
@@ -43,7 +43,7 @@ pub(crate) enum DescentQuestion {
     Size,
 }
 
-/// The next step of a comparison.
+/// The next step of an exchange.
 #[derive(Debug)]
 pub(crate) enum DescentStep {
     /// Ask one of the sides.
@@ -52,7 +52,7 @@ pub(crate) enum DescentStep {
     Ingest { rows: Vec<(RowKey, Bytes)> },
 }
 
-/// The same question asked on both sides, with the answers.
+/// The same request sent to both sides, with the responses.
 #[derive(Debug)]
 pub(crate) struct AnswerPair<T> {
     asked: [bool; 2],
@@ -73,7 +73,7 @@ impl<T> AnswerPair<T> {
         Some(side)
     }
 
-    /// Adds an answer. Returns both, this node's first, once the second one is there.
+    /// Adds a response. Returns both, this node's first, once the second one is there.
     pub(crate) fn answered(&mut self, side: ExchangeSide, answer: T) -> Option<(T, T)> {
         self.answers[side as usize] = Some(answer);
         match self.answers.each_mut() {
@@ -88,7 +88,7 @@ pub(crate) struct Descent {
     partition: Partition,
     keyspaces: BTreeSet<KeyspaceId>,
     stage: DescentStage,
-    /// Whether rows can still be copied as a stream. A descent does this once at most.
+    /// Whether rows can still be copied as a stream. A Merkle diff does this once at most.
     may_stream: bool,
     position: Option<StreamPosition>,
     /// The root that both sides had when they were last equal, if it is known.
@@ -148,7 +148,7 @@ impl Descent {
         descent
     }
 
-    /// Returns the next step, or `None` while answers are missing.
+    /// Returns the next step, or `None` while responses are missing.
     pub(crate) fn next(&mut self, stride: Stride) -> Option<DescentStep> {
         let partition = self.partition;
         match &mut self.stage {
@@ -180,7 +180,7 @@ impl Descent {
         }
     }
 
-    /// Returns whether both sides are equal now; `None` while the descent continues.
+    /// Returns whether both sides are equal now; `None` while the Merkle diff continues.
     pub(crate) fn verdict(&self) -> Option<bool> {
         match self.stage {
             DescentStage::Over { is_clean } => Some(is_clean),
@@ -196,7 +196,7 @@ impl Descent {
         self.position.as_ref()
     }
 
-    /// Handles an answer. Returns what it moved.
+    /// Handles a response. Returns what it moved.
     pub(crate) fn answered(&mut self, side: ExchangeSide, question: DescentQuestion, response: PeerResponse) -> Moved {
         match (&mut self.stage, question, response) {
             (
@@ -263,7 +263,7 @@ impl Descent {
         }
     }
 
-    /// Ends the descent as failed, for example because a question got no answer.
+    /// Ends the Merkle diff as failed, for example because a request got no response.
     pub(crate) fn give_up(&mut self) -> Moved {
         self.stage = DescentStage::Over { is_clean: false };
         Moved::default()
@@ -359,7 +359,7 @@ impl Descent {
         self.finish_objects();
     }
 
-    /// Once all objects are compared, continues with the keys that did not fit into the last answer.
+    /// Once all objects are compared, continues with the keys that did not fit into the last response.
     fn finish_objects(&mut self) {
         let DescentStage::Objects { left, objects } = &mut self.stage else { return };
         let Some(is_clean) = objects.verdict() else { return };

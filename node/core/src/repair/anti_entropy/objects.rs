@@ -1,11 +1,11 @@
-//! The last step of a comparison: merges the objects with different digests on both sides.
+//! The last step of an anti-entropy exchange: merges the objects with different digests on both sides.
 //!
 //! Shape: there is one case for each key. If only one side has a row, its object is sent to the other side.
 //! If both have one, this node fetches the peer's object, reads its own, and sends each side what it lacks.
-//! The digests are slightly older than the objects, so a key that was written during the comparison can turn
-//! out equal, which costs only the question.
+//! The digests are slightly older than the objects, so a key that was written during the exchange can turn
+//! out equal, which costs only the request.
 //! Invariants: at most `CASES_MAX` cases are open, and only a few while objects are heavy. If one key fails, the others are merged nevertheless, but
-//! the comparison counts as failed.
+//! the exchange counts as failed.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -25,7 +25,7 @@ use crate::repair::rate_limit::Moved;
 pub(crate) struct Objects {
     todo: VecDeque<(RowKey, FoundOn)>,
     cases: BTreeMap<u32, Case>,
-    /// Questions that open cases ask next.
+    /// Requests that open cases send next.
     asks: VecDeque<DescentStep>,
     cases_count: u32,
     /// The light objects since the last heavy one. Each allows one more open case.
@@ -37,7 +37,7 @@ pub(crate) struct Objects {
 /// How the objects of two sides are merged.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Merging {
-    /// A side is not sent an object that it has forgotten at this horizon.
+    /// A side is not sent an object that it has purged at this horizon.
     pub(crate) horizon: Day,
     /// Whether this node is behind the horizon. Then the content of ended actors that the peer lacks was removed.
     pub(crate) takes_over: bool,
@@ -67,7 +67,7 @@ enum Case {
 
 impl Objects {
     /// Finds the keys that differ between two lists of the same buckets. With `are_changes`, the lists
-    /// contain only rows that have changed since the last comparison. A key that is missing in one of them
+    /// contain only rows that have changed since the last exchange. A key that is missing in one of them
     /// can then still have a row there, even an equal one.
     pub(crate) fn between(
         here: BTreeMap<RowKey, Digest>,
@@ -120,7 +120,7 @@ impl Objects {
         self.asks.pop_front()
     }
 
-    /// Handles the answer to a case. Returns what it moved.
+    /// Handles the response to a case. Returns what it moved.
     pub(crate) fn answered(&mut self, number: u32, response: &PeerResponse) -> Moved {
         let Some(case) = self.cases.remove(&number) else { return Moved::default() };
         match (case, response) {
@@ -157,7 +157,8 @@ impl Objects {
         Moved::default()
     }
 
-    /// Decodes an object, and notes its weight. The answers of all open cases can arrive at once, and clients wait behind them.
+    /// Decodes an object, and notes its weight. The responses of all open cases can arrive at once, and clients wait
+    /// behind them.
     fn decode(&mut self, bytes: &Bytes) -> Result<Object, DecodeError> {
         let object = Object::decode_shared(bytes)?;
         self.light_count = if object.weight() > LIGHT_WEIGHT_MAX { 0 } else { self.light_count + 1 };

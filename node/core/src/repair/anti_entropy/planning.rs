@@ -1,4 +1,4 @@
-//! Which partitions an exchange compares.
+//! Which partitions an anti-entropy exchange compares.
 //!
 //! Invariant: a partition that this node has given up is in no exchange.
 
@@ -34,7 +34,8 @@ impl Repair {
         self.exchanges = exchanges;
     }
 
-    /// Returns false if this node has given `partition` up. A comparison with `peer` would copy all its rows back.
+    /// Returns false if this node has given `partition` up. An anti-entropy exchange with `peer` would copy all its
+    /// rows back.
     fn is_needed(&self, partition: Partition, peer: NodeId) -> bool {
         self.held.contains_key(&partition)
             || !self.states.keyspaces.contains_key(&partition.class)

@@ -1,8 +1,8 @@
-//! The schedule of exchanges: which partitions are compared with which peer, and when.
+//! The schedule of anti-entropy: which partitions are compared with which peer, and when.
 //!
 //! Shape: each peer has a time for the next routine exchange of all shared partitions, and a set of
 //! partitions that are compared earlier, because another part of the node has asked for that or because they
-//! failed. The schedule also keeps the wanted pulls, which are comparisons that a transition waits for.
+//! failed. The schedule also keeps the wanted pulls, which are exchanges that rebalancing waits for.
 //! Units: µs of `Instant`.
 //! Source: docs/design/repair.md#anti-entropy.
 //! Invariants: no exchange is due with a peer that cannot be reached. A pull is done only by an exchange that
@@ -52,11 +52,11 @@ struct PeerSchedule {
 pub struct Clean {
     /// When this process learned that both hold the partition.
     pub since: Instant,
-    /// The end of the last successful comparison; `None` if there was none yet.
+    /// The end of the last successful exchange; `None` if there was none yet.
     pub at: Option<Instant>,
 }
 
-/// A comparison that a transition waits for.
+/// An exchange that rebalancing waits for.
 #[derive(Clone, Copy, Debug)]
 struct WantedPull {
     /// The last exchange that began before the pull was wanted. It does not count, and neither do earlier
@@ -268,17 +268,17 @@ impl PeerSchedule {
     }
 }
 
-/// Pause after a failure. It doubles with each further failure in a row.
+/// Delay after a failure. It doubles with each further failure in a row.
 const RETRY: Duration = Duration::from_secs(1);
 /// Most doublings of `RETRY`.
 const FAILURES_MAX: u32 = 5;
 /// Least time between two exchanges with a peer whose connection is lost again and again.
 const GAP_MIN: Duration = Duration::from_secs(2);
-/// Pause before the first comparison of a partition is tried again, if the peer was still catching up.
+/// Delay before the first exchange of a partition is tried again, if the peer was still catching up.
 const ABSENT_RETRY: Duration = Duration::from_secs(10);
-/// The pause before a comparison for lost writes, as a multiple of the time of the last exchange.
+/// The delay before an exchange for lost writes, as a multiple of the time of the last exchange.
 const REST_FACTOR: u32 = 4;
-/// The longest such pause.
+/// The longest such delay.
 const REST_MAX: Duration = Duration::from_secs(30);
 const SOON_US_MAX: u64 = 1_000_000;
 

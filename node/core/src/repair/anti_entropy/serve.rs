@@ -1,11 +1,11 @@
-//! The answering side of comparisons: returns roots, tree nodes, keys and sizes of this node's rows, to peers
-//! and to this node's own comparisons.
+//! The responding side of anti-entropy: returns roots, tree nodes, keys and sizes of this node's rows, to peers
+//! and to this node's own exchanges.
 //!
-//! Shape: for a question about roots, the memtables are first written to the rows. Then the digests of each
+//! Shape: for a request about roots, the memtables are first written to the rows. Then the digests of each
 //! partition that has rows are read. Roots are cached until the rows of their partition change, and so are
 //! some of the trees.
-//! Invariants: the answer to a question about roots includes everything that was synced when the question
-//! arrived. Cached values always describe the current rows. At most `QUESTIONS_MAX` questions wait.
+//! Invariants: the response to a request about roots includes everything that was synced when the request
+//! arrived. Cached values always describe the current rows. At most `QUESTIONS_MAX` requests wait.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -22,7 +22,7 @@ use super::merkle_tree::{Tree, empty};
 /// The partitions of a cell that have rows, with their sizes.
 type Filled = BTreeMap<Partition, Amount>;
 
-/// Names a question that waits.
+/// Names a request that waits.
 pub type QuestionId = u64;
 
 /// Work that `RowServer` requests. Each variant names the function that takes the result.
@@ -54,23 +54,23 @@ pub enum ServeEffect<T> {
     LostRows(Partition),
 }
 
-/// What this node has of the partitions that a question names.
+/// What this node has of the partitions that a request names.
 #[derive(Debug)]
 pub struct Shown {
-    /// The partitions that the asker may see.
+    /// The partitions that the requester may see.
     pub shown: BTreeSet<Partition>,
     /// Those of them that are complete; see `Root`.
     pub complete: BTreeSet<Partition>,
 }
 
-/// Answers questions about this node's rows.
+/// Responds to requests about this node's rows.
 #[derive(Debug)]
 pub struct RowServer<T> {
     cells: BTreeMap<CellId, Cell>,
     cells_count: u8,
     questions: BTreeMap<QuestionId, OpenQuery<T>>,
     questions_count: u64,
-    /// Partitions with digests that must still be read, each with the question that needs them.
+    /// Partitions with digests that must still be read, each with the request that needs them.
     unread: VecDeque<(QuestionId, Partition)>,
     /// Cached trees of partitions that have not changed since.
     trees: BTreeMap<Partition, Tree>,
@@ -90,10 +90,10 @@ struct Cell {
     changed_at: BTreeMap<Partition, u64>,
     filled: Option<Filled>,
     roots: BTreeMap<Partition, Root>,
-    /// Questions that wait for the list of partitions, in order, each with the number of changes when it began to wait. The
-    /// store makes one list at a time, for the first question and all others with its number.
+    /// Requests that wait for the list of partitions, in order, each with the number of changes when it began to wait.
+    /// The store makes one list at a time, for the first request and all others with its number.
     listing: VecDeque<(QuestionId, u64)>,
-    /// Questions that wait for digests, in order, each with the number of changes when they were requested.
+    /// Requests that wait for digests, in order, each with the number of changes when they were requested.
     reading: BTreeMap<Partition, VecDeque<(QuestionId, u64)>>,
 }
 
@@ -116,11 +116,11 @@ enum About {
     Roots {
         partitions: Vec<(Partition, bool)>,
         complete: BTreeSet<Partition>,
-        /// The answer so far, in the order of the partitions.
+        /// The response so far, in the order of the partitions.
         roots: Vec<Option<Root>>,
         /// Cells that have not listed their partitions yet.
         unlisted: BTreeSet<CellId>,
-        /// Partitions with unread digests, and their positions in the answer.
+        /// Partitions with unread digests, and their positions in the response.
         unread: BTreeMap<Partition, usize>,
     },
     Nodes {
@@ -140,7 +140,7 @@ enum About {
 }
 
 impl About {
-    /// Returns the cells whose list of partitions a question still needs.
+    /// Returns the cells whose list of partitions a request still needs.
     fn unlisted(&self) -> Option<&BTreeSet<CellId>> {
         match self {
             Self::Roots { unlisted, .. } | Self::Sizes { unlisted, .. } => Some(unlisted),
@@ -158,7 +158,7 @@ impl<T: Clone> RowServer<T> {
         Self { cells, cells_count, questions, questions_count: 0, unread: VecDeque::new(), trees, had }
     }
 
-    /// Handles a question.
+    /// Handles a request.
     pub fn ask(&mut self, from: T, ask: RepairAsk, Shown { shown, complete }: Shown, out: &mut Vec<ServeEffect<T>>) {
         if let RepairAsk::Nodes { partition, .. } | RepairAsk::Keys { partition, .. } = &ask
             && !shown.contains(partition)
@@ -218,7 +218,7 @@ impl<T: Clone> RowServer<T> {
         self.read_next(out);
     }
 
-    /// Continues a question after the memtables were written to the rows for it.
+    /// Continues a request after the memtables were written to the rows for it.
     pub fn flushed(&mut self, id: QuestionId, out: &mut Vec<ServeEffect<T>>) {
         let unlisted = self.questions.get(&id).and_then(|question| question.about.unlisted().cloned());
         for cell in unlisted.into_iter().flatten() {
@@ -299,7 +299,7 @@ impl<T: Clone> RowServer<T> {
         self.read_next(out);
     }
 
-    /// Handles the keys that a question asked for.
+    /// Handles the keys that a request asked for.
     pub fn keys_read(&mut self, id: QuestionId, keys: BucketKeys, out: &mut Vec<ServeEffect<T>>) {
         let Some(OpenQuery { from, about: About::Keys { partition } }) = self.questions.remove(&id) else { return };
         let BucketKeys { keys, through, cut_after, damaged, has_lost_rows } = keys;
@@ -333,7 +333,7 @@ impl<T: Clone> RowServer<T> {
         self.trees.retain(|partition, _| CellPlace::of(*partition, count) != cell);
     }
 
-    /// Refuses the questions that needed a cell, because its store has failed.
+    /// Refuses the requests that needed a cell, because its store has failed.
     pub fn failed(&mut self, cell: CellId, out: &mut Vec<ServeEffect<T>>) {
         self.changed(cell, None);
         if let Some(state) = self.cells.get_mut(&cell) {
@@ -356,7 +356,7 @@ impl<T: Clone> RowServer<T> {
         self.read_next(out);
     }
 
-    /// Adds what is known about a cell's partitions to a question, and requests the rest.
+    /// Adds what is known about a cell's partitions to a request, and requests the rest.
     fn look(&mut self, id: QuestionId, cell: CellId, filled: &Filled, out: &mut Vec<ServeEffect<T>>) {
         let count = self.cells_count;
         let Some(state) = self.cells.get(&cell) else { return };
@@ -428,7 +428,7 @@ impl<T: Clone> RowServer<T> {
     }
 }
 
-/// Returns whether the lists of a question are in ascending order and not too long.
+/// Returns whether the lists of a request are in ascending order and not too long.
 fn is_bounded(ask: &RepairAsk) -> bool {
     match ask {
         RepairAsk::Roots { partitions } => partitions.len() <= ROOTS_MAX,
@@ -456,9 +456,9 @@ fn refuse<T>(to: T, refusal: Refusal, out: &mut Vec<ServeEffect<T>>) {
     out.push(ServeEffect::Answer { to, response: PeerResponse::Refused(refusal) });
 }
 
-/// Most bytes of keys and digests in one answer. Most partitions have less, and a frame can carry much more.
+/// Most bytes of keys and digests in one response. Most partitions have less, and a frame can carry much more.
 pub const KEYS_BYTES_MAX: usize = 4 << 20;
-/// Most questions that wait. This node's two exchanges and one of each peer have only a few questions open at
+/// Most requests that wait. This node's two exchanges and one of each peer have only a few requests open at
 /// a time.
 const QUESTIONS_MAX: usize = 256;
 /// Number of partitions for which digests are read at a time. Reading all 256 at once delayed clients by 20 ms.

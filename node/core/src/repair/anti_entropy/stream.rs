@@ -1,9 +1,9 @@
 //! Copies a partition that this node lacks, or most of it. Its rows arrive in order, page by page, and are
 //! written straight to the rows file.
 //!
-//! Shape: the keyspaces of the partition's class are copied one after the other. Each page begins after the last
-//! row written. If the source is lost, the position is kept, and a stream from another node can continue there:
-//! the comparison that follows (`descent`) finds rows that a stream left out.
+//! Shape: the keyspaces of the partition's replication class are copied one after the other. Each page begins after the
+//! last row written. If the source is lost, the position is kept, and a stream from another node can continue there:
+//! the exchange that follows (`descent`) finds rows that a stream left out.
 //! A client can write ahead of a stream for ever. So a long stream asks for the size of the partition, and ends when it has
 //! copied that much more.
 //! Invariants: a page is written as a whole, or not at all. The next page is requested when this one is durable.
@@ -111,7 +111,7 @@ impl RowStream {
         }
     }
 
-    /// Handles the answer to the request for the size of the partition.
+    /// Handles the response to the request for the size of the partition.
     pub(crate) fn measured(&mut self, response: PeerResponse) -> Paged {
         let PeerResponse::Repair(RepairAnswer::Sizes(sizes)) = response else { return Paged::Refused };
         let size = sizes.iter().find(|(partition, _)| *partition == self.partition).map_or(0, |(_, size)| size.bytes);
@@ -120,7 +120,7 @@ impl RowStream {
         Paged::Good(Moved::default())
     }
 
-    /// Handles the answer to the request for a page. Rows of which nothing is left at `horizon` are not copied.
+    /// Handles the response to the request for a page. Rows of which nothing is left at `horizon` are not copied.
     pub(crate) fn answered(&mut self, response: PeerResponse, horizon: Day) -> Paged {
         let PeerResponse::Rows { rows, finished } = response else { return Paged::Refused };
         let Some(keyspace) = self.keyspaces.first().copied() else { return Paged::Malformed };

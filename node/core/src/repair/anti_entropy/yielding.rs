@@ -1,10 +1,10 @@
-//! Lets exchanges give way to clients.
+//! Lets anti-entropy give way to clients.
 //!
-//! Shape: while this node serves clients, an exchange compares few partitions at a time, in short pages. After each step it
-//! pauses for as long as the step has worked. That time is measured: the duration of the request, less the round trip to its node. So it
-//! includes the processor and the disk of both sides, and the pauses grow when either side is busy.
-//! Each peer also has a *window*, the bytes of all pages that are requested at once. It shrinks when pages are slow, as on a narrow link.
-//! A question that waits for a flush gets more time if the last one was slow.
+//! Shape: while this node serves clients, an exchange compares few partitions at a time, in small pages. After each
+//! step it is throttled for as long as the step has worked. That time is measured: the duration of the request, less
+//! the round trip to its node. So it includes the processor and the disk of both sides, and the throttles grow when
+//! either side is busy. Each peer also has a *window*, the bytes of all pages that are requested at once. It shrinks
+//! when pages are slow, as on a narrow link. A request that waits for a flush gets more time if the last one was slow.
 //! Source: docs/design/repair.md#giving-way-to-clients.
 //! Invariant: without clients, and on a quick link, only the configured rates limit an exchange.
 
@@ -41,7 +41,7 @@ pub(crate) struct Yielding {
     window_bytes_max: u32,
     /// The window of each peer that has sent pages lately, and when it was set.
     windows: BTreeMap<NodeId, (u32, Instant)>,
-    /// How long the last question to each node has waited for a flush.
+    /// How long the last request to each node has waited for a flush.
     flush_waits: BTreeMap<NodeId, Duration>,
 }
 
@@ -53,7 +53,7 @@ impl Yielding {
         Self { span, has_clients: false, trips, paused_until, window_bytes_max, windows, flush_waits }
     }
 
-    /// Notes that a call was answered or given up.
+    /// Notes that a call was served or given up.
     pub(crate) fn ended(&mut self, now: Instant, call: &RepairCall) {
         if let CallPurpose::Compare { tag: Tag::Descent(_, DescentQuestion::Page), .. } = call.purpose {
             self.paged(now, call.to, now.since(call.began));
@@ -62,7 +62,8 @@ impl Yielding {
         }
     }
 
-    /// Returns how long to wait for an answer of `node`. A client can make flushes slow, and each new question waits for a new one.
+    /// Returns how long to wait for a response of `node`. A client can make flushes slow, and each new request waits
+    /// for a new one.
     pub(crate) fn patience(&self, node: NodeId, purpose: &CallPurpose) -> Duration {
         let waited = self.flush_waits.get(&node).filter(|_| purpose.waits_for_flush());
         waited.map_or(CALL_MAX, |waited| (*waited * PATIENCE_FACTOR).clamp(CALL_MAX, PATIENCE_MAX))
@@ -106,7 +107,7 @@ impl Yielding {
         }
     }
 
-    /// Forgets the durations of requests to a node, which may come back at another place.
+    /// Drops the durations of requests to a node, which may come back at another place.
     pub(crate) fn lose(&mut self, node: NodeId) {
         self.trips.remove(&node);
         self.flush_waits.remove(&node);
@@ -117,7 +118,8 @@ impl Yielding {
         self.paused_until
     }
 
-    /// Returns the stride of an exchange with `peer`. A far peer gets more descents, because they mostly wait for the network.
+    /// Returns the stride of an exchange with `peer`. A far peer gets more Merkle diffs, because they mostly wait for
+    /// the network.
     pub(crate) fn stride(&self, now: Instant, peer: NodeId) -> Stride {
         let window_bytes = self.window_bytes(now, peer);
         let descents_max = ((window_bytes / PAGE_BYTES_MIN) as usize).clamp(1, Stride::FULL.descents_max);
@@ -132,8 +134,8 @@ impl Yielding {
 }
 
 impl Stride {
-    /// Guess: enough descents that their round trips overlap, and few enough for the memory that their trees and lists take. A page fits
-    /// easily into a frame.
+    /// Guess: enough Merkle diffs that their round trips overlap, and few enough for the memory that their trees and
+    /// lists take. A page fits easily into a frame.
     pub(crate) const FULL: Self = Self { descents_max: 8, rows_max: 4_096, bytes_max: 1 << 20 };
 }
 
@@ -149,22 +151,22 @@ const SPAN: Duration = Duration::from_millis(250);
 const REQUESTS_PER_S_MIN: f64 = 200.0;
 /// Rows in a page while there are clients. Guess: both sides handle them within a millisecond.
 const SHORT_ROWS_MAX: u32 = 512;
-/// For each round trip of this length, one more descent runs.
+/// For each round trip of this length, one more Merkle diff runs.
 const TRIP_PER_DESCENT: Duration = Duration::from_millis(10);
-/// The longest pause. A step can also be slow because it has waited for a flush.
+/// The longest throttle. A step can also be slow because it has waited for a flush.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 const WINDOW_BYTES_MAX: u32 = Stride::FULL.descents_max as u32 * Stride::FULL.bytes_max;
 /// The window of an unknown link. Those of two peers pass 1 Mbit/s before their calls time out.
 const WINDOW_BYTES_FIRST: u32 = Stride::FULL.descents_max as u32 * PAGE_BYTES_MIN;
-/// A smaller window has fewer pages, and not shorter ones, until only one is left.
+/// A smaller window has fewer pages, and not smaller ones, until only one is left.
 const PAGE_BYTES_MIN: u32 = 64 << 10;
 /// The smallest window. It passes a link of 128 kbit/s in a second.
 const WINDOW_BYTES_MIN: u32 = 16 << 10;
-/// A slower page halves the window, because the answers for clients wait behind it.
+/// A slower page halves the window, because the responses for clients wait behind it.
 const PAGE_WITHIN: Duration = Duration::from_secs(1);
 /// How long a window lasts without a page. Guess: longer than the pause before a failed exchange is repeated.
 const WINDOW_MEMORY: Duration = Duration::from_secs(300);
-/// Guess: a question waits for up to two memtables, and a flush can take twice as long as the one before it.
+/// Guess: a request waits for up to two memtables, and a flush can take twice as long as the one before it.
 const PATIENCE_FACTOR: u32 = 4;
 /// Longest wait for a flush.
 const PATIENCE_MAX: Duration = Duration::from_hours(1);
@@ -184,7 +186,7 @@ mod tests {
         Duration::from_millis(count)
     }
 
-    /// Lets two steps end after one second with `requests_count` requests. Returns the pause and the stride.
+    /// Lets two steps end after one second with `requests_count` requests. Returns the throttle and the stride.
     fn after(requests_count: u64, steps_ms: [u64; 2]) -> (Duration, Stride) {
         let (mut yielding, now) = (Yielding::new(usize::MAX), Instant::default() + ms(1_000));
         (0..30).for_each(|_| yielding.paged(now, PEER, Duration::ZERO));

@@ -1,4 +1,4 @@
-//! The delivery of one page of objects to other nodes.
+//! Hinted handoff: the delivery of one page of objects to other nodes.
 //!
 //! Invariant: a delivery is done only when every receiver has synced every object of the page.
 

@@ -1,4 +1,4 @@
-//! The vocabulary of handoff: its limits, the work that it requests from the node, the results, and its
+//! The vocabulary of hinted handoff: its limits, the work that it requests from the node, the results, and its
 //! statistics.
 
 use bytes::Bytes;
@@ -69,7 +69,7 @@ pub enum HandoffEffect {
         /// Keep hints that were stored after this lsn.
         through: Lsn,
     },
-    /// This node can no longer tell what `peer` has missed of the partition. The two must be compared.
+    /// This node can no longer tell what `peer` has missed of the partition. The two need anti-entropy.
     Lost { peer: NodeId, partition: Partition },
 }
 
@@ -124,7 +124,7 @@ pub struct HandoffFigures {
     pub hints_refused: u64,
     /// Pairs of a partition and a target that may have missed changes.
     pub missed_writes: u64,
-    /// Missed writes and hints that could no longer be read when they were to be delivered.
+    /// Pending handoffs and hints that could no longer be read when they were to be delivered.
     pub missed_writes_lost: u64,
     /// Objects delivered.
     pub keys: u64,

@@ -1,4 +1,4 @@
-//! Accounting of hints: how many bytes this node keeps for each target. The hints themselves are rows in the
+//! Accounting for hinted handoff: how many bytes this node keeps for each target. The hints themselves are rows in the
 //! stores (`storage::hint`).
 //!
 //! Units: bytes as they arrived, including names. Later deltas for the same key are merged, so the rows can
@@ -34,7 +34,7 @@ pub(crate) struct HeldHints {
     count: u64,
     bytes: u64,
     oldest: Instant,
-    /// Since when they wait for their turn. A failed delivery puts them behind the others.
+    /// Since when they wait for delivery. A failed delivery puts them behind the others.
     queued_at: Instant,
 }
 
@@ -88,7 +88,7 @@ impl Hints {
         self.count(to, HeldHints::one(now, bytes));
     }
 
-    /// Returns the hint partition whose hints for `target` have waited longest for their turn, and since when.
+    /// Returns the hint partition whose hints for `target` have waited longest for delivery, and since when.
     pub(crate) fn first(&self, target: NodeId) -> Option<(Instant, Partition)> {
         let of_target = self.held.iter().filter(|((of, _), _)| *of == target);
         of_target.map(|((_, partition), held)| (held.queued_at, *partition)).min()

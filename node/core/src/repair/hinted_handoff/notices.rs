@@ -1,4 +1,4 @@
-//! Notices of missed writes: a coordinator tells a replica that has a write to deliver it to one that has not.
+//! Notices of pending handoffs: a coordinator tells a replica that has a write to deliver it to one that has not.
 //!
 //! Shape: notices wait for a moment, so that many writes of a partition need only one.
 //! Invariant: a notice is sent again until it is confirmed, or until one of its nodes no longer holds the partition.
@@ -19,7 +19,7 @@ pub(crate) struct MissedWritesNotice {
 }
 
 /// The notices that are not confirmed yet. Each has the lsn after which writes were missed, or `None` if both nodes
-/// must compare the partition.
+/// must run anti-entropy on the partition.
 #[derive(Debug, Default)]
 pub(crate) struct Notices {
     unsent: BTreeMap<MissedWritesNotice, Option<Lsn>>,
@@ -48,7 +48,7 @@ impl Notices {
         self.send_at = (!self.unsent.is_empty()).then(|| now + SEND_AGAIN_AFTER);
     }
 
-    /// Takes the answer to a request, if that request was a notice.
+    /// Takes the response to a request, if that request was a notice.
     pub(crate) fn answered(&mut self, now: Instant, from: NodeId, request: RequestId, is_confirmed: bool) {
         let Some(&(notice, after)) = self.sent.get(&request).filter(|(notice, _)| notice.by == from) else { return };
         self.sent.remove(&request);
@@ -57,7 +57,7 @@ impl Notices {
         }
     }
 
-    /// Queues the notices again that a lost node has not answered.
+    /// Queues the notices again that a lost node has not responded to.
     pub(crate) fn peer_lost(&mut self, now: Instant, node: NodeId) {
         let unanswered: Vec<_> = self.sent.extract_if(.., |_, (notice, _)| notice.by == node).collect();
         for (_, (notice, after)) in unanswered {
@@ -65,7 +65,7 @@ impl Notices {
         }
     }
 
-    /// Forgets the notices that name a node which no longer holds the partition. A removed node would never confirm.
+    /// Drops the notices that name a node which no longer holds the partition. A removed node would never confirm.
     pub(crate) fn retain(&mut self, holds: impl Fn(NodeId, Partition) -> bool) {
         let is_needed =
             |&MissedWritesNotice { by, target, partition }: &_| holds(by, partition) && holds(target, partition);
@@ -82,10 +82,10 @@ impl Notices {
     }
 
     fn queue(&mut self, send_at: Instant, notice: MissedWritesNotice, after: Option<Lsn>) {
-        // Without room for the notice, a comparison of the two nodes finds the missed writes.
+        // Without capacity for the notice, an anti-entropy exchange of the two nodes finds the pending handoffs.
         if self.unsent.len() < COUNT_MAX || self.unsent.contains_key(&notice) {
             let known = self.unsent.entry(notice).or_insert(after);
-            // `None` is the smallest: a comparison finds every missed write.
+            // `None` is the smallest: anti-entropy finds every pending handoff.
             *known = after.min(*known);
         }
         self.send_at.get_or_insert(send_at);
@@ -97,7 +97,8 @@ const SEND_AFTER: Duration = Duration::from_millis(200);
 /// Delay before a notice is sent again that its node did not hear of or did not accept. Guess: long enough for
 /// a node to return.
 const SEND_AGAIN_AFTER: Duration = Duration::from_secs(2);
-/// Most notices that are kept until their nodes can be reached. Guess: all partitions of some classes and nodes.
+/// Most notices that are kept until their nodes can be reached. Guess: all partitions of some replication classes and
+/// nodes.
 const COUNT_MAX: usize = 16_384;
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Limits how many objects are on their way to a peer, so that deliveries do not slow it down.
 //!
-//! Shape: a window of objects. After each window of answers, the delay of the last one is judged: if it is more
+//! Shape: a window of objects. After each window of responses, the delay of the last one is judged: if it is more
 //! than twice the shortest delay of late, the window is halved; otherwise it grows by one. So deliveries give way
 //! to clients, whose requests wait in the same queues.
 //! Source: LEDBAT (RFC 6817). LEDBAT allows a fixed addition to the shortest delay. Here it is a multiple,
@@ -11,9 +11,9 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pace {
     window: usize,
-    /// Answers since the window was last judged.
+    /// Responses since the window was last judged.
     answered_count: usize,
-    /// The shortest delay in the current span of answers, and in the one before.
+    /// The shortest delay in the current span of responses, and in the one before.
     least: [Duration; 2],
     span_count: usize,
 }
@@ -48,21 +48,21 @@ impl Pace {
     }
 }
 
-/// The window of a peer that has not answered yet.
+/// The window of a peer that has not responded yet.
 const WINDOW_BEGIN: usize = 8;
 /// Enough for the receiver to sync many objects together.
 const WINDOW_MAX: usize = 64;
-/// Answers in a span. The shortest delay is forgotten after one or two spans, because a disk may become slower
+/// Responses in a span. The shortest delay is dropped after one or two spans, because a disk may become slower
 /// for good.
 const SPAN: usize = 2_000;
-/// Shorter delays count as this long: they consist of a round trip and a turn of the event loop. Guess.
+/// Shorter delays count as this long: they consist of a round trip and an iteration of the event loop. Guess.
 const DELAY_MIN: Duration = Duration::from_micros(500);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Adds `count` answers of a peer that takes `each` for every object, one after the other, and `load` for the
+    /// Adds `count` responses of a peer that takes `each` for every object, one after the other, and `load` for the
     /// requests of clients.
     fn run(pace: &mut Pace, each: Duration, load: Duration, count: usize) {
         (0..count).for_each(|_| pace.answered(load + each * u32::try_from(pace.window()).unwrap()));
@@ -75,7 +75,7 @@ mod tests {
         let mut pace = Pace::default();
         run(&mut pace, quick, 2 * ms, 4_000);
         assert_eq!(pace.window(), WINDOW_MAX);
-        // Clients load the peer, so every answer takes longer.
+        // Clients load the peer, so every response takes longer.
         run(&mut pace, quick, 20 * ms, 200);
         assert_eq!(pace.window(), 1);
         run(&mut pace, quick, 2 * ms, 4_000);

@@ -1,12 +1,12 @@
-//! Missed writes: notes that another primary has not acknowledged a write which this node has. This node delivers
+//! Pending handoffs: notes that another primary has not acknowledged a write which this node has. This node delivers
 //! such writes later, from its change feed.
 //!
 //! Shape: for each (target, partition) a *cursor*, the lsn after which the target may have missed changes. Cursors are
-//! kept in memory only, because a restarted node is compared with all others anyway.
+//! kept in memory only, because a restarted node runs anti-entropy with all others anyway.
 //! Invariants: there is at most one cursor for each target and partition. A cursor is removed only when a reading
-//! that began after the last missed write has reached the end of the feed: a key that changes again
-//! moves to the end. A reading that does not get there in a few *laps* is left to a comparison. The feed may grow faster than
-//! it is delivered, and it does so for ever if the target delivers the same partition to this node.
+//! that began after the last pending handoff has reached the end of the feed: a key that changes again
+//! moves to the end. A reading that does not get there in a few *laps* is left to anti-entropy. The feed may grow
+//! faster than it is delivered, and it does so for ever if the target delivers the same partition to this node.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ struct FeedCursor {
     after: Lsn,
     /// Whether another write was missed since the current reading began.
     is_renewed: bool,
-    /// The number of the last reading. The partitions of a target take turns.
+    /// The number of the last reading. The partitions of a target are served round robin.
     reading: u64,
     /// Where the feed ended when the current lap began.
     lap_end: Option<Lsn>,
@@ -56,7 +56,7 @@ impl FeedStretch {
 pub(crate) enum FeedProgress {
     Unfinished,
     CaughtUp,
-    /// The cursor is removed, and the partition must be compared.
+    /// The cursor is removed, and the partition needs anti-entropy.
     GivenUp,
 }
 

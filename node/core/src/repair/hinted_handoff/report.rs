@@ -1,4 +1,4 @@
-//! The report on what this node still has to deliver to each other node: missed writes and hints, also those being
+//! The report on what this node still has to deliver to each other node: pending handoffs and hints, also those being
 //! delivered.
 
 use std::collections::BTreeMap;

@@ -65,7 +65,7 @@ impl Side {
         BucketKeys { keys, through, cut_after, ..BucketKeys::default() }
     }
 
-    /// Returns what the node's replica answers.
+    /// Returns what the node's replica returns.
     pub(super) fn answer(&mut self, request: &PeerRequest) -> PeerResponse {
         match request {
             PeerRequest::Replica(ReplicaRequest::Get { place, .. }) if self.too_long.as_ref() == Some(place) => {

@@ -1,8 +1,9 @@
-//! Limits how fast a replica binds operations whose deltas are much larger than they are.
+//! Write amplification: limits how fast a replica binds operations whose deltas are much larger than they are.
 //!
 //! A removal contains its context, and a floor for each counter that it resets. So an operation of a few bytes
 //! can take long and write megabytes, which the coordinator has not counted for its client.
-//! Shape: each principal has a leaky bucket for this *surplus*. A delta counts even if it is refused afterwards.
+//! Shape: each principal has a leaky bucket for this *write amplification*. A delta counts even if it is refused
+//! afterwards.
 //! Units: bytes of weight.
 //! Invariant: an operation with a small delta is never refused here.
 
@@ -56,7 +57,7 @@ impl Surplus {
 
 /// An operation that resets up to this many cells and fields is quick to bind, so its delta decides.
 const FREE_FLOORS_COUNT: usize = 128;
-/// A surplus of this size is not counted. It is that of a key with about a thousand writers.
+/// A write amplification of this size is not counted. It is that of a key with about a thousand writers.
 const FREE_BYTES: usize = 32 << 10;
 /// The rate, 8 MB a second. Guess: a small part of what a disk writes.
 const BYTES_PER_US: u64 = 8;

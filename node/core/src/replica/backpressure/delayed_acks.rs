@@ -1,5 +1,5 @@
-//! Acks of writes that are delayed while the store is short of memory. Clients that wait for each answer then
-//! write more slowly, and fewer writes have to be refused.
+//! Write backpressure: acks of writes are delayed while the store is short of memory. Clients that wait for each
+//! response then write more slowly, and fewer writes have to be refused.
 //! Invariant: acks leave in the order of their times. `storage::slowdown` says how long they are delayed.
 
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
-//! Limits the disk space that short deltas take by lengthening long rows.
+//! Limits the disk space that small deltas take by lengthening large rows.
 //!
-//! The space of a long row is rounded up to a power of two, so a few bytes can double it. Only a flush shows that.
+//! The space of a large row is rounded up to a power of two, so a few bytes can double it. Only a flush shows that.
 //! Shape: while the disk is tight, each principal may change rows of a small part of the spare space between two flushes.
 //! Once space is scarce, a row that doubles counts against the principal's share of the last space (see `space`).
 //! Source: docs/design/storage.md#full-disks. Units: bytes.
@@ -12,7 +12,7 @@ use shoal_storage::{FLUSH_DELAY, RowKey, Store};
 use super::space::RowWrite;
 use crate::admission::LeakyBuckets;
 
-/// The long rows that each principal has changed lately.
+/// The large rows that each principal has changed lately.
 #[derive(Debug)]
 pub(crate) struct Doubling(LeakyBuckets);
 
@@ -22,7 +22,7 @@ impl Default for Doubling {
     }
 }
 
-/// The bytes of long rows that a principal may change between two flushes.
+/// The bytes of large rows that a principal may change between two flushes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Allowance(pub(crate) u64);
 
@@ -54,25 +54,25 @@ impl Doubling {
     }
 }
 
-/// Returns the bytes of a delta that the log counts. The weight of nested maps in memory can be many times as much.
+/// Returns the bytes of a delta that the WAL counts. The weight of nested maps in memory can be many times as much.
 pub(crate) fn logged_bytes(delta: &Object) -> usize {
     delta.encode().len()
 }
 
-/// Returns the space that a row may take anew when its object grows from `before` to `after` bytes.
+/// Returns the space that a row may take in addition when its object grows from `before` to `after` bytes.
 pub(crate) fn doubled_bytes(key: &RowKey, before: usize, after: usize) -> usize {
     let [least, most] =
         [before, after + HEADERS_BYTES_MAX].map(|bytes| (key.as_bytes().len() + bytes).next_power_of_two());
     if after > before && most > least.max(PAGE_BYTES) { most } else { 0 }
 }
 
-/// Size of redb's pages. Shorter rows share them.
+/// Size of redb's pages. Smaller rows share them.
 const PAGE_BYTES: usize = 4 << 10;
 /// Size of an object from which its row, with its key, may need more than a page.
 pub(crate) const LONG_BYTES: usize = 2 << 10;
 /// Most bytes that the headers of a row and of its page add.
 const HEADERS_BYTES_MAX: usize = 128;
 /// A principal may change this part of the spare space. Guess: a doubled row takes twice its length, the other
-/// replicas admit as much, and a flush can be two periods late.
+/// replicas validate as much, and a flush can be two periods late.
 const SPARE_PARTS_COUNT: u64 = 32;
 const ALLOWANCE_BYTES_MIN: u64 = 1 << 20;

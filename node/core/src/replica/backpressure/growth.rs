@@ -1,5 +1,5 @@
-//! Counts by how much each principal has grown the memtables, and refuses the principals that have filled them. Short
-//! writes count only while the memtables are full. The same holds for the flush work that a principal has caused.
+//! Counts by how much each principal has grown the memtables, and refuses the principals that have filled them. Small
+//! writes count only while the memtables are full. The same holds for the flush debt that a principal has caused.
 //!
 //! A coordinator checks a write when it arrives, by its length. But the write may be applied much later, and can take
 //! sixty times its length in memory. A conditional write stores its key's whole state, even if it is refused.
@@ -74,11 +74,11 @@ impl Growth {
 
 /// Pressure above the one at which coordinators refuse large writers, and well below the one that stops all writers.
 const FULL_FOR_LARGE: f32 = 1.25;
-/// The same for deltas that another replica has admitted. It is higher, because a refused one must be repaired.
+/// The same for deltas that another replica has validated. It is higher, because a refused one must be repaired.
 const FULL_FOR_ADMITTED: f32 = 1.6;
 /// Growth from which a principal is a large writer: one object of the largest size.
 const LARGE_BYTES: usize = 4 << 20;
-/// Flush work from which a principal waits for a flush that is behind: four objects of the largest size.
+/// Flush debt from which a principal waits for a flush that is behind: four objects of the largest size.
 const LARGE_FLUSH_WORK: u64 = 16 << 20;
 /// Guess: a piece of a memtable is flushed in this time.
 const RETRY_AFTER_MS: u32 = 200;

@@ -1,7 +1,7 @@
 //! Decides which writes a disk takes when its space is scarce.
 //!
-//! A removal can make its row longer: it adds dots, resets of counters, and removals that wait for writes that never come.
-//! So each principal may add only a little in this way, until there is enough space again.
+//! A removal can make its row larger: it adds dots, resets of counters, and removals that wait for writes that never
+//! come. So each principal may add only a little in this way, until there is enough space again.
 //! Source: docs/design/storage.md#full-disks. Units: bytes of encoded objects.
 
 use std::collections::BTreeMap;
@@ -39,8 +39,8 @@ pub(crate) struct LastSpace {
 }
 
 impl LastSpace {
-    /// Checks that the disk has room for a delta that no replica has admitted yet. A removal must remove something as soon as space
-    /// is scarce, because one of an absent key would add a row.
+    /// Checks that the disk has free space for a delta that no replica has validated yet. A removal must remove
+    /// something as soon as space is scarce, because one of an absent key would add a row.
     pub(crate) fn admit(&mut self, write: RowWrite<'_>, current: &Object, delta: &Object) -> Result<(), Refusal> {
         let RowWrite { principal, key, room, .. } = write;
         check_space(room, delta)?;
@@ -59,8 +59,8 @@ impl LastSpace {
         }
     }
 
-    /// Counts the bytes by which a removal makes its row longer. One that changes nothing can be repeated without end, so it
-    /// counts with its part of the log.
+    /// Counts the bytes by which a removal makes its row larger. One that changes nothing can be repeated without end,
+    /// so it counts with its part of the WAL.
     pub(crate) fn remove(
         &mut self,
         key: &RowKey,
@@ -82,7 +82,7 @@ impl LastSpace {
         self.grow(principal, moved + after.saturating_sub(before).max(doubled_bytes(key, before, after)))
     }
 
-    /// Counts the bytes by which a row becomes longer. Refuses them if the principal has added its share.
+    /// Counts the bytes by which a row becomes larger. Refuses them if the principal has added its share.
     pub(crate) fn grow(&mut self, principal: Option<PrincipalId>, bytes: usize) -> Result<(), Refusal> {
         if bytes == 0 {
             return Ok(());
@@ -92,14 +92,14 @@ impl LastSpace {
     }
 }
 
-/// Checks that the disk has room for a delta of this kind. A nearly full disk takes only small removals.
+/// Checks that the disk has free space for a delta of this kind. A nearly full disk takes only small removals.
 pub(crate) fn check_space(room: DiskSpace, delta: &Object) -> Result<(), Refusal> {
     if room < DiskSpace::Low || delta.is_small_removal() { Ok(()) } else { Err(Refusal::Full) }
 }
 
 /// Bytes of disk that a delta takes in addition to its content. Guess: a row with its key and its entry in the feed.
 pub(crate) const ROW_BYTES: usize = 256;
-/// The least space that a write can take in the log.
+/// The least space that a write can take in the WAL.
 const LOG_BLOCK_BYTES: usize = 4_096;
 /// The least bytes that a growing row counts. One byte can split a full page, and a share of such splits must fit into the default ballast.
 const GROWTH_BYTES_MIN: usize = 128;

@@ -1,7 +1,8 @@
-//! Shares of the log's queue: bounds how long the writes of one principal make those of others wait for the disk.
+//! Shares of the write-ahead log's queue: bounds how long the writes of one principal make those of others wait for the
+//! disk.
 //!
-//! Shape: the log is written in order, so an ack waits for all earlier records. While several principals write, each
-//! one can have `SHARE_BYTES` of records that are not synced. Its further writes wait in its line (`turns`).
+//! Shape: the WAL is written in order, so an ack waits for all earlier records. While several principals write, each
+//! one can have `SHARE_BYTES` of records that are not synced. Its further writes wait in its queue (`turns`).
 //! Source: docs/design/storage.md#memtables. Units: bytes of memory.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -48,9 +49,9 @@ impl LogShares {
     }
 }
 
-/// Length of the log's queue from which records are counted. A shorter queue delays no one, and counting takes time.
+/// Length of the WAL's queue from which records are counted. A shorter queue delays no one, and counting takes time.
 pub(crate) const COUNTED_QUEUE_BYTES: usize = 256 << 10;
 /// Unsynced records of one principal. With syncs of 10 ms, this allows 400 MB a second.
 const SHARE_BYTES: usize = 4 << 20;
-/// How long a log counts as shared after writes of two principals. Guess: the pause between a user's writes.
+/// How long a WAL counts as shared after writes of two principals. Guess: the pause between a user's writes.
 const SHARED_FOR: Duration = Duration::from_secs(60);

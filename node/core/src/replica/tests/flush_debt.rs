@@ -1,11 +1,11 @@
-//! Short writes to heavy objects, whose flush takes long.
+//! Small writes to heavy objects, whose flush takes long.
 
 use shoal_storage::{LogEffect, RowsEffect};
 
 use super::*;
 
 impl Bench {
-    /// Writes a short field into a map of 3 MB.
+    /// Writes a small field into a map of 3 MB.
     fn touch(&mut self, principal: u64, key: u32, large: &Object) {
         self.write(principal, key, 1);
         self.complete(large);

@@ -1,8 +1,8 @@
 //! Reports the changes of a whole keyspace as server-sent events.
 //!
 //! Shape: the events are those of a collection (`listing`). The position has marks for every partition, so it is
-//! compressed, and sent as an event with only an id: after `caught_up` and after long events, at most once in `CHECKPOINT_AFTER` while keys
-//! change, and otherwise every `WAIT_MS`, which also shows that the stream is alive.
+//! compressed, and sent as an event with only an id: after `caught_up` and after large events, at most once in
+//! `CHECKPOINT_AFTER` while keys change, and otherwise every `WAIT_MS`, which also shows that the stream is alive.
 //! Invariant: an id follows all events that its position has passed.
 
 use std::future::poll_fn;
@@ -49,7 +49,7 @@ pub(super) async fn watch(
     info: KeyspaceInfo,
     last_event_id: Option<&[u8]>,
 ) -> Result<Response, Problem> {
-    // This first request is answered at once. If it can never succeed, the client gets an error instead of a stream.
+    // This first request is served at once. If it can never succeed, the client gets an error instead of a stream.
     let place = Place { keyspace: info.id, collection: Bytes::new(), key: Bytes::new() };
     let request = DataRequest::Watch(Watch { place, cursor: None, partition: Some(0) });
     let caller = Arc::new(caller);
@@ -127,13 +127,14 @@ fn position_of(id: &[u8]) -> Option<KeyspacePosition> {
 
 /// Longest time from an event to an id. A client that continues gets the events of this time again.
 const CHECKPOINT_AFTER: Duration = Duration::from_secs(1);
-/// An id follows events of this length at once. The next ones may find no room and end the stream, which must not repeat these.
+/// An id follows events of this length at once. The next ones may find no capacity and end the stream, which must not
+/// repeat these.
 const LONG_TEXT_BYTES: usize = 1 << 20;
 /// Memory of the open requests of a stream, one for each partition. Guess.
 const STREAM_BYTES: usize = 384 << 10;
 /// A position is in the stream, in its requests, and in its next id.
 const POSITION_COPIES_COUNT: usize = 3;
-/// Room for the marks of 16 replicas in each partition.
+/// Space for the marks of 16 replicas in each partition.
 const POSITION_BYTES_MAX: u64 = 128 << 10;
 
 #[cfg(test)]

@@ -70,7 +70,7 @@ pub(super) async fn explain(caller: HttpCaller, uri: Uri) -> Result<Response, Pr
     let AddressedObject { address, place, .. } = AddressedObject::find(&caller, &path(&uri)).await?;
     let answer = caller.ask(Some(OTHERS_MS), ClientRequest::Cluster(ClusterRequest::Explain { place })).await?;
     let ClientResponse::Explained(explanation) = answer else { return Err(Problem::senseless()) };
-    // A caller that can read the key may lack the right to see the writes that nodes owe each other.
+    // A caller that can read the key may lack the right to see pending handoffs between nodes.
     let repair = if caller.has(Right::Read) { views(&caller).await.unwrap_or_default() } else { Vec::new() };
     let now = caller.now();
     let document = move || {
@@ -86,5 +86,5 @@ async fn views(caller: &HttpCaller) -> Result<Vec<RepairView>, Problem> {
     if let ClientResponse::Repair(views) = answer { Ok(views) } else { Err(Problem::senseless()) }
 }
 
-/// How long other nodes can take to answer, in ms. Later ones are shown without an answer.
+/// How long other nodes can take to respond, in ms. Later ones are shown without a response.
 const OTHERS_MS: u32 = 2_000;

@@ -91,7 +91,7 @@ fn listing_of(asked: CollectionsParameters) -> Result<CollectionListing, Problem
 
 /// Collections of a page, if the request sets no limit.
 const COLLECTIONS_COUNT: u32 = 100;
-/// The pages that a request has read count in its client's share until it is answered.
+/// The pages that a request has read count in its client's share until it is served.
 const READ_BYTES_MAX: usize = 4 << 20;
 /// This bounds the work on deleted rows, which no page contains.
 const WORK_WITHIN: Duration = Duration::from_secs(1);

@@ -1,7 +1,7 @@
 //! Conditional requests, for the keys of consistent keyspaces.
 //!
 //! Shape: the version of a key is its `ETag`. A write names its condition in `If-Match` or `If-None-Match`, or in members of its
-//! JSON operation. A condition that does not hold is answered with 412, other refusals with 409.
+//! JSON operation. A condition that does not hold is refused with 412, other refusals with 409.
 //! Source: docs/formats/http.md#consistent-keyspaces; RFC 9110 §13.
 //! Invariant: a condition is never ignored. A keyspace that cannot check it refuses the request.
 
@@ -41,7 +41,7 @@ pub(super) enum RequestedChange {
     Next(NonZeroU32),
 }
 
-/// The answer to a write that was made.
+/// The response to a write that was made.
 #[derive(Serialize)]
 pub(super) struct DoneDocument {
     version: Version,
@@ -235,7 +235,7 @@ impl From<Unmet> for Problem {
     }
 }
 
-/// Returns the answer to a read whose conditions do not hold for the key's `version`; `None` if they hold.
+/// Returns the response to a read whose conditions do not hold for the key's `version`; `None` if they hold.
 pub(super) fn unmet_read(headers: &HeaderMap, version: Option<Version>) -> Option<Response> {
     let matches = |name| {
         let mut tags =
@@ -259,7 +259,7 @@ pub(super) fn etag(version: Option<Version>) -> HeaderMap {
         .collect()
 }
 
-/// Reads an entity tag. A proxy that compresses answers marks it as weak, but the version is still exact.
+/// Reads an entity tag. A proxy that compresses responses marks it as weak, but the version is still exact.
 fn version_in(tag: &str) -> Option<Version> {
     tag.trim().trim_start_matches("W/").trim_matches('"').parse().ok().map(Version)
 }
@@ -292,5 +292,5 @@ pub(super) const FENCE: HeaderName = HeaderName::from_static("shoal-fence");
 pub(super) const TICKET: HeaderName = HeaderName::from_static("shoal-idempotency-key");
 pub(super) const NOT_CONSISTENT: &str = "conditions, fences, idempotency keys, add, next and locks need a consistent \
     keyspace, created with `--consistent` or `\"conflict\": \"refuse\"`";
-/// New stamps that the node tries for a write without a ticket. One is enough unless the key is very busy.
+/// New stamps that the node tries for a write without an idempotency key. One is enough unless the key is very busy.
 const STAMPS_MAX: u32 = 8;

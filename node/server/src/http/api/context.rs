@@ -1,4 +1,4 @@
-//! Contexts as text: in the header `Shoal-Context` of requests and answers, and in JSON documents.
+//! Contexts as text: in the header `Shoal-Context` of requests and responses, and in JSON documents.
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use shoal_protocol::causality::EncodedContext;
@@ -12,7 +12,7 @@ pub(super) enum SeenContext {
     Unsaid,
     /// `none`: the client has not read the key.
     Nothing,
-    /// The context of an earlier answer.
+    /// The context of an earlier response.
     This(EncodedContext),
 }
 
@@ -69,7 +69,7 @@ impl From<SeenContext> for Option<EncodedContext> {
     }
 }
 
-/// Returns the header with a context; none if the context is too long for a header.
+/// Returns the header with a context; none if the context is too large for a header.
 pub(super) fn headers(context: &EncodedContext) -> HeaderMap {
     let mut headers = HeaderMap::new();
     if context.0.len() <= CONTEXT_BYTES_MAX
@@ -82,5 +82,5 @@ pub(super) fn headers(context: &EncodedContext) -> HeaderMap {
 
 /// The header that contains a context.
 pub(in crate::http) const CONTEXT: HeaderName = HeaderName::from_static("shoal-context");
-/// Longest context in a header, in bytes. Source: docs/design/data-model.md#contexts.
+/// Largest context in a header, in bytes. Source: docs/design/data-model.md#contexts.
 const CONTEXT_BYTES_MAX: usize = 4 << 10;

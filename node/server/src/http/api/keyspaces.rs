@@ -71,5 +71,5 @@ fn named(name: String) -> Result<KeyspaceName, Problem> {
     KeyspaceName::new(name).map_err(Problem::request)
 }
 
-/// Longest body with the settings of a keyspace, in bytes. All settings together have a few hundred.
+/// Largest body with the settings of a keyspace, in bytes. All settings together have a few hundred.
 const SETTINGS_BYTES_MAX: u32 = 4 << 10;

@@ -32,7 +32,7 @@ use crate::json::record::{self, Whole};
 use crate::json::reports::{Versioning, is_weak};
 use crate::limits::time_shares::step;
 
-/// Answers a request whose path ends with `/`: the path names a collection or a keyspace.
+/// Responds to a request whose path ends with `/`: the path names a collection or a keyspace.
 pub(super) async fn show(caller: HttpCaller, uri: &Uri, headers: &HeaderMap) -> Result<Response, Problem> {
     let wants_events = prefers_events(headers);
     if wants_events {
@@ -155,7 +155,7 @@ async fn answer(caller: &HttpCaller, conflict: Conflict, page: Page) -> Result<R
         };
         let records = caller.beside(bytes, write).await??;
         caller.held.count_text(text.len() + records.iter().map(String::len).sum::<usize>())?;
-        // Copying a long record takes more than a client's turn.
+        // Copying a large record takes more than a client's quantum.
         step().await;
         for record in records {
             text.extend([std::mem::replace(&mut separator, ","), &record]);
@@ -171,8 +171,8 @@ fn row_bytes(row: &Row) -> usize {
     row.collection.len() + row.key.len() + row.object.len()
 }
 
-/// Splits items into pieces that end with the item that fills `PIECE_BYTES`. Other clients get their turn between two
-/// pieces; a whole page of nested maps takes seconds.
+/// Splits items into pieces that end with the item that fills `PIECE_BYTES`. Other clients get their quantum between
+/// two pieces; a whole page of nested maps takes seconds.
 fn pieces<T>(items: Vec<T>, bytes_of: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
     let mut pieces: Vec<Vec<T>> = Vec::new();
     let mut bytes = 0;
@@ -225,7 +225,7 @@ async fn watch(
         return Err(Problem::request("last-event-id: it is of another collection"));
     }
 
-    // This first request is answered at once. If it can never succeed, the client gets an error instead of a
+    // This first request is served at once. If it can never succeed, the client gets an error instead of a
     // stream. After any other error the stream begins, and tries again by itself.
     let question = ClientRequest::Data(DataRequest::Watch(Watch { place, cursor: None, partition: None }));
     if let Err(problem) = caller.ask(None, question).await
@@ -246,7 +246,7 @@ async fn watch(
                 write_events(&caller, info.spec.conflict, Some(id), events).await.ok()?
             }
             None => {
-                // No answer can be given now, so ask again a little later.
+                // No response can be given now, so ask again a little later.
                 sleep(AGAIN_AFTER).await;
                 String::new()
             }
@@ -254,7 +254,7 @@ async fn watch(
 
         // Without events, a comment shows the client that the stream is alive.
         let text = if told.is_empty() { ":\n\n".to_owned() } else { told };
-        // If the client's share of memory has no room for the events, the connection ends. The client can then
+        // If the client's share of memory has no capacity for the events, the connection ends. The client can then
         // continue after the last event that it has received.
         let text = caller.held.keep(text.into());
         Some((text, (caller, info, watching)))
@@ -318,7 +318,7 @@ const PAGE_BYTES_MAX: usize = 4 << 20;
 const PIECE_BYTES: usize = 32 << 10;
 /// How long to wait for a change before a comment is sent, in ms.
 pub(super) const WAIT_MS: u32 = 15_000;
-/// Pause after an error, before the next request.
+/// Delay after an error, before the next request.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 #[cfg(test)]

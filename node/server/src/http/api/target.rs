@@ -2,7 +2,7 @@
 //!
 //! Invariant: without a session, a replica creates the dot of a write, so a repeated write counts again. In a
 //! session this node binds the write, and every other node would bind it to the same bytes, so a repeated write
-//! counts once. A crowded key takes the write of a further session without that session, and the answer says so.
+//! counts once. A crowded key takes the write of a further session without that session, and the response says so.
 
 use axum::Json;
 use axum::response::{IntoResponse, Response};
@@ -65,7 +65,7 @@ struct RequestedWrite {
     numbered: Option<WriteNumber>,
 }
 
-/// The answer to a write.
+/// The response to a write.
 #[derive(Serialize)]
 pub(super) struct WriteDocument {
     acks: u8,
@@ -176,7 +176,7 @@ impl AddressedObject {
 
         if let Some(delta) = self.bind(caller, &got, &change, numbered).await? {
             let contexts = vec![got.context.clone()];
-            // A session that the read has shown stays exact, even if the admitting replica does not know it yet.
+            // A session that the read has shown stays exact, even if the validating replica does not know it yet.
             // A delta with too many parts must not fall back either: the key is not crowded, and would miss this number.
             let can_fall_back = got.context.claim().is_ok_and(|found| found.max(numbered.session.actor) == 0)
                 && Object::decode_delta(&delta).is_ok();
@@ -195,7 +195,7 @@ impl AddressedObject {
         Ok(client::Written { at_least_once: true, ..written })
     }
 
-    /// Returns the delta of a numbered write; `None` if the key that was read has no room for its session.
+    /// Returns the delta of a numbered write; `None` if the key that was read has no capacity for its session.
     async fn bind(
         &self,
         caller: &HttpCaller,

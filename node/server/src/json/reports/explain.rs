@@ -208,7 +208,7 @@ fn content(piece: &Live<'_>, now: WallTime) -> String {
     path + &short(&what)
 }
 
-/// Returns somewhat more of an element than is shown. A long element can have a thousand pieces, one for each write.
+/// Returns somewhat more of an element than is shown. A large element can have a thousand pieces, one for each write.
 fn beginning(element: &Element) -> Element {
     let bytes_max = 2 * TEXT_BYTES_MAX;
     match element {
@@ -258,7 +258,7 @@ fn ranges_document(ranges: impl Iterator<Item = Range>) -> Json {
 const PIECES_COUNT_MAX: usize = 1_000;
 /// Largest number of other writes, or ranges of them, that are listed with a piece.
 const WRITES_COUNT_MAX: usize = 64;
-/// Longest excerpt of a value, an element or a field name, in bytes. An explanation shows the origin of
+/// Largest excerpt of a value, an element or a field name, in bytes. An explanation shows the origin of
 /// content, not all of it.
 const TEXT_BYTES_MAX: usize = 200;
 /// Longest path of fields, in bytes.

@@ -1,4 +1,4 @@
-//! How far a cluster has forgotten, as JSON and in words.
+//! How far tombstone GC has come in a cluster, as JSON and in words.
 
 use serde_json::{Value as Json, json};
 use shoal_protocol::client::Status;
@@ -18,7 +18,7 @@ pub(super) fn document(status: &Status) -> Json {
     })
 }
 
-/// Says through which day writers are forgotten, and which members the next day waits for.
+/// Says through which day writers are purged, and which members the next day waits for.
 pub fn forgotten(status: &Status) -> String {
     let report = &status.forgetting;
     let state = match date(report.horizon) {

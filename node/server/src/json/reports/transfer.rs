@@ -20,7 +20,7 @@ pub struct Transfer {
 }
 
 impl Transfer {
-    /// Sums up the nodes that answered.
+    /// Sums up the nodes that responded.
     pub fn of(views: &[RepairView]) -> Self {
         let mut all = Self::default();
         for pulls in views.iter().filter_map(|view| view.report.as_ref()).map(|report| &report.pulls) {

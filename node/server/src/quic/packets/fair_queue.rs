@@ -1,9 +1,10 @@
-//! Datagrams that have left the kernel and wait for QUIC. Each sender gets the same share of the time and of the room.
+//! Datagrams that have left the kernel and wait for QUIC. Each sender gets the same share of the time and of the
+//! capacity.
 //!
 //! Shape: datagrams leave in the order in which they would end if all senders were served at the same speed.
 //! A sender may hold as much as is still free; its further datagrams are dropped.
 //! Source: self-clocked fair queueing (Golestani, 1994); dynamic thresholds (Choudhury and Hahne, 1998).
-//! Units: bytes, of which a short packet counts `DATAGRAM_BYTES_MIN`.
+//! Units: bytes, of which a small packet counts `DATAGRAM_BYTES_MIN`.
 //! Invariant: the datagrams of one sender stay in order.
 
 use std::collections::BTreeMap;
@@ -41,10 +42,10 @@ impl FairQueue {
         self.batches.is_empty()
     }
 
-    /// Adds the batch at the start of `buffer`, or drops it if its sender has no room.
+    /// Adds the batch at the start of `buffer`, or drops it if its sender has no capacity.
     pub(super) fn push(&mut self, meta: RecvMeta, buffer: &[u8]) {
         let held = self.senders.get(&meta.addr).map_or(0, |sender| sender.weight);
-        // Counting the batch twice leaves room for shorter ones, however many senders there are.
+        // Counting the batch twice leaves capacity for smaller ones, however many senders there are.
         if self.weight + held + 2 * weight(&meta) > WEIGHT_MAX {
             return;
         }
@@ -105,7 +106,7 @@ fn first_packets(datagram: &[u8]) -> (&[u8], usize) {
 const PACKETS_COUNT_MAX: usize = 6;
 /// The bit in the first byte of a handshake's packet (RFC 9000 §17.2).
 const LONG_HEADER: u8 = 0x80;
-/// A shorter datagram takes about as much time and memory.
+/// A smaller datagram takes about as much time and memory.
 const DATAGRAM_BYTES_MIN: usize = 1_200;
 /// One sender can fill half of this, which is more than the largest receive window.
 const WEIGHT_MAX: usize = 8 << 20;

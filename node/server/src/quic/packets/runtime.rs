@@ -142,7 +142,8 @@ impl AsyncUdpSocket for FairSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        // Anyone can send from port 0. The kernel refuses the answer, and quinn would then stop using segmentation offload.
+        // Anyone can send from port 0. The kernel refuses the response, and quinn would then stop using segmentation
+        // offload.
         if transmit.destination.port() == 0 { Ok(()) } else { self.socket.try_send(transmit) }
     }
 
@@ -163,7 +164,7 @@ impl AsyncUdpSocket for FairSocket {
     }
 }
 
-/// The weight of the datagrams of one round. Guess: QUIC takes about as long for them as a client's turn lasts.
+/// The weight of the datagrams of one round. Guess: QUIC takes about as long for them as a client's quantum lasts.
 const ROUND_BYTES: usize = 512 << 10;
 /// Reads that fill the queue in one round. Each takes up to 32 batches of datagrams.
 const ROUND_READS_COUNT: usize = 32;

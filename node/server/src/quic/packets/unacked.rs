@@ -1,9 +1,9 @@
 //! Counts the records that QUIC keeps of sent packets which a client has not acknowledged.
 //!
 //! quinn limits such packets by their bytes, and an acknowledgement has none that count. So a client that never acknowledges
-//! can make it keep a thousand records for each short answer.
-//! Shape: the count begins anew when the client acknowledges a packet that was sent since it last began. quinn then drops all older
-//! records, as acknowledged or as lost.
+//! can make it keep a thousand records for each small response.
+//! Shape: the count restarts when the client acknowledges a packet that was sent since it last began. quinn then drops
+//! all older records, as acknowledged or as lost.
 //! Source: `PacketSpace::sent` of quinn-proto 0.11.19.
 //! Invariant: quinn keeps about twice `PACKETS_COUNT_MAX` records at most. A client that only sends keep-alives is never refused.
 
@@ -58,7 +58,8 @@ const PACKETS_COUNT_MAX: usize = 8_192;
 mod tests {
     use super::*;
 
-    /// Sends 100,000 packets, of which each `answer_every`th is an answer. `ack` returns the client's acknowledgement after a packet.
+    /// Sends 100,000 packets, of which each `answer_every`th is a response. `ack` returns the client's acknowledgement
+    /// after a packet.
     fn stays_within_limit(answer_every: u64, ack: impl Fn(u64) -> Option<u64>) -> bool {
         let mut unacked = Unacked::default();
         (1..100_000).all(|number| {

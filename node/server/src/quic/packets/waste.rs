@@ -1,12 +1,12 @@
 //! Counts the memory and the time that QUIC wastes on the packets of one connection.
 //!
 //! quinn counts a whole packet for each frame of a stream in it. When that is much more than the stream's data, it copies all
-//! pieces into a new buffer, and keeps that buffer as long as one of them is unread. So a client with many short or repeated
-//! frames can make it copy without end, and keep hundreds of such buffers.
+//! pieces into a new buffer, and keeps that buffer as long as one of them is unread. So a client with many small or
+//! repeated frames can make it copy without end, and keep hundreds of such buffers.
 //! Shape: each stream has a count. A frame adds the length of its packet, and each new byte takes `NEW_BYTE_WORTH` away.
-//! quinn also copies the unread data after each thousand pieces, however short they are. A second count of each stream adds that cost.
-//! Frames about connection ids are counted, too, because quinn sends each through a channel without a limit. Their reset
-//! tokens are replaced. Acknowledgements go to `unacked`.
+//! quinn also copies the unread data after each thousand pieces, however small they are. A second count of each stream
+//! adds that cost. Frames about connection ids are counted, too, because quinn sends each through a channel without a
+//! limit. Their reset tokens are replaced. Acknowledgements go to `unacked`.
 //! A frame can be one byte, and takes as long as hundreds of bytes of data. So each packet pays for `PACKET_FRAMES_COUNT` frames, and a
 //! connection with more loses packets.
 //! Source: RFC 9000 §19 for the frames; `connection/assembler.rs` of quinn-proto 0.11.19. Units: bytes.
@@ -256,17 +256,17 @@ fn skip(frames: &mut &[u8], len: u64) -> Option<()> {
     Some(())
 }
 
-/// A packet with a short request has about as many bytes of acknowledgements and headers.
+/// A packet with a small request has about as many bytes of acknowledgements and headers.
 const NEW_BYTE_WORTH: u64 = 3;
 /// The buffers that quinn keeps for this much waste take about a third of it.
 const WASTED_BYTES_MAX: u64 = 1 << 20;
 /// quinn copies the unread data after this many further pieces, at the earliest.
 const PIECES_PER_COPY: u64 = 1_024;
-/// Enough for a thousand short requests behind the widest window of unread data.
+/// Enough for a thousand small requests behind the widest window of unread data.
 const COPIED_BYTES_MAX: u64 = 4 << 20;
 /// quinn acknowledges up to 64 ranges, and a packet has a few other frames.
 const PACKET_FRAMES_COUNT: u64 = 80;
-/// Enough for the longer acknowledgements of a browser after a burst of losses.
+/// Enough for the larger acknowledgements of a browser after a burst of losses.
 const UNPAID_FRAMES_COUNT_MAX: u64 = 2_048;
 /// Most streams in the life of a connection. A browser opens five or six.
 const STREAMS_COUNT_MAX: usize = 32;

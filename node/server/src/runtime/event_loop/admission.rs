@@ -25,7 +25,7 @@ use crate::connection::outbox::Outbox;
 use crate::runtime::mail::LoopOrder;
 
 impl EventLoop<'_> {
-    /// Authenticates a client that has sent its hello, and returns the answer to it.
+    /// Authenticates a client that has sent its hello, and returns the response to it.
     pub(super) fn welcome(
         &mut self,
         now: Now,
@@ -124,7 +124,7 @@ impl EventLoop<'_> {
         Ok(self.hello())
     }
 
-    /// Notes which node has answered at a seed's address.
+    /// Notes which node has responded at a seed's address.
     pub(super) fn found(&mut self, hello: &PeerHello, seed: String) -> Result<(), RequestError> {
         if !self.is_self(hello) {
             self.check(hello)?;

@@ -16,13 +16,13 @@ use crate::runtime::mail::LoopOrder;
 
 /// Orders from the program that runs the server.
 pub(crate) enum Control {
-    /// Answer the open requests, say goodbye, and stop.
+    /// Respond to the open requests, say goodbye, and stop.
     Stop,
     /// Use another certificate for new connections.
     Renew(Arc<Sides>),
     /// Return the node's status.
     Status { answer: oneshot::Sender<Status> },
-    /// Answer when the node serves data.
+    /// Respond when the node serves data.
     AwaitServing { serves: oneshot::Sender<()> },
     /// Close the connections to these nodes and allow no new ones. All other nodes can connect again. For
     /// tests.
@@ -54,7 +54,7 @@ impl EventLoop<'_> {
         }
     }
 
-    /// Answers the callers that wait for the node to serve, if it does.
+    /// Responds to the callers that wait for the node to serve, if it does.
     pub(super) fn tell_if_serving(&mut self) {
         if !self.awaiting.is_empty() && self.node.whole(|node, now, _| node.status(now.instant)).serving.is_ok() {
             self.awaiting.drain(..).for_each(|serves| _ = serves.send(()));

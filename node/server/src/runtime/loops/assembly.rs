@@ -230,7 +230,7 @@ fn open_storage(
     Ok((storage, recovered))
 }
 
-/// Rounds the size of a log file up to whole blocks, of which it needs at least two.
+/// Rounds the size of a WAL file up to whole blocks, of which it needs at least two.
 const fn segment_bytes(bytes: usize) -> u64 {
     let least = 2 * BLOCK_BYTES;
     (if bytes < least { least } else { bytes }).next_multiple_of(BLOCK_BYTES) as u64

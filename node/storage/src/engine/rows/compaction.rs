@@ -42,7 +42,7 @@ pub(super) struct Compactor {
     files: Box<dyn RowsFiles>,
     /// The least gain for which a file is copied.
     gain_min: u64,
-    /// Space that a copy is expected to need, compared with its rows. It doubles when a copy runs out of room.
+    /// Space that a copy is expected to need, compared with its rows. It doubles when a copy runs out of free space.
     file_factor: u64,
     copy: Option<RowsCopy>,
 }
@@ -116,7 +116,7 @@ impl RowsWriter {
     fn peak(&self, bytes: u64) -> Result<u64, StoreFailure> {
         let Some(compactor) = &self.compactor else { return Ok(bytes) };
         let stored = self.reader().snapshot().peak_bytes;
-        // Version 0.1.0 has not noted the peak. The file is never much longer than its rows were, unless it is new.
+        // Version 0.1.0 has not noted the peak. The file is never much larger than its rows were, unless it is new.
         let guessed = if stored == 0 { compactor.files.rows_len()? / LEN_FACTOR_MAX } else { 0 };
         let known = if guessed > compactor.gain_min { guessed } else { stored };
         if bytes >= compactor.gain_min && bytes > stored + stored / 8 {
@@ -146,9 +146,11 @@ impl Compactor {
     }
 }
 
-/// Space that a new file needs, compared with its rows. Guess: short rows have a feed entry and an expiry of their size.
+/// Space that a new file needs, compared with its rows. Guess: small rows have a feed entry and an expiry of their
+/// size.
 const FILE_FACTOR: u64 = 2;
-/// Most space that a chunk takes, compared with its rows: a long key is also in the feed and the expiries, and pages have unused room.
+/// Most space that a chunk takes, compared with its rows: a long key is also in the feed and the expiries, and pages
+/// have unused space.
 const CHUNK_FACTOR: u64 = 4;
 /// Greatest length of a file, compared with the peak of its rows. Pages can be half empty, and redb doubles a file.
 const LEN_FACTOR_MAX: u64 = 8;

@@ -1,8 +1,9 @@
 //! The copy that a compaction makes of the rows file.
 //!
 //! Shape: rows are copied in key order, which is partition by partition, as they are stored: a damaged row stays
-//! damaged. Each above the floor gets one entry in the feed, and each its expiry. Digests, tallies, counts and state are small, and are
-//! copied at the end. They are not computed again, so the scrub still notices a row that the old file had lost.
+//! damaged. Each above the floor gets one entry in the feed, and each its expiry. Digests, row counts, counts and state
+//! are small, and are copied at the end. They are not computed again, so the scrub still notices a row that the old
+//! file had lost.
 //! Invariant: after each commit of the old file, the copy has the same rows below `next`.
 
 use std::borrow::Cow;

@@ -1,8 +1,8 @@
 //! Removing rows for good.
 //!
 //! Shape: rows are removed chunk by chunk, one transaction each, with their digests and counts. The first
-//! chunk cuts off the partition's change feed. The log may still have the removed rows, so a mark keeps them
-//! from being replayed, until the log no longer reaches back that far (`marks`).
+//! chunk cuts off the partition's change feed. The WAL may still have the removed rows, so a mark keeps them
+//! from being replayed, until the WAL no longer reaches back that far (`marks`).
 //! Invariants: a row with a newer last delta than the given lsn stays; at every commit digests, counts and
 //! feed describe exactly the remaining rows; an interrupted removal can be repeated with the same result.
 
@@ -89,7 +89,7 @@ impl RowsWriter {
     }
 }
 
-/// Removes rows with their digests, counts, tallies and expiries, until `chunk` is full. Their feed entries stay.
+/// Removes rows with their digests, counts, row counts and expiries, until `chunk` is full. Their feed entries stay.
 /// Returns the start of the next chunk, or `None` after the last.
 pub(super) fn remove_rows(
     tables: &mut RowTables<'_>,
@@ -134,7 +134,7 @@ pub(super) fn remove_ended(
     Ok(lsns.into_iter().max().unwrap_or_default())
 }
 
-/// Takes removed rows out of the tallies, expiries, digests and counts.
+/// Takes removed rows out of the row counts, expiries, digests and counts.
 fn forget(
     tables: &mut RowTables<'_>,
     partition: Partition,

@@ -4,7 +4,7 @@
 //! chunk appends entries. An entry is outdated once its row has another lsn. If there are more than two
 //! entries per row (and some slack, so that a few busy rows keep some history), the oldest entries are
 //! removed and the floor rises to the last one removed. So the cost of an append is in proportion to its own
-//! size. While disk space is scarce, the oldest entries also make room for those of changed rows.
+//! size. While disk space is scarce, the oldest entries also make space for those of changed rows.
 //! Invariants: every row with an lsn above the floor has an entry. An unreadable entry is a gap: its reader
 //! is told a floor above the gap, as if all older entries had been removed.
 
@@ -202,7 +202,7 @@ impl Snapshot {
                 continue;
             };
             match self.listed(row, lsn)? {
-                // The row was read all the same, and a long row can have many outdated entries.
+                // The row was read all the same, and a large row can have many outdated entries.
                 FeedListing::Stale { row_bytes } => bytes += row_bytes,
                 FeedListing::Row(row) => {
                     bytes += row.object.len();

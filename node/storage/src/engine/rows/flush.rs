@@ -2,8 +2,8 @@
 //!
 //! Shape: a chunk has up to 8,000 rows or 8 MiB in row order, or fewer if redb's page cache is small. They
 //! are joined with the stored rows; then digests, feed and counts are updated, partition by partition. The
-//! last chunk also records the progress of the flush or load. A short delta can cost as much as its whole object, so a flush
-//! pauses when it has merged much. Other work then gets its turn.
+//! last chunk also records the progress of the flush or load. A small delta can cost as much as its whole object, so a
+//! flush pauses when it has merged much. Other work then runs.
 //! Invariant: interrupted work can be repeated from its beginning with the same result.
 //! Source: docs/design/storage.md#rows. One transaction for all rows would double the file and stall writers.
 
@@ -86,7 +86,7 @@ impl RowsWriter {
         Ok((written, left.first().map(|row| row.key.clone())))
     }
 
-    /// Joins sorted rows with unique keys into the rows, without log and memtable. They are durable when this
+    /// Joins sorted rows with unique keys into the rows, without WAL and memtable. They are durable when this
     /// returns. They do not repair a damaged row, because they have the state of only one other replica.
     pub(crate) fn ingest(
         &mut self,
@@ -232,7 +232,7 @@ fn follow(
 
     feed::unlist(&mut tables.feed, &mut counts, partition, changes.iter().filter_map(|change| change.unlisted))?;
     let listed = changes.iter().filter(|change| change.lsn > counts.floor);
-    // Removals and sweeps go on while space is scarce. Older entries then make room for theirs.
+    // Removals and sweeps go on while space is scarce. Older entries then make space for theirs.
     let replacing = listed.clone().filter(|change| room >= DiskSpace::Scarce && change.before != Before::Absent);
     let owed_bytes = replacing.map(|change| feed::space_for(change.key)).sum();
     let entries = listed.map(|change| FeedEntry::new(change.key, change.lsn)).collect();

@@ -1,4 +1,4 @@
-//! One chunk of the pass that forgets ended actors.
+//! Tombstone garbage collection: one chunk of the pass that purges ended actors.
 //!
 //! Source: docs/design/tombstone-gc.md#the-pass.
 //! Invariants: a row that is not completely readable stays as it is. The change feed is cut off at each removed row, so a

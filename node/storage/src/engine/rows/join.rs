@@ -184,6 +184,7 @@ impl<'k, 'v> Beneath<'k, 'v> {
     }
 }
 
-/// Longest row key whose outdated feed entries stay until the feed is trimmed. That is cheaper than removing each of them.
+/// Largest row key whose outdated feed entries stay until the feed is trimmed. That is cheaper than removing each of
+/// them.
 /// Guess: names with a few UUIDs fit.
 const SHORT_KEY_BYTES_MAX: usize = 160;

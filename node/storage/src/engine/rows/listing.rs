@@ -1,9 +1,10 @@
-//! Lists the keys and digests of some buckets, for a comparison.
+//! Lists the keys and digests of some buckets, for anti-entropy.
 //!
 //! Shape: rows are in key order, not in the order of buckets. So this reads all rows of the partition, or only the changed
 //! ones if the change feed lists them. The pages of a single bucket follow the order of the rows.
-//! Invariants: the list never takes much more memory than its answer may have, unless the request allows no paging. A first page
-//! that has read all rows has checked them against the digests, because a peer that takes over deletes the keys that are not listed.
+//! Invariants: the list never takes much more memory than its response may have, unless the request allows no paging. A
+//! first page that has read all rows has checked them against the digests, because a peer that takes over deletes the
+//! keys that are not listed.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -1,11 +1,11 @@
-//! Marks: notes about changes that bypassed the log, while the log may still hold older records of the same
+//! Marks: notes about changes that bypassed the WAL, while the WAL may still hold older records of the same
 //! rows.
 //!
 //! Shape: numbers in the table `state`, each with a name made of its kind and a key prefix in hex.
 //! `dropped/EXTENT` is the lsn up to which rows were dropped: a replay skips their records.
 //! `ingested/PARTITION` is the lsn of the last bulk load: a logged whole state that is older no longer
-//! repairs a damaged row, because the row had newer data that is not in the log.
-//! Invariant: a mark stays until the log no longer reaches back that far.
+//! repairs a damaged row, because the row had newer data that is not in the WAL.
+//! Invariant: a mark stays until the WAL no longer reaches back that far.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +42,7 @@ impl Marks {
 }
 
 impl RowsWriter {
-    /// Reads the marks for a replay of the log.
+    /// Reads the marks for a replay of the WAL.
     pub(in crate::engine) fn marks(&self) -> Result<Marks, StoreFailure> {
         let transaction = self.database.begin_read().map_err(failed)?;
         let state = transaction.open_table(STATE).map_err(failed)?;
@@ -61,7 +61,7 @@ pub(super) fn mark_dropped(transaction: &WriteTransaction, extent: &Extent, thro
     put_state(transaction, &name, before.unwrap_or(0).max(through.0))
 }
 
-/// Removes the marks that are not needed for a log that begins after `replay_from`.
+/// Removes the marks that are not needed for a WAL that begins after `replay_from`.
 pub(super) fn forget_marks(transaction: &WriteTransaction, replay_from: Lsn) -> Result<(), StoreFailure> {
     let mut state = transaction.open_table(STATE).map_err(failed)?;
     for (name, _) in marks(&state)?.into_iter().filter(|(_, through)| *through <= replay_from) {

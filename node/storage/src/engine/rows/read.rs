@@ -18,7 +18,8 @@ use crate::rowset::{LoadedRow, RowRead, ScannedRow, ScannedRows, StoredRow};
 use super::snapshot::Snapshot;
 
 impl Snapshot {
-    /// Reads rows, but leaves out long ones once it has read enough. Checking them takes time, for which other clients wait.
+    /// Reads rows, but leaves out large ones once it has read enough. Checking them takes time, for which other clients
+    /// wait.
     pub(crate) fn load(&self, keys: Vec<RowKey>) -> Result<StoreDone, StoreFailure> {
         let mut rows = Vec::with_capacity(keys.len());
         let mut bytes = 0;
@@ -39,7 +40,7 @@ impl Snapshot {
         Ok(StoreDone::Loaded { rows, at: self.at })
     }
 
-    /// Returns the flush work of a delta of `bytes` to a row; 0 if the row is missing or damaged.
+    /// Returns the flush debt of a delta of `bytes` to a row; 0 if the row is missing or damaged.
     pub(crate) fn flush_work(&self, key: &RowKey, bytes: usize) -> Result<usize, StoreFailure> {
         let Some(value) = self.rows.get(key.as_bytes()).map_err(failed)? else { return Ok(0) };
         let object = Row::decode(key.as_bytes(), value.value()).and_then(|row| Object::decode(row.object).ok());
@@ -85,7 +86,7 @@ impl Snapshot {
     }
 }
 
-/// Bytes after which a load reads only short rows. Checking nested maps of this length takes 30 ms.
+/// Bytes after which a load reads only small rows. Checking nested maps of this length takes 30 ms.
 const LOADED_BYTES_MAX: usize = 128 << 10;
 const SHORT_ROW_BYTES: usize = 2 << 10;
 /// Bytes after which a load leaves out all further rows. The length of a row is known only when it was fetched.

@@ -1,4 +1,4 @@
-//! Rebuilding digests, feed, counts and tallies of a partition from its rows.
+//! Rebuilding digests, feed, counts and row counts of a partition from its rows.
 //!
 //! This happens when they are damaged or contradict the rows: the chunk that notices it rebuilds them, or a
 //! scrub does. It takes two passes over the partition. Afterwards the feed has exactly one entry for each
@@ -23,7 +23,7 @@ use super::partition_counts::RowCounts;
 use super::{RowsWriter, row_counts, with_range};
 
 impl RowsWriter {
-    /// Rebuilds digests, feed, counts and tallies of `partition`, after a scrub found them wrong.
+    /// Rebuilds digests, feed, counts and row counts of `partition`, after a scrub found them wrong.
     pub(crate) fn rebuild(&mut self, partition: Partition) -> Result<WriteVolume, StoreFailure> {
         self.change_rows(|_, tables| {
             let mut written = WriteVolume { chunks: 1, ..WriteVolume::default() };
@@ -33,7 +33,7 @@ impl RowsWriter {
     }
 }
 
-/// Rebuilds digests, feed, counts and tallies of `partition` from its rows.
+/// Rebuilds digests, feed, counts and row counts of `partition` from its rows.
 pub(super) fn rebuild(
     tables: &mut RowTables<'_>,
     partition: Partition,

@@ -1,8 +1,8 @@
-//! Tallies: the rows of each keyspace in each partition, counted by kind.
+//! Row counts: the rows of each keyspace in each partition, counted by kind.
 //!
 //! Shape: partition (5), keyspace id (8) -> sealed: version (1), live, tombstones, expired, hints, bytes (8 each,
 //! big-endian). A hint counts for the keyspace of the object that it changes.
-//! Invariant: the tallies of a partition add up to its counts. If they do not, they were damaged or version 0.1.0
+//! Invariant: the row counts of a partition add up to its counts. If they do not, they were damaged or version 0.1.0
 //! has written rows without them, and a sweep counts the partition again. That is not a loss of data.
 
 use std::collections::BTreeMap;
@@ -23,10 +23,10 @@ use super::flush::RowTables;
 use super::sorted::Bytes;
 use super::{expiries, with_range};
 
-/// The tallies of one partition.
+/// The row counts of one partition.
 pub(super) type Tallies = BTreeMap<KeyspaceId, RowTally>;
 
-/// What one row adds to the tallies and the expiries.
+/// What one row adds to the row counts and the expiries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RowFacts {
     pub(super) tally: RowTally,
@@ -64,7 +64,7 @@ pub(super) struct FactsChange<'a> {
     pub(super) after: Option<RowFacts>,
 }
 
-/// Applies changes, all of one partition, to its tallies and to the expiries. Returns the number of bytes written.
+/// Applies changes, all of one partition, to its row counts and to the expiries. Returns the number of bytes written.
 pub(super) fn update<'a>(
     tables: &mut RowTables<'_>,
     partition: Partition,
@@ -88,14 +88,14 @@ pub(super) fn update<'a>(
             more.add(&stored);
             more.without(&removed[&keyspace])
         });
-        // A tally that contradicts the rows is useless. Without any, the partition is counted again.
+        // A row count that contradicts the rows is useless. Without any, the partition is counted again.
         let Some(tally) = tally else { return clear(&mut tables.tallies, partition).map(|()| bytes) };
         bytes += put(&mut tables.tallies, &key, tally)?;
     }
     Ok(bytes)
 }
 
-/// Computes the tallies of `partition` again, and adds its missing expiries. Returns the number of bytes written.
+/// Computes the row counts of `partition` again, and adds its missing expiries. Returns the number of bytes written.
 pub(super) fn recount(tables: &mut RowTables<'_>, partition: Partition) -> Result<u64, StoreFailure> {
     let (mut tallies, mut bytes) = (Tallies::new(), 0);
     for row in with_range(&encode_partition(partition), |range| tables.rows.range::<&[u8]>(range)).map_err(failed)? {
@@ -113,7 +113,7 @@ pub(super) fn recount(tables: &mut RowTables<'_>, partition: Partition) -> Resul
     Ok(bytes)
 }
 
-/// Reads the tallies whose keys begin with `prefix`, and leaves out damaged ones.
+/// Reads the row counts whose keys begin with `prefix`, and leaves out damaged ones.
 pub(super) fn read(
     table: &impl ReadableTable<&'static [u8], &'static [u8]>,
     prefix: &[u8],
@@ -139,7 +139,7 @@ fn clear(table: &mut Bytes<'_>, partition: Partition) -> Result<(), StoreFailure
     with_range(&encode_partition(partition), |range| table.retain_in::<&[u8], _>(range, |_, _| false)).map_err(failed)
 }
 
-/// Writes a tally, or removes it if it has no rows. Returns the number of bytes written.
+/// Writes a row count, or removes it if it has no rows. Returns the number of bytes written.
 fn put(table: &mut Bytes<'_>, key: &[u8], tally: RowTally) -> Result<u64, StoreFailure> {
     if tally.rows() == 0 {
         table.remove(key).map_err(failed)?;

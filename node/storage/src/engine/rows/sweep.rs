@@ -1,5 +1,5 @@
-//! One sweep of the rows: counts a partition that has no tallies, removes a chunk of the rows of dropped
-//! keyspaces, removes a chunk of the rows that have ended, collects those with expired values, forgets ended actors
+//! One sweep of the rows: counts a partition that has no row counts, removes a chunk of the rows of dropped
+//! keyspaces, removes a chunk of the rows that have ended, collects those with expired values, purges ended actors
 //! in a chunk, and copies a chunk into a smaller file.
 //!
 //! Source: docs/design/storage.md#sweeps.
@@ -30,11 +30,11 @@ use super::row_counts::{self, RowFacts};
 use super::snapshot::Snapshot;
 use super::{DROPS, ENDED, EXPIRIES, RowsWriter, expiries, feed, put_state};
 
-/// The findings of one pass over the tallies.
+/// The findings of one pass over the row counts.
 #[derive(Default)]
 struct Survey {
     stock: Stock,
-    /// The sum of the tallies of each partition.
+    /// The sum of the row counts of each partition.
     partitions: BTreeMap<Partition, RowTally>,
     /// Partitions with rows of a dropped keyspace.
     dropped: Vec<(Partition, KeyspaceId)>,
@@ -118,14 +118,14 @@ impl RowsWriter {
         Ok(swept)
     }
 
-    /// Computes the tallies of `partition` again, and adds its missing expiries.
+    /// Computes the row counts of `partition` again, and adds its missing expiries.
     pub(crate) fn recount(&mut self, partition: Partition) -> Result<WriteVolume, StoreFailure> {
         let feed_bytes =
             self.commit(|transaction| row_counts::recount(&mut RowTables::open(transaction)?, partition))?;
         Ok(WriteVolume { chunks: 1, feed_bytes, ..WriteVolume::default() })
     }
 
-    /// Returns a partition whose tallies do not add up to its counts. Each partition is returned once only, because
+    /// Returns a partition whose row counts do not add up to its counts. Each partition is returned once only, because
     /// the counts may be the wrong ones; the scrub repairs those.
     fn next_uncounted(&mut self, survey: &Survey) -> Result<Option<Partition>, StoreFailure> {
         for pair in self.reader().snapshot().counts.iter().map_err(failed)? {

@@ -1,8 +1,8 @@
 //! Compares the rows file with a simple model of it.
 //!
 //! After any sequence of flushes (also repeated and interrupted ones), loads, sweeps, repairs and damage, the
-//! digests, counts, tallies and feed must describe exactly the content of the table `rows`. Damage is a flipped bit of
-//! a stored value.
+//! digests, counts, row counts and feed must describe exactly the content of the table `rows`. Damage is a flipped bit
+//! of a stored value.
 
 mod cases;
 mod checks;
@@ -44,7 +44,7 @@ const KEYS_COUNT: usize = 12;
 #[derive(Clone, Debug)]
 enum Step {
     Flush(Vec<(usize, u8)>),
-    /// The last flush again, from the log, as after a crash with unknown result.
+    /// The last flush again, from the WAL, as after a crash with unknown result.
     Again,
     /// A flush that is interrupted after this many chunks, and then repeated.
     CutShort(Vec<(usize, u8)>, usize),
@@ -58,7 +58,7 @@ enum Step {
     Sweep(u8, Option<bool>),
     /// Copies one chunk of rows, and replaces the file after the last one.
     Compact,
-    /// The disk has this room from now on.
+    /// The disk has this free space from now on.
     Room(DiskSpace),
     SpoilRow(usize, usize),
     SpoilDigests(u8, usize),
@@ -212,7 +212,7 @@ impl World {
         self.last_flush = Some(work);
     }
 
-    /// Returns what a replay of the log restores of a memtable after a crash.
+    /// Returns what a replay of the WAL restores of a memtable after a crash.
     fn replayed(&self, frozen: &Memtable) -> Memtable {
         let marks = self.writer.marks().unwrap();
         let mut replayed = Memtable::default();

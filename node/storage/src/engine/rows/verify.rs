@@ -5,7 +5,8 @@
 //! snapshot. It checks rows against their checksums, and buckets and counts against the rows. The feed must
 //! have an entry for each row above its floor.
 //! Invariants: a bucket with unreadable rows is compared only by its count, because its correct sum is
-//! unknown. Tallies are compared only if both passes have seen the same rows; a sweep compares their sum in any case.
+//! unknown. Row counts are compared only if both passes have seen the same rows; a sweep compares their sum in any
+//! case.
 //! Memory: 24 bytes per row of the largest partition.
 
 use std::collections::{BTreeMap, BTreeSet};

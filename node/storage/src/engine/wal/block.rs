@@ -1,12 +1,12 @@
-//! Blocks: the unit of reads and writes of the log.
+//! Blocks: the unit of reads and writes of the write-ahead log.
 //!
-//! Shape: a buffer of whole blocks with its start aligned to a block, as O_DIRECT requires: a longer vector,
+//! Shape: a buffer of whole blocks with its start aligned to a block, as O_DIRECT requires: a larger vector,
 //! used from its first aligned byte. Units: a block has 4,096 bytes, the largest unit that today's disks
 //! require.
 
 use std::ops::{Deref, DerefMut};
 
-/// Bytes of a block. Offsets and lengths in log files are multiples of it.
+/// Bytes of a block. Offsets and lengths in WAL files are multiples of it.
 pub const BLOCK_BYTES: usize = 4096;
 
 /// Whole blocks in aligned memory.
@@ -18,7 +18,7 @@ pub struct Blocks {
 }
 
 impl Blocks {
-    /// Returns zeroed blocks with room for `bytes`.
+    /// Returns zeroed blocks with space for `bytes`.
     #[must_use]
     pub fn zeroed(bytes: usize) -> Self {
         let bytes = whole_blocks(bytes);

@@ -1,4 +1,4 @@
-//! Groups: the log records of one sync.
+//! Groups: the write-ahead log records of one sync (group commit).
 //!
 //! Shape: whole blocks. Checksum (16), magic (4), length of the whole group (4), epoch of the segment (8),
 //! record count (4), bytes of records (4), lsn of the first record (8), of the last one (8), of the last one
@@ -199,7 +199,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Longest group with more than one record. It bounds the buffer that is kept, and the time of a sync.
+/// Largest group with more than one record. It bounds the buffer that is kept, and the time of a sync.
 pub(super) const GROUP_BYTES_MAX: usize = 4 << 20;
 const MAGIC: [u8; 4] = *b"SGR1";
 const CHECKSUM_BYTES: usize = 16;

@@ -1,4 +1,4 @@
-//! Replay: reading the content of the log's segments without changing them.
+//! Replay: reading the segments of the write-ahead log without changing them.
 //!
 //! Shape: segments are read in the order of their epochs, block by block. A block without a valid group of
 //! the segment's epoch is a gap: never written, left from an earlier use of the file, a torn write, or
@@ -21,10 +21,10 @@ use super::block::{BLOCK_BYTES, Blocks};
 use super::group::Group;
 use super::segment::{Segment, SegmentHeader, files};
 
-/// Result of reading the log.
+/// Result of reading the WAL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Replayed {
-    /// The last record of the log, readable or not; 0 if there is none.
+    /// The last record of the WAL, readable or not; 0 if there is none.
     pub last: Lsn,
     /// Number of visited records.
     pub records_count: u64,
@@ -58,7 +58,7 @@ pub enum Damaged {
     },
 }
 
-/// The state from which the log continues.
+/// The state from which the WAL continues.
 #[derive(Debug)]
 pub(super) struct LogTail {
     pub(super) replayed: Replayed,
@@ -83,7 +83,7 @@ pub(super) struct Tail {
     pub(super) is_closing: bool,
 }
 
-/// Reads the log of a store.
+/// Reads the WAL of a store.
 pub(super) fn read<D: Disk>(
     disk: &D,
     store_id: u64,

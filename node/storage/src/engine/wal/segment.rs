@@ -1,4 +1,4 @@
-//! Segments: the log's files, with their names and headers.
+//! Segments: the files of the write-ahead log, with their names and headers.
 //!
 //! Shape: files `log-000001` and so on, of equal length, filled with zeros when created. The first block is
 //! the header: checksum (16: blake3 over the rest of the block), magic (8), version (4), store id (8), epoch
@@ -87,7 +87,7 @@ pub(super) enum Foreign {
     Store,
 }
 
-/// Returns the segments' files by number. The numbers do not give their order in the log.
+/// Returns the segments' files by number. The numbers do not give their order in the WAL.
 pub(super) fn files<D: Disk>(disk: &D) -> Result<Vec<(u64, String)>, StoreFailure> {
     let names = disk.list()?.into_iter();
     let mut files: Vec<_> = names.filter_map(|name| Some((number_of(&name)?, name))).collect();

@@ -113,7 +113,7 @@ fn a_row_of_an_expiring_keyspace_ends_with_everything_that_describes_it() {
     }
     assert_eq!(world.sweep(60_999, None).keyspaces[&LWW].rows(), KEYS_COUNT as u64 / 3);
 
-    // A copy that is under way must lose the rows, too.
+    // A copy that is in progress must lose the rows, too.
     world.compact();
     assert_eq!(world.sweep(61_000, None).keyspaces, BTreeMap::new());
     world.check();

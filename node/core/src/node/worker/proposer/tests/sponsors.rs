@@ -23,12 +23,12 @@ const WRITER: PrincipalId = PrincipalId(1);
 const READER: PrincipalId = PrincipalId(2);
 const WALL: WallTime = WallTime(1_000_000);
 
-/// A proposer on node 1 of three, whose requests are for one key. `vote` is the answer of a replica, if it gives one.
+/// A proposer on node 1 of three, whose requests are for one key. `vote` is the response of a replica, if it gives one.
 struct Scene {
     proposer: Proposer<PrincipalId>,
     now: Instant,
     vote: fn(&VoteQuestion) -> Option<PeerResponse>,
-    /// The stamp of the writer's ticket.
+    /// The stamp of the writer's idempotency key.
     stamp: Stamp,
     /// The principals in whose names replicas were asked to accept a state.
     accepts: Vec<PrincipalId>,
@@ -108,7 +108,7 @@ impl Scene {
     }
 }
 
-/// Returns the answer of a replica whose state is of the first epoch, and that has promised this one.
+/// Returns the response of a replica whose state is of the first epoch, and that has promised this one.
 fn granted(promised: Epoch) -> PeerResponse {
     let state = Versioned { ballot: Ballot(Epoch(1).start().0 + 1), ..Versioned::default() };
     let standing = Standing { accepted: state.ballot, promised };
