@@ -1,8 +1,7 @@
-//! The shape of the cluster: its metadata, the placement of partitions, and nodes that join and leave.
+//! The shape of the cluster: its metadata, the placement of partitions, and rebalancing.
 //!
 //! Source: docs/design/layouts.md. Failure detection is in the crate `shoal_gossip`.
 
-pub(crate) mod decommission;
 pub(crate) mod leases;
 pub mod metadata;
 pub(crate) mod rebalancing;

@@ -8,6 +8,7 @@
 pub mod admission;
 pub mod cluster;
 pub mod coordinator;
+mod decommission;
 pub mod gc;
 pub mod node;
 pub mod paxos;

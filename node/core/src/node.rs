@@ -73,9 +73,9 @@ pub use self::workers::Addressed;
 use self::workers::Workers;
 use self::writers::Writers;
 use crate::admission::Budget;
-use crate::cluster::decommission::Departure;
 use crate::cluster::leases::Leases;
 pub use crate::cluster::leases::LeasesError;
+use crate::decommission::Departure;
 use crate::gc::{Forgetting, RecordError};
 use crate::report::Gatherings;
 pub use crate::report::Measures;
@@ -345,7 +345,7 @@ impl Node {
                 self.gossip(now, GossipInput::Message { from, bytes }, out);
             }
             Input::PacketSize { to, bytes } => self.gossip(now, GossipInput::PacketSize { to, bytes }, out),
-            Input::Drain => self.run_departure(now, crate::cluster::decommission::Input::Drain, out),
+            Input::Drain => self.run_departure(now, crate::decommission::Input::Drain, out),
             Input::Leave => self.gossip(now, GossipInput::Leave, out),
             Input::SeedFound { seed, node } => {
                 self.cluster.peers.failed_seeds.remove(&seed);

@@ -1,4 +1,4 @@
-//! Connects `crate::cluster::decommission` with handoff, repair and gossip, and forwards an operator's command to drain.
+//! Connects `crate::decommission` with handoff, repair and gossip, and forwards an operator's command to drain.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::calls::Owner;
 use super::cluster::ClusterState;
 use super::work::Turn;
 use super::{ClientTag, Effect, Node, clients};
-use crate::cluster::decommission::{self, DepartureView, OwnData};
+use crate::decommission::{self, DepartureView, OwnData};
 use crate::repair::{Handoff, RepairInput};
 
 impl Node {

@@ -25,8 +25,8 @@ use shoal_storage::{
 use super::calls::{Owner, PeerAnswer};
 use super::work::Turn;
 use super::{Asker, Effect, Node};
-use crate::cluster::decommission::{self, Receivers};
 use crate::coordinator::MissedWrite;
+use crate::decommission::{self, Receivers};
 use crate::repair::{
     DeliveryId, DeliveryOutcome, HandoffEffect, HandoffRow, HintsPage, JobId, MissedWritesNotice, Notices, RepairInput,
 };

@@ -18,9 +18,9 @@ use shoal_storage::HintKey;
 use super::clocks::ClockReport;
 use super::work::{PassedWork, Turn, refused};
 use super::{Asker, Node, PeerTag};
-use crate::cluster::decommission;
 use crate::cluster::leases::{self, Claim};
 use crate::cluster::metadata::SystemAsk;
+use crate::decommission;
 use crate::replica::Question;
 
 impl Node {

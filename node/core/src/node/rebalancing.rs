@@ -11,9 +11,9 @@ use super::cells::Cells;
 use super::cluster::ClusterState;
 use super::work::Turn;
 use super::{Effect, Node, PeerTag};
-use crate::cluster::decommission;
 use crate::cluster::leases::Leases;
 use crate::cluster::rebalancing::{self, TransitionView};
+use crate::decommission;
 use crate::repair::RepairInput;
 
 /// The part of the node that asked a store to list its partitions.

@@ -8,9 +8,9 @@ use shoal_protocol::time::Instant;
 use shoal_storage::DiskSpace;
 
 use super::{OwnSettings, ReportView, StoreFigures};
-use crate::cluster::decommission::DRAINING;
 use crate::cluster::metadata::System;
 use crate::coordinator::clock_dispute;
+use crate::decommission::DRAINING;
 
 impl<T: Copy> ReportView<'_, T> {
     /// Returns this node's state, and what it knows of the other nodes.

@@ -14,8 +14,8 @@ use shoal_protocol::time::{Instant, Now};
 
 use super::WorkerRun;
 use crate::admission::{Account, Budget, admits, is_small};
-use crate::cluster::decommission::DRAINING;
 use crate::coordinator::Call;
+use crate::decommission::DRAINING;
 use crate::node::clients::{RETRY_AFTER_MS, answer};
 use crate::node::work::{PassedWork, Turn};
 use crate::node::{Caller, ClientTag, ConnectionId};
