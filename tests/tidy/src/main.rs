@@ -8,11 +8,11 @@
 mod citations;
 mod code;
 mod english;
+mod layers;
 mod manifests;
 mod names;
 mod places;
 mod repository;
-mod rooms;
 mod shape;
 mod traces;
 
@@ -31,7 +31,6 @@ fn main() -> ExitCode {
 }
 
 fn check_repository() -> io::Result<Vec<Finding>> {
-    let architecture = fs::read_to_string("ARCHITECTURE.md")?;
     let workspace = fs::read_to_string("Cargo.toml")?;
     let texts = repository::files()?;
     let files: Vec<_> = texts.iter().map(|(path, text)| File::new(path, text)).collect();
@@ -40,9 +39,6 @@ fn check_repository() -> io::Result<Vec<Finding>> {
     found.extend(citations::unresolved(&files));
     found.extend(names::doubled_types(&files));
     found.extend(manifests::unlisted(&workspace, files.iter().map(|file| file.path)));
-    for room in rooms::undescribed(&architecture) {
-        found.push(Finding { path: "ARCHITECTURE.md".into(), line: 1, rule: format!("`### {room}` is missing") });
-    }
     Ok(found)
 }
 
@@ -79,8 +75,7 @@ fn check(file: &File<'_>) -> Vec<Finding> {
             names::file_is_named_for_a_noun,
             names::uses_the_fields_words,
             names::types_and_getters_are_plain,
-            rooms::imports_follow_the_house,
-            rooms::crates_follow_the_house,
+            layers::imports_point_downward,
             places::touches_the_machine_only_in_the_host,
             places::selects_in_one_place,
             places::makes_files_in_one_place,
@@ -136,13 +131,13 @@ mod tests {
 
     #[test]
     fn a_tidy_file_breaks_no_rule() {
-        let text = "//! The ring.\n//! Never a leader; see `thread::sleep`.\n\nuse crate::ring::placement;\n";
+        let text = "//! The ring.\n//! Never a leader; see `thread::sleep`.\n\nuse crate::cluster::ring::placement;\n";
         assert_eq!(rules_broken("node/core/src/cluster/ring.rs", text), Vec::<String>::new());
     }
 
     #[test]
     fn a_finding_names_file_line_and_rule() {
-        let found = check(&File::new("node/core/src/cluster/ring.rs", "//! The ring.\nuse crate::storage::Row;\n"));
+        let found = check(&File::new("node/core/src/cluster/ring.rs", "//! The ring.\nuse crate::node::Input;\n"));
         assert_eq!(found.len(), 1);
         assert!(found[0].to_string().starts_with("node/core/src/cluster/ring.rs:2: "), "{}", found[0]);
     }

@@ -7,7 +7,15 @@ use super::Finding;
 /// Lines that each crate's manifest must have.
 const INHERITED: &[&str] = &["publish.workspace = true", "edition.workspace = true", "license.workspace = true"];
 /// The manifests of the crates that scripts/release packs. They have `publish = true` instead.
-const PUBLISHED: &[&str] = &["client-rs/Cargo.toml", "gossip/Cargo.toml", "node/Cargo.toml", "protocol/Cargo.toml"];
+const PUBLISHED: &[&str] = &[
+    "client-rs/Cargo.toml",
+    "gossip/Cargo.toml",
+    "node/Cargo.toml",
+    "node/core/Cargo.toml",
+    "node/server/Cargo.toml",
+    "node/storage/Cargo.toml",
+    "protocol/Cargo.toml",
+];
 
 /// Finds the crates that the root manifest lists neither as members nor as excluded. No test would build them.
 pub(super) fn unlisted<'a>(root: &str, paths: impl Iterator<Item = &'a str>) -> Vec<Finding> {

@@ -14,7 +14,7 @@ const FOREIGN_WORDS: &[&str] =
     &["leader", "leaders", "master", "masters", "slave", "slaves", "shard", "shards", "vnode"];
 /// Endings that say nothing about a type.
 const EMPTY_ENDINGS: &[&str] = &["Manager", "Handler", "Service", "Helper", "Util", "Utils"];
-/// Names that mean the same in every room and subcommand.
+/// Names that mean the same in every module and subcommand.
 const CONVENTIONS: &[&str] = &["Input", "Effect", "Args", "Command"];
 
 /// Finds types that have the name of another type of their crate. Types of tests may have any name.
@@ -104,7 +104,8 @@ mod tests {
 
     #[test]
     fn a_file_name_that_says_nothing_is_found() {
-        for path in ["node/src/ring/utils.rs", "node/src/host/mod.rs", "gossip/src/common/x.rs", "gossip/src/types.rs"]
+        for path in
+            ["node/core/src/gc/utils.rs", "node/src/data/mod.rs", "gossip/src/common/x.rs", "gossip/src/types.rs"]
         {
             assert_eq!(rules_broken(path, "//! x\n").len(), 1, "{path}");
         }

@@ -8,13 +8,10 @@ use super::{File, Finding};
 
 /// Code that performs effects, and code that is not part of a node.
 const TOUCHES_THE_MACHINE: &[&str] = &[
-    "node/src/host",
-    "node/src/cli",
-    "node/src/testing",
-    "node/src/main.rs",
+    "node/src/",
+    "node/server/",
     "node/benches/",
     "node/tests/",
-    "node/examples/",
     // The native part of the client, which only exists with the feature `quic`.
     "client-rs/src/client",
     "client-rs/src/quic",
@@ -24,7 +21,6 @@ const TOUCHES_THE_MACHINE: &[&str] = &[
     "bench/",
     "tests/",
 ];
-const MACHINE_CRATES: &[&str] = &["tokio", "quinn", "quinn_proto", "rustls", "getrandom", "tempfile"];
 const MACHINE_MODULES: &[&str] = &["env", "fs", "net", "os", "process", "thread"];
 
 /// Functions that create files and directories.
@@ -59,9 +55,7 @@ pub(super) fn touches_the_machine_only_in_the_host(file: &File<'_>) -> Vec<Findi
         let is_path = file.tokens.get(at + 1).is_some_and(|next| next.text == "::");
         let starts = at == 0 || file.tokens[at - 1].text != "::";
         let modules = if token.text == "std" { names_at(&file.tokens, at + 2) } else { Vec::new() };
-        if is_path && starts && MACHINE_CRATES.contains(&token.text) {
-            found.push(file.finding(token.line, format!("`{}`: only the host touches the machine", token.text)));
-        } else if is_path && starts {
+        if is_path && starts {
             let banned = modules.iter().filter(|name| MACHINE_MODULES.contains(&name.text));
             let rule = |name: &str| format!("`std::{name}`: only the host touches the machine");
             found.extend(banned.map(|name| file.finding(name.line, rule(name.text))));
@@ -82,7 +76,8 @@ pub(super) fn selects_in_one_place(file: &File<'_>) -> Vec<Finding> {
 /// Finds code that creates files which other users can read. With the usual umask, new files are readable for
 /// everyone.
 pub(super) fn makes_files_in_one_place(file: &File<'_>) -> Vec<Finding> {
-    if !file.path.starts_with("node/src/") || file.path == "node/server/src/os/private_files.rs" {
+    let is_program = file.path.starts_with("node/src/") || file.path.starts_with("node/server/src/");
+    if !is_program || file.path == "node/server/src/os/private_files.rs" {
         return Vec::new();
     }
     let product = file.tokens.iter().take_while(|token| !file.is_test(token.line)).collect::<Vec<_>>();
@@ -90,7 +85,7 @@ pub(super) fn makes_files_in_one_place(file: &File<'_>) -> Vec<Finding> {
         let [owner, colons, name] = path else { return false };
         colons.text == "::" && MAKE_FILES.contains(&(owner.text, name.text))
     };
-    let rule = "creates a file or directory that other users can read: use `host::private_files`";
+    let rule = "creates a file or directory that other users can read: use `os::private_files`";
     product.windows(3).filter(makes).map(|path| file.finding(path[0].line, rule)).collect()
 }
 
@@ -117,15 +112,11 @@ mod tests {
 
     #[test]
     fn a_core_that_touches_the_machine_is_found() {
-        for code in ["use std::fs;", "use std::{fmt, net::IpAddr};", "use tokio::sync::mpsc;", "std::thread::spawn(f);"]
-        {
+        for code in ["use std::fs;", "use std::{fmt, net::IpAddr};", "std::thread::spawn(f);"] {
             assert_eq!(broken("node/core/src/cluster/ring.rs", code), 1, "{code}");
-            assert_eq!(broken("node/src/host/files.rs", code), 0, "{code}");
+            assert_eq!(broken("node/server/src/os/disk.rs", code), 0, "{code}");
         }
-        assert_eq!(
-            broken("node/core/src/cluster/ring.rs", "use std::io;\nuse crate::ring::net::Net;\nlet tokio = 1;"),
-            0
-        );
+        assert_eq!(broken("node/core/src/cluster/ring.rs", "use std::io;\nuse crate::ring::net::Net;"), 0);
     }
 
     #[test]
@@ -135,9 +126,9 @@ mod tests {
 
     #[test]
     fn a_select_outside_of_the_listed_files_is_found() {
-        assert_eq!(broken("node/src/host/quic.rs", "tokio::select! { _ = a => {} }"), 1);
+        assert_eq!(broken("node/server/src/quic.rs", "tokio::select! { _ = a => {} }"), 1);
         assert_eq!(broken("node/server/src/runtime/event_loop.rs", "tokio::select! { _ = a => {} }"), 0);
-        assert_eq!(broken("node/src/host/quic.rs", "let select = 1;"), 0);
+        assert_eq!(broken("node/server/src/quic.rs", "let select = 1;"), 0);
     }
 
     #[test]
@@ -157,14 +148,14 @@ mod tests {
 
     #[test]
     fn a_test_that_sleeps_is_found_wherever_it_stands() {
-        assert_eq!(broken("tests/tests/it/world.rs", "std::thread::sleep(wait);"), 1);
+        assert_eq!(broken("tests/sim/src/world.rs", "std::thread::sleep(wait);"), 1);
         assert_eq!(broken("node/server/src/lib.rs", "#[cfg(test)]\nmod tests {\n    use tokio::time::sleep;\n}"), 1);
         assert_eq!(broken("node/server/src/lib.rs", "tokio::time::sleep(wait).await;"), 0);
     }
 
     #[test]
     fn a_skipped_test_is_found() {
-        assert_eq!(broken("tests/tests/it/world.rs", "#[test]\n#[ignore = \"slow\"]\nfn f() {}"), 1);
-        assert_eq!(broken("tests/tests/it/world.rs", "let ignore = 1;"), 0);
+        assert_eq!(broken("tests/sim/src/world.rs", "#[test]\n#[ignore = \"slow\"]\nfn f() {}"), 1);
+        assert_eq!(broken("tests/sim/src/world.rs", "let ignore = 1;"), 0);
     }
 }

@@ -1,0 +1,92 @@
+//! Layers: a top-level module imports only the modules of lower layers.
+//!
+//! Shape: one table for each crate. Cargo enforces the order of the crates themselves.
+//! Source: ARCHITECTURE.md#the-tree.
+
+use super::code::{Token, names_at};
+use super::{File, Finding};
+
+/// Source folders, each with its layers from the lowest one up. Modules of one layer do not import each other.
+const LAYERS: &[(&str, &[&str])] = &[
+    ("node/core/src/", &["admission cluster", "coordinator repair replica", "decommission gc paxos", "report", "node"]),
+    (
+        "node/server/src/",
+        &["json limits os", "auth", "tls", "config quic", "telemetry", "connection", "http peer", "runtime", "testing"],
+    ),
+    ("node/src/", &["allocator help terminal", "connection", "cluster", "bench bulk data dev", "server"]),
+];
+
+pub(super) fn imports_point_downward(file: &File<'_>) -> Vec<Finding> {
+    let inside = LAYERS.iter().find_map(|(folder, layers)| Some((file.path.strip_prefix(folder)?, layers)));
+    let Some((path, layers)) = inside.filter(|(path, _)| !matches!(*path, "lib.rs" | "main.rs")) else {
+        return Vec::new();
+    };
+    let layer_of = |module: &str| layers.iter().position(|layer| layer.split(' ').any(|name| name == module));
+
+    let modules: Vec<_> = path.trim_end_matches(".rs").split('/').collect();
+    let own = modules[0];
+    if layer_of(own).is_none() {
+        return vec![file.finding(1, format!("`{own}` has no layer: add it to tidy's table and to ARCHITECTURE.md"))];
+    }
+
+    let imports = names_from_root(file, modules.len()).into_iter();
+    let upward = imports.filter(|name| name.text != own && layer_of(name.text) >= layer_of(own));
+    upward
+        .map(|name| file.finding(name.line, format!("{own} may not import {}, which is not below it", name.text)))
+        .collect()
+}
+
+/// Returns the first names of all paths that start at the crate's root. These begin with `crate::`, or with
+/// enough `super::` to leave `depth` modules (one more in unit tests).
+fn names_from_root<'a>(file: &'a File<'a>, depth: usize) -> Vec<Token<'a>> {
+    let text = |at: usize| file.tokens.get(at).map_or("", |token| token.text);
+    let mut names = Vec::new();
+    for (at, token) in file.tokens.iter().enumerate() {
+        let starts = at == 0 || text(at - 1) != "::";
+        if !starts || text(at + 1) != "::" {
+            continue;
+        }
+        let ups = (0..).take_while(|step| text(at + 2 * step) == "super").count();
+        if token.text == "crate" {
+            names.extend(names_at(&file.tokens, at + 2));
+        } else if ups > 0 && ups == depth + usize::from(token.line >= file.tests_line) {
+            names.extend(names_at(&file.tokens, at + 2 * ups));
+        }
+    }
+    names
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::rules_broken;
+
+    fn broken(path: &str, code: &str) -> Vec<String> {
+        rules_broken(path, &format!("//! x\n{code}\n"))
+    }
+
+    #[test]
+    fn a_module_imports_only_lower_layers() {
+        assert!(broken("node/core/src/coordinator/quorum.rs", "use crate::cluster::ring::Ring;").is_empty());
+        assert_eq!(broken("node/core/src/coordinator.rs", "fn f(x: crate::replica::Fence) {}").len(), 1);
+        assert_eq!(broken("node/server/src/quic/endpoint.rs", "use crate::runtime::Server;").len(), 1);
+        assert_eq!(broken("node/src/terminal.rs", "use crate::data::Target;").len(), 1);
+    }
+
+    #[test]
+    fn groups_and_supers_are_followed() {
+        let group = broken("node/core/src/gc.rs", "use crate::{\n    cluster::{Ring, View},\n    node::Input,\n};");
+        assert_eq!(group, ["4: gc may not import node, which is not below it"]);
+        assert_eq!(broken("node/core/src/gc.rs", "use super::node::Input;").len(), 1);
+        assert_eq!(broken("node/core/src/gc/days.rs", "use super::super::node::Input;").len(), 1);
+        assert!(broken("node/core/src/gc/days.rs", "use super::node::Input;").is_empty());
+        let inside = |import: &str| {
+            broken("node/core/src/gc.rs", &format!("#[cfg(test)]\nmod tests {{\n    {import}\n}}")).len()
+        };
+        assert_eq!((inside("use super::node::Input;"), inside("use super::super::node::Input;")), (0, 1));
+    }
+
+    #[test]
+    fn a_module_without_a_layer_is_found() {
+        assert!(broken("node/core/src/attic.rs", "")[0].contains("has no layer"));
+    }
+}
