@@ -1,13 +1,12 @@
-//! The host: runs a node on a real machine. It has the sockets, files, threads and clocks that cores must not use.
+//! The server: runs a node on a real machine, with the sockets, files, threads and clocks that cores must not use.
 //!
-//! Shape: the event loop (`event_loop`) turns frames, results of disk work and expired deadlines into `Input`s of
-//! the node, and performs the `Effect`s that come back.
-//! Connection tasks send their messages to the event loop with an `EventSender`.
-//! Begin with `server`, which puts the parts together. ARCHITECTURE.md lists the files by subject.
+//! Shape: connection tasks send their messages to an event loop. The loop turns them, the results of disk work and
+//! expired deadlines into `Input`s of `shoal_core::node::Node`, and performs the `Effect`s that come back.
+//! Begin with [`Server`]. [`testing::Cluster`] starts several servers inside a test.
 #![allow(
     clippy::disallowed_types,
     clippy::disallowed_methods,
-    reason = "what the cores must not touch, this module is for: sockets, files, clocks, threads"
+    reason = "the server performs the I/O of the cores"
 )]
 
 pub mod auth;

@@ -1,6 +1,6 @@
 //! The Merkle tree of a partition, built over the digests of its buckets.
 //!
-//! Shape: the tree has 1,024 leaves, each made from a bucket's sum and count. Anti-entropy use the levels with
+//! Shape: the tree has 1,024 leaves, each made from a bucket's sum and count. Anti-entropy uses the levels with
 //! 1, 16, 256 and 1,024 tree nodes; the other layers of the binary tree only connect them. Leaves are not
 //! hashed again, because sums of keyed digests are as good as hashes. Inner nodes are BLAKE3 hashes cut to 16
 //! bytes. Only the first 64 bits of a hash are sent.
