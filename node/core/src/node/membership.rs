@@ -14,7 +14,8 @@ use shoal_protocol::time::Now;
 use super::clocks::ClockReport;
 use super::{Effect, Node, Parcel, role};
 use crate::cluster::metadata::SystemInput;
-use crate::cluster::{decommission, leases, rebalancing};
+use crate::cluster::{leases, rebalancing};
+use crate::decommission;
 use crate::repair::RepairInput;
 
 impl Node {

@@ -21,7 +21,8 @@ use super::work::Turn;
 use super::{ClientTag, Effect, Node, PeerTag, SPREADING_BLOB, SYSTEM_BLOB, clients};
 use crate::cluster::metadata::{SystemAnswer, SystemAsk, SystemEffect, SystemInput};
 use crate::cluster::ring::Rings;
-use crate::cluster::{decommission, leases, rebalancing};
+use crate::cluster::{leases, rebalancing};
+use crate::decommission;
 use crate::gc;
 
 /// The requests of the cluster metadata that wait for a response.

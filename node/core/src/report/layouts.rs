@@ -7,8 +7,9 @@ use shoal_protocol::id::{Class, NodeId, PARTITIONS_COUNT, Partition};
 use shoal_protocol::layout::{Intent, Layout};
 
 use super::OperatorView;
+use crate::cluster::rebalancing;
 use crate::cluster::ring::{Ring, TransitionStep};
-use crate::cluster::{decommission, rebalancing};
+use crate::decommission;
 
 impl OperatorView<'_> {
     /// Returns this node's report on the layouts. If `sizes` is given, it includes the bytes that each node
