@@ -5,15 +5,15 @@ import { card, link, make, table } from './dom.js';
 
 const TITLES = {
   'lost-node': 'A node is lost',
-  'away-node': 'A node is away for days',
-  'split-network': 'The network is split',
+  'away-node': 'A node is down for days',
+  'split-network': 'A network partition',
   'full-disk': 'A disk is full',
   'damaged-disk': 'A disk is damaged',
-  growing: 'Growing',
+  growing: 'Adding and decommissioning nodes',
   upgrading: 'Upgrading',
-  restoring: 'Restoring data',
+  restoring: 'Backup and restore',
   'rotating-the-secret': 'Rotating the cluster secret',
-  'own-certificates': 'Certificates of your own authority',
+  'own-certificates': 'TLS certificates from your own CA',
 };
 const ITEM = /^(?:-|\d+\.) /m;
 
