@@ -83,13 +83,23 @@ impl Operator {
 impl Connect {
     /// Returns the URL of the cluster.
     pub(crate) fn url(&self) -> Result<ClusterUrl, Failure> {
-        let mut url: ClusterUrl = match &self.url {
+        let url = match &self.url {
             Some(url) => url.parse()?,
             None => match DevInfo::read(Path::new(DEV_DIR_DEFAULT))? {
                 Some(info) => info.url.parse()?,
                 None => url_of_environment().ok_or_else(no_cluster)?,
             },
         };
+        self.apply_via(url)
+    }
+
+    /// Whether `--via` was given.
+    pub(crate) const fn has_via(&self) -> bool {
+        self.via.is_some()
+    }
+
+    /// Replaces the addresses of `url` by that of `--via`, if it was given.
+    pub(crate) fn apply_via(&self, mut url: ClusterUrl) -> Result<ClusterUrl, Failure> {
         if let Some(node) = &self.via {
             url.addresses = format!("shoal://{node}/?ca={}", url.ca).parse::<ClusterUrl>()?.addresses;
         }
@@ -292,7 +302,7 @@ fn no_cluster() -> Failure {
         return dev_does_not_run();
     }
     Failure::new(CONFIG, "no cluster given").hint(
-        "set --url or SHOAL_URL (`shoal connect-info` prints it), or run this command in the directory where `shoal dev` was started",
+        "set --url or SHOAL_URL (`shoal connect-info` prints it), or SHOAL_SECRET_FILE on a node's machine, or run this command in the directory where `shoal dev` was started",
     )
 }
 

@@ -1,15 +1,15 @@
 //! Asks one node about itself: `status`, `healthcheck`, `connect-info`.
 
 use serde_json::json;
+use shoal_client::Client;
 use shoal_client::url::ClusterUrl;
 use shoal_server::auth::secret::ClusterSecrets;
-use shoal_server::config::ServerConfig;
 use shoal_server::json::reports;
 use shoal_server::tls::https_certificate::HttpsAuthority;
 
 use super::members;
-use crate::connection::config::{ConfigSource, url_of};
-use crate::connection::{Connect, Operator};
+use crate::connection::config::{ConfigSource, is_complete, operator_of, url_of};
+use crate::connection::Connect;
 use crate::terminal::failure::{CONFIG, Failure, NOT_SERVING};
 use crate::terminal::output::{Output, note};
 
@@ -63,8 +63,7 @@ pub(crate) async fn status(args: StatusArgs, connect: &Connect, out: &mut Output
 }
 
 pub(crate) async fn healthcheck(source: ConfigSource, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
-    let (url, connect) = way(source, connect)?;
-    let status = connect.open_at(&url).await?.status().await?;
+    let status = Contact::find(source, connect)?.open().await?.status().await?;
     match &status.serving {
         Ok(()) if out.is_json() => out.document(&json!({ "serving": true, "node": status.name })),
         Ok(()) => out.line(format_args!("{} serves", status.name)),
@@ -72,7 +71,7 @@ pub(crate) async fn healthcheck(source: ConfigSource, connect: &Connect, out: &m
     }
 }
 
-/// Prints a URL with all nodes of the cluster or, without a running cluster, the URL of the configured node.
+/// Prints a URL with all nodes of the cluster. Given a server's complete settings, prints its URL without connecting.
 pub(crate) async fn connect_info(
     ConnectInfoArgs { ca, source }: ConnectInfoArgs,
     connect: &Connect,
@@ -81,15 +80,15 @@ pub(crate) async fn connect_info(
     if ca {
         return https_ca(source, connect, out);
     }
-    let url = if !source.names_a_file() && connect.names_a_cluster() {
-        let known = connect.url()?;
-        let status = connect.open_at(&known).await?.status().await?;
+    let contact = Contact::find(source, connect)?;
+    let url = if contact.origin == UrlOrigin::CompleteSettings && !connect.has_via() {
+        contact.url
+    } else {
+        let status = contact.open().await?.status().await?;
         let members = status.members.into_iter().filter(|member| member.in_layout);
         let addresses: Vec<String> =
             members.filter_map(|member| member.endpoint.addresses.into_iter().next()).collect();
-        if addresses.is_empty() { known } else { ClusterUrl { addresses, ca: known.ca } }
-    } else {
-        url_of(&configured(source)?)?
+        if addresses.is_empty() { contact.url } else { ClusterUrl { addresses, ca: contact.url.ca } }
     };
     if out.is_json() {
         out.document(&json!({ "url": url.to_string(), "addresses": url.addresses, "ca": url.ca.to_string() }))
@@ -101,23 +100,24 @@ pub(crate) async fn connect_info(
 /// Prints the CA certificate for HTTPS, or two while the cluster secret is being replaced.
 fn https_ca(source: ConfigSource, connect: &Connect, out: &mut Output) -> Result<(), Failure> {
     let secrets = if !source.names_a_file() && connect.names_a_cluster() {
-        let operator = connect.operator(&connect.url()?)?;
-        let unknown =
-            || Failure::new(CONFIG, "the CA for HTTPS is derived from the cluster secret, which is not available here");
-        operator
-            .ok_or_else(|| unknown().hint("run this command on a node's machine, or set SHOAL_SECRET_FILE"))?
-            .secrets
+        let operator = connect.as_operator(source.operator_of_flags()?).operator(&connect.url()?)?;
+        operator.ok_or_else(no_secret)?.secrets
     } else {
-        let config = configured(source)?;
-        if let Some(files) = &config.web.certificate {
-            let file = files.certificate.display();
+        let settings = source.settings()?;
+        if let Some(file) = &settings.http_cert_file {
+            let file = file.display();
             return Err(Failure::new(CONFIG, format!("this node uses the certificate in {file} for HTTPS"))
                 .hint("clients need the CA that issued it; most systems already trust public CAs"));
         }
-        config.secrets.unwrap_or_else(|| {
-            note("note: this node has no secret, so its CA key is public; trust this CA in tests only");
-            ClusterSecrets::public()
-        })
+        match settings.secrets()? {
+            Some(secrets) => secrets,
+            None if is_complete(&settings) => {
+                note("note: this node has no secret, so its CA key is public; trust this CA in tests only");
+                ClusterSecrets::public()
+            }
+            // A forgotten secret must not make a program trust the public CA.
+            None => return Err(no_secret()),
+        }
     };
 
     let authorities = secrets.iter().map(|secret| Ok(HttpsAuthority::derive(secret)?.pem().to_owned()));
@@ -125,21 +125,50 @@ fn https_ca(source: ConfigSource, connect: &Connect, out: &mut Output) -> Result
     if out.is_json() { out.document(&json!({ "https_ca": pem })) } else { out.bytes(pem.as_bytes()) }
 }
 
-/// Chooses the node to ask: the one configured by `--config`, else the cluster given on the command line,
-/// else the node configured by the environment. A container thus checks itself with its own settings.
-fn way(source: ConfigSource, connect: &Connect) -> Result<(ClusterUrl, Connect), Failure> {
-    if !source.names_a_file() && connect.names_a_cluster() {
-        return Ok((connect.url()?, connect.clone()));
-    }
-    let config = configured(source)?;
-    let url = url_of(&config)?;
-    let ca = config.certificate.map(|files| files.ca);
-    Ok((url, connect.as_operator(config.secrets.map(|secrets| Operator { secrets, ca }))))
+fn no_secret() -> Failure {
+    Failure::new(CONFIG, "the CA for HTTPS is derived from the cluster secret, which is not available here")
+        .hint("set --secret-file or SHOAL_SECRET_FILE; for a node without a secret, repeat its --data-dir and --name")
 }
 
-fn configured(source: ConfigSource) -> Result<ServerConfig, Failure> {
-    let hint = "choose a cluster with --url or SHOAL_URL, or a server with --config";
-    source.resolve().map_err(|failure| failure.hint(hint))
+/// The node that a command turns to, and the credentials for it.
+struct Contact {
+    url: ClusterUrl,
+    origin: UrlOrigin,
+    connect: Connect,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum UrlOrigin {
+    /// `--url`, or the development cluster of this directory.
+    Cluster,
+    CompleteSettings,
+    /// Defaults stand for the missing settings, so the address or the CA may be wrong.
+    PartialSettings,
+}
+
+impl Contact {
+    /// Chooses the node configured by `--config`, else the cluster given on the command line, else the node configured by
+    /// flags and the environment. A container thus checks itself with its own settings.
+    fn find(source: ConfigSource, connect: &Connect) -> Result<Self, Failure> {
+        if !source.names_a_file() && connect.names_a_cluster() {
+            let connect = connect.as_operator(source.operator_of_flags()?);
+            return Ok(Self { url: connect.url()?, origin: UrlOrigin::Cluster, connect });
+        }
+
+        let settings = source.settings()?;
+        let origin = if is_complete(&settings) { UrlOrigin::CompleteSettings } else { UrlOrigin::PartialSettings };
+        let url = connect.apply_via(url_of(&settings)?)?;
+        Ok(Self { url, origin, connect: connect.as_operator(operator_of(&settings)?) })
+    }
+
+    async fn open(&self) -> Result<Client, Failure> {
+        self.connect.open_at(&self.url).await.map_err(|failure| match self.origin {
+            UrlOrigin::Cluster | UrlOrigin::CompleteSettings => failure,
+            UrlOrigin::PartialSettings => failure.hint(
+                "name a running node with --via HOST:PORT, and its secret with --secret-file or SHOAL_SECRET_FILE",
+            ),
+        })
+    }
 }
 
 pub(crate) fn or_dash(value: Option<impl ToString>) -> String {

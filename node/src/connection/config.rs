@@ -1,11 +1,14 @@
 //! A server's configuration from a file, `SHOAL_*` and flags; and what client commands derive from it without
 //! a running server.
 
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use shoal_client::url::ClusterUrl;
-use shoal_server::config::{ServerConfig, Settings};
+use shoal_server::config::{LISTEN_DEFAULT, ServerConfig, Settings};
 use shoal_server::tls::https_certificate::HttpsFiles;
+use shoal_server::auth::secret::ClusterSecrets;
+use shoal_server::tls::{ClusterCa, pins};
 
 use super::Operator;
 use crate::terminal::environment::{unknown_variables, variable, variables};
@@ -35,17 +38,23 @@ impl ConfigSource {
         Ok(Settings::merge([file, environment, self.flags])?)
     }
 
+    /// Returns the operator's credentials if the flags name a secret.
+    pub(crate) fn operator_of_flags(&self) -> Result<Option<Operator>, Failure> {
+        operator_of(&self.flags)
+    }
+
     /// Whether a configuration file was given.
     pub(crate) const fn names_a_file(&self) -> bool {
         self.config.is_some()
     }
 }
 
-/// Returns the URL of the node that the environment configures, as inside its container.
+/// Returns the URL of the node that the environment configures, as inside its container. A secret is enough.
 pub(crate) fn url_of_environment() -> Option<ClusterUrl> {
     let config = variable("SHOAL_CONFIG").map(PathBuf::from);
-    let configured = ConfigSource { config, flags: Settings::default() }.resolve();
-    configured.and_then(|config| url_of(&config)).ok()
+    let settings = ConfigSource { config, flags: Settings::default() }.settings().ok()?;
+    let names_a_node = is_complete(&settings) || settings.secret.is_some() || settings.secret_file.is_some();
+    url_of(&settings).ok().filter(|_| names_a_node)
 }
 
 /// Returns the operator's credentials if the environment configures a node.
@@ -98,29 +107,54 @@ pub(crate) fn run(command: Command, out: &mut Output) -> Result<(), Failure> {
     }
 }
 
-/// Returns the URL of the node with this configuration.
-pub(crate) fn url_of(config: &ServerConfig) -> Result<ClusterUrl, Failure> {
-    let ca = config.ca_pin()?.parse()?;
-    let advertised = [&config.advertise_client, &config.advertise_peer].into_iter().find(|list| !list.is_empty());
-    let addresses = advertised.cloned().unwrap_or_else(|| vec![config.listen.to_string()]);
-    Ok(ClusterUrl { addresses, ca })
+/// Whether these are all settings of a server. Otherwise the server may have got others as flags.
+pub(crate) const fn is_complete(settings: &Settings) -> bool {
+    settings.data_dir.is_some() && settings.name.is_some()
+}
+
+/// Returns the URL of the node with these settings, which need not be complete.
+pub(crate) fn url_of(settings: &Settings) -> Result<ClusterUrl, Failure> {
+    let pin = if is_complete(settings) {
+        settings.clone().resolve()?.ca_pin()?
+    } else if let Some(file) = &settings.ca_file {
+        pins(file)?.into_iter().next().unwrap_or_default()
+    } else {
+        ClusterCa::derive(settings.secrets()?.unwrap_or_else(ClusterSecrets::public).first())?.pin()
+    };
+
+    let lists = [&settings.advertise_client, &settings.advertise_peer];
+    let advertised = lists.into_iter().flatten().find(|list| !list.is_empty());
+    let local = || vec![reachable(settings.listen.unwrap_or(LISTEN_DEFAULT)).to_string()];
+    Ok(ClusterUrl { addresses: advertised.cloned().unwrap_or_else(local), ca: pin.parse()? })
+}
+
+/// Returns the address at which a listener is reached from its own machine.
+fn reachable(mut listen: SocketAddr) -> SocketAddr {
+    if listen.ip().is_unspecified() {
+        listen.set_ip(if listen.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });
+    }
+    listen
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn source(flags: Settings) -> ConfigSource {
-        ConfigSource { config: None, flags }
+    #[test]
+    fn the_url_of_a_configuration_prefers_the_advertised_address() {
+        assert_eq!(url_of(&Settings::default()).unwrap().addresses, ["127.0.0.1:7400"]);
+        let everywhere = Settings { listen: "0.0.0.0:7401".parse().ok(), ..Settings::default() };
+        assert_eq!(url_of(&everywhere).unwrap().addresses, ["127.0.0.1:7401"]);
+        let advertised = Settings { advertise_client: Some(vec!["db.example:7400".into()]), ..everywhere };
+        assert_eq!(url_of(&advertised).unwrap().addresses, ["db.example:7400"]);
     }
 
     #[test]
-    fn the_url_of_a_configuration_prefers_the_advertised_address() {
-        let least = Settings { data_dir: Some("d".into()), name: Some("a".into()), ..Settings::default() };
-        let local = source(least.clone()).resolve().unwrap();
-        assert_eq!(url_of(&local).unwrap().addresses, ["127.0.0.1:7400"]);
-        let advertised = Settings { advertise_client: Some(vec!["db.example:7400".into()]), ..least };
-        let advertised = source(advertised).resolve().unwrap();
-        assert_eq!(url_of(&advertised).unwrap().addresses, ["db.example:7400"]);
+    fn the_url_needs_neither_the_name_nor_the_data_directory() {
+        for secret in [None, Some(ClusterSecrets::parse(&"ab".repeat(32)).unwrap())] {
+            let least = Settings { secret, ..Settings::default() };
+            let complete = Settings { data_dir: Some("d".into()), name: Some("a".into()), ..least.clone() };
+            assert_eq!(url_of(&least).unwrap(), url_of(&complete).unwrap());
+        }
     }
 }

@@ -10,6 +10,7 @@ mod backup;
 mod certificates;
 mod clocks;
 mod cluster;
+mod connect_info;
 mod consistent;
 mod data;
 mod dev;
