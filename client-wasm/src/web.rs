@@ -320,12 +320,7 @@ fn now() -> Now {
 /// Returns the operation called `what`; `None` if it is unknown, or if `given` does not have the form `form`.
 fn operation(what: &str, form: &str, given: JsValue, is_lww: bool) -> Option<Operation> {
     let text = || given.as_string().unwrap_or_default();
-    let bytes = || match form {
-        "binary" => Some(Uint8Array::new(&given).to_vec().into()),
-        // Tabs that run an older version of this package send bytes in this form.
-        "bytes" => unhex(&text()).map(Bytes::from),
-        _ => None,
-    };
+    let bytes = || (form == "binary").then(|| Bytes::from(Uint8Array::new(&given).to_vec()));
     let value = || match form {
         "json" => Some(Value::json(text())),
         _ => Some(Value { content_type: ContentType::Bytes, bytes: bytes()?, expires_at: None }),

@@ -231,8 +231,8 @@ pub(crate) struct DevInfo {
     pub(crate) url: String,
     /// The nodes of the cluster.
     pub(crate) nodes: Vec<DevNode>,
-    /// How to give orders to `shoal dev`; older versions take none.
-    pub(crate) control: Option<ControlAccess>,
+    /// How to give orders to `shoal dev`.
+    pub(crate) control: ControlAccess,
 }
 
 /// The port on which `shoal dev` takes orders, and the secret that they need.
@@ -249,7 +249,6 @@ pub(crate) struct DevNode {
     pub(crate) address: String,
     /// The last process of the node.
     pub(crate) pid: u32,
-    #[serde(default)]
     pub(crate) running: bool,
 }
 
@@ -342,7 +341,7 @@ mod tests {
         let info = DevInfo {
             url: "shoal://a".into(),
             nodes: vec![DevNode { name: "n1".into(), address: "a:1".into(), pid: 1, running: true }],
-            control: None,
+            control: ControlAccess { port: 1, secret: "s".into() },
         };
         std::fs::write(DevInfo::path(dir.path()), serde_json::to_vec(&info).unwrap()).unwrap();
         assert_eq!(DevInfo::read(dir.path()).unwrap(), Some(info));

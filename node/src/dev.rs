@@ -163,7 +163,7 @@ impl Dev {
     }
 
     fn info(&self) -> Result<DevInfo, Failure> {
-        let control = Some(self.control.access().clone());
+        let control = self.control.access().clone();
         Ok(DevInfo { url: self.nodes.url()?.to_string(), nodes: self.nodes.infos(), control })
     }
 

@@ -7,7 +7,6 @@
 //! To add an option to a request, add a field at the end of its type (docs/formats/evolution.md#messages). Requests
 //! have no `Default`, so the compiler then names every place that makes one.
 
-mod earlier;
 mod lifetimes;
 mod request;
 mod subject;
@@ -29,7 +28,6 @@ use crate::object::{Conflict, Operation};
 use crate::time::{Day, Hlc, WallTime};
 use crate::watch::Changes;
 
-pub use earlier::object_with_floor;
 pub use lifetimes::row_end;
 pub use request::{AccessRequest, BatchItem, ClientRequest, ClusterRequest, DataRequest, KeyspaceRequest};
 pub(crate) use subject::brings_content;
@@ -48,7 +46,6 @@ pub struct ClientHello {
     /// The client's name and version, for logs and metrics.
     pub software: String,
     /// What the client supports.
-    #[serde(default)]
     pub features: Features,
 }
 
@@ -66,7 +63,6 @@ pub struct Welcome {
     /// Time of the node's clock, so that the client can correct its own.
     pub wall: WallTime,
     /// What the node supports.
-    #[serde(default)]
     pub features: Features,
 }
 
@@ -116,7 +112,6 @@ pub struct Write {
     pub quorum: Option<QuorumMode>,
     /// Whether the client can send the operation again without a session. If so, a crowded key refuses a new session
     /// with `Crowded`; otherwise it takes sessions up to its limit.
-    #[serde(default)]
     pub can_fall_back: bool,
 }
 
@@ -270,7 +265,6 @@ pub struct Written {
     /// The latest date of the values in the delta.
     pub hlc: Hlc,
     /// Canonical bytes of the delta, in the response to `OperateOnCopy`; otherwise empty.
-    #[serde(default)]
     pub delta: Bytes,
     /// Whether the write was made without a session, for example because its key is crowded. It then counts more than
     /// once if an earlier attempt had an unknown outcome and was stored. The client sets this; it is not sent.
@@ -288,7 +282,6 @@ pub struct Page {
     /// False if fewer than `r` replicas responded: rows may be missing. Also false if a row is too large for a page.
     pub complete: bool,
     /// Collection and key of a row that is too large for a page, if no other row is missing.
-    #[serde(default)]
     pub left_out: Option<(Bytes, Bytes)>,
     /// As in `Got`, for each row.
     #[serde(default, skip_serializing_if = "Day::is_none")]
@@ -371,7 +364,6 @@ pub struct KeyspaceChange {
 struct SentChange {
     quorum: Option<QuorumMode>,
     ttl_s: Option<u32>,
-    #[serde(default)]
     removes_ttl: bool,
 }
 
@@ -449,7 +441,6 @@ pub struct Status {
     /// Named values: queue lengths, rows in memory, bytes, counts.
     pub figures: Vec<(String, u64)>,
     /// How far deleted data is purged.
-    #[serde(default)]
     pub forgetting: ForgettingReport,
 }
 
@@ -501,6 +492,6 @@ pub struct MemberView {
 pub const BATCH_COUNT_MAX: usize = 1_000;
 /// Most rows in one page.
 pub const SCAN_LIMIT_MAX: u32 = 10_000;
-/// Lowest and highest protocol version that this build supports. Since version 2, messages can grow without a
+/// Lowest and highest protocol version that this build supports. Messages can grow without a
 /// new version (docs/formats/evolution.md).
-pub const PROTOCOL_VERSIONS: (u16, u16) = (2, 2);
+pub const PROTOCOL_VERSIONS: (u16, u16) = (3, 3);

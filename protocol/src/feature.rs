@@ -1,4 +1,4 @@
-//! Features: what a node or client supports beyond the first version whose messages can grow.
+//! Features: what a node or client supports beyond its protocol version.
 //!
 //! Shape: a set with one bit for each feature. Clients and nodes exchange their sets when they connect, and
 //! nodes also spread theirs by gossip. A newer version uses a new request, or a new field in bytes that all
@@ -12,14 +12,8 @@ use serde::{Deserialize, Serialize};
 pub struct Features(pub u64);
 
 impl Features {
-    /// The node knows `KeyspaceSpec::ttl_max_s`.
-    pub const EXPIRING_KEYSPACES: Self = Self(1);
-    /// The node or client knows contexts with a floor, and the node takes part in tombstone GC.
-    pub const FORGETTING: Self = Self(2);
-    /// The node or client knows `Conflict::Refuse` and conditional writes.
-    pub const CONSISTENT_KEYSPACES: Self = Self(4);
-    /// The features of this version.
-    pub const OWN: Self = Self(Self::EXPIRING_KEYSPACES.0 | Self::FORGETTING.0 | Self::CONSISTENT_KEYSPACES.0);
+    /// The features of this version: none yet.
+    pub const OWN: Self = Self(0);
 
     /// Returns whether this set has all of `wanted`.
     #[must_use]

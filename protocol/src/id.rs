@@ -127,8 +127,7 @@ impl Actor {
         self.0 == incarnation.0 || self.0 == incarnation.until(Day(self.day_bits())).0
     }
 
-    /// Returns the last day on which writes of this actor are accepted. The actors of version 0.1.0's stores name no day,
-    /// and have ended before the cluster purges anything.
+    /// Returns the last day on which writes of this actor are accepted. An actor that names no day ends on day 1.
     #[must_use]
     pub fn last_day(self) -> Day {
         let day = if self.is_session() {

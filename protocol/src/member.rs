@@ -37,7 +37,6 @@ pub struct Member {
     /// Whether it is going to leave.
     pub presence: Presence,
     /// What it supports.
-    #[serde(default)]
     pub features: Features,
 }
 

@@ -43,7 +43,6 @@ pub struct PeerHello {
     /// Time of the sender's clock.
     pub wall: WallTime,
     /// The time according to the last majority of clocks that the sender has seen (docs/design/membership.md#clocks).
-    #[serde(default)]
     pub agreed_wall: Option<WallTime>,
 }
 
@@ -110,7 +109,6 @@ pub enum ReplicaRequest {
         /// Digest of the sender's own version.
         have: Option<Digest>,
         /// The largest object that the sender has capacity for; `None` for any.
-        #[serde(default)]
         bytes_max: Option<u32>,
     },
     /// Read rows of one partition in order. Response: `Rows`. Only synced data is returned, including vacant
@@ -125,7 +123,6 @@ pub enum ReplicaRequest {
         delta: Bytes,
         /// The session that bound the delta, if its client can do without it. A key that is crowded for this session
         /// refuses the delta with `Crowded`.
-        #[serde(default)]
         visitor: Option<Actor>,
     },
     /// Mint an operation under the receiver's store incarnation. Response: `Minted` once it is synced, or
@@ -140,7 +137,6 @@ pub enum ReplicaRequest {
         /// Context of the read that the operation is based on; `None` for the state of this replica.
         observed: Option<Context>,
         /// The date of a value that other replicas hold. A new value gets a later one.
-        #[serde(default)]
         dated_after: Hlc,
     },
     /// Bind an operation, and apply nothing. Response: `Bound` or `Refused`. If no response comes, another replica
@@ -155,7 +151,6 @@ pub enum ReplicaRequest {
         /// The context that the caller had read; `None` for the content of this replica.
         observed: Option<Context>,
         /// The date of a value that other replicas hold. A new value gets a later one.
-        #[serde(default)]
         dated_after: Hlc,
     },
     /// A request for a watch. Response: `Watch`.
@@ -293,10 +288,8 @@ pub enum NodeRequest {
         /// Time of the sender's clock.
         wall: WallTime,
         /// As in `PeerHello`.
-        #[serde(default)]
         agreed_wall: Option<WallTime>,
         /// How far the sender's stores are synced.
-        #[serde(default)]
         synced: Option<SyncedStores>,
     },
     /// Join this cluster metadata (canonical bytes). Response: `System`, with the result once it is durable.
@@ -455,7 +448,6 @@ pub enum PeerResponse {
         /// The object's length.
         bytes: u32,
         /// The object's collection, for a scan or a watch.
-        #[serde(default)]
         collection: Bytes,
     },
     /// The receiver's vote.

@@ -41,8 +41,7 @@ pub enum RepairAsk {
         /// Return only rows that may have changed since the receiver's tree had this root, if it remembers
         /// when that was. All others were equal on both sides then.
         since: Option<u64>,
-        /// Whether the response may end inside a bucket. Versions up to 0.2.0 list whole buckets in any case.
-        #[serde(default)]
+        /// Where the list begins.
         paging: KeyPaging,
     },
     /// Return the sizes of the receiver's partitions, for everything synced when the request arrived. Response:
@@ -51,11 +50,8 @@ pub enum RepairAsk {
 }
 
 /// How the keys of one bucket are listed. A client can choose keys so that millions of them are in the same bucket.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyPaging {
-    /// The response has whole buckets, however large they are.
-    #[default]
-    WholeBuckets,
     /// The response may end inside a bucket.
     FirstPage,
     /// The same, and the response begins after this row. The request names one bucket.
@@ -89,7 +85,6 @@ pub enum RepairAnswer {
         /// The last bucket in this response. Later ones did not fit and must be requested again.
         through: u16,
         /// The last row that is listed, if further rows of the bucket `through` did not fit.
-        #[serde(default)]
         cut_after: Option<Box<Place>>,
     },
     /// All partitions with data, with their sizes.

@@ -21,8 +21,7 @@ pub struct Watch {
     pub place: Place,
     /// The cursor. `None` requests a cursor for the present, which is served at once.
     pub cursor: Option<Bytes>,
-    /// Watch all keys of the keyspace in this partition; `place` then has neither collection nor key. An older node
-    /// skips this field, and refuses such a place.
+    /// Watch all keys of the keyspace in this partition; `place` then has neither collection nor key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partition: Option<u16>,
 }
@@ -55,11 +54,9 @@ pub enum WatchAsk {
         /// Milliseconds to wait for a change.
         wait_ms: u32,
         /// The number by which `Cancel` names this request. Nodes number their requests from a random start.
-        #[serde(default)]
         ticket: u64,
     },
-    /// Like `Changes`, for all keys of a keyspace in one partition. It is a request of its own, because an older node
-    /// must refuse it.
+    /// Like `Changes`, for all keys of a keyspace in one partition.
     PartitionChanges {
         /// The keyspace, with neither collection nor key.
         place: Place,
@@ -87,7 +84,6 @@ pub enum WatchAsk {
         /// The object.
         place: Place,
         /// The largest object that the sender has capacity for; `None` for any.
-        #[serde(default)]
         bytes_max: Option<u32>,
     },
 }
@@ -135,8 +131,7 @@ pub enum WatchAnswer {
         through: Mark,
         /// Whether changes after the requested mark may be missing.
         is_gap: bool,
-        /// The collection of each key. An older node sends none.
-        #[serde(default)]
+        /// The collection of each key.
         collections: Vec<Bytes>,
     },
     /// One object, synced at the replica.
@@ -147,8 +142,7 @@ pub enum WatchAnswer {
         object: Bytes,
         /// The object has all its changes up to this position.
         at: Mark,
-        /// The collection of the key. An older node sends none.
-        #[serde(default)]
+        /// The collection of the key.
         collection: Bytes,
     },
 }

@@ -167,8 +167,8 @@ export class Leader {
     return told;
   }
 
-  // Sends the current state to a tab that asks for some collections. A tab of an older version names none.
-  #welcome(tab, collections = []) {
+  // Sends the current state to a tab that asks for some collections.
+  #welcome(tab, collections) {
     this.#tellOf({ type: 'state', tab, keyspaces: JSON.parse(this.#engine.keyspaces()), rows: [] }, collections);
   }
 

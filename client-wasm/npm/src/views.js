@@ -2,11 +2,10 @@
 
 // One reading. `view` is decoded once, so all its users get the same objects.
 export class Reading {
-  // `told`: a JSON text, and the bytes to which it refers by their positions. A leading tab of an older version
-  // sends only the text, without `writes`.
+  // `told`: a JSON text, and the bytes to which it refers by their positions.
   constructor(told) {
-    const [text, ...bytes] = [told].flat();
-    const { view, pending, writes = [], cached, context } = JSON.parse(text);
+    const [text, ...bytes] = told;
+    const { view, pending, writes, cached, context } = JSON.parse(text);
     Object.assign(this, { view: decoded(view, bytes), pending, writes, fromCache: cached, context, told: this });
   }
 }
@@ -46,7 +45,7 @@ export function argument(about, bytes) {
   if (about === null) return undefined;
   if (typeof about === 'string') return about;
   if (about.int !== undefined) return number(about.int);
-  if (about.json === undefined) return bytes[about.bytes] ?? unhex(about.bytes);
+  if (about.json === undefined) return bytes[about.bytes];
   try {
     return JSON.parse(about.json);
   } catch {

@@ -253,15 +253,12 @@ test('a key of a consistent keyspace is written with its version', async (t) => 
   assert.deepEqual(sent, [['"7"', undefined, undefined], [undefined, '*', undefined]]);
 });
 
-test('collections are listed with their sizes, or by their keys if the node cannot list them', async (t) => {
+test('collections are listed with their sizes', async (t) => {
   const path = '/v1/keyspaces/app/collections';
   const collections = [{ collection: 'events', keys: 1e6, bytes: 3e9 }, { collection: 'settings', keys: 1, bytes: 40 }];
   const page = await tab(t, 'data/app', { responses: { [path]: () => ({ json: { collections, cursor: 'more', complete: true } }) } });
   await sees(page, '1,000,000');
   await pictures(page, 'collections');
-
-  await cluster.run(['put', 'app/older/key', '1']);
-  await follow(await tab(t, 'data/app?prefix=key', { responses: { [path]: () => ({ status: 404, json: {} }) } }), 'older');
 });
 
 test('a cluster of 30 nodes fits the page, and one without a layout says what it waits for', async (t) => {

@@ -27,7 +27,6 @@ mod leases;
 mod lookups;
 mod membership;
 mod metadata;
-mod old_clients;
 mod peers;
 mod rebalancing;
 mod refilling;

@@ -48,7 +48,7 @@ struct RunningDev<'a> {
 
 pub(super) async fn run(command: NodeCommand, path: &Path, out: &mut Output) -> Result<(), Failure> {
     let info = DevInfo::read(path)?.ok_or_else(dev_does_not_run)?;
-    let access = info.control.ok_or_else(dev_does_not_run)?;
+    let access = info.control;
     let dev = RunningDev { path, url: info.url.parse()?, token: directory::token_in(path)?, access };
 
     let (node, state) = match command {

@@ -30,9 +30,8 @@ pub(super) fn print(directory: &DevDirectory, info: &DevInfo, out: &mut Output) 
 /// stop and start nodes.
 fn links(info: &DevInfo) -> [String; 2] {
     let address = info.nodes.first().map_or("", |node| &node.address);
-    let access =
-        info.control.as_ref().map(|access| format!("#dev={}-{}", access.port, super::control::page_secret(access)));
-    [format!("http://{address}/console/"), format!("http://{address}/demo/{}", access.unwrap_or_default())]
+    let access = format!("#dev={}-{}", info.control.port, super::control::page_secret(&info.control));
+    [format!("http://{address}/console/"), format!("http://{address}/demo/{access}")]
 }
 
 fn text(directory: &DevDirectory, info: &DevInfo, out: &mut Output) -> Result<(), Failure> {

@@ -105,7 +105,7 @@ fn emptied(entry: &Entry) -> Entry {
 }
 
 /// The content type of an emptied value. Of two values under one dot a merge keeps the greater one, and this name
-/// sorts after all registered media types. So an emptied value wins, also in version 0.1.0.
+/// sorts after all registered media types. So an emptied value wins.
 const EMPTIED: &str = "~";
 
 #[cfg(test)]

@@ -120,20 +120,6 @@ impl Object {
         }
     }
 
-    /// Returns the object in the form that version 0.1.0 can read: with an entry for each actor of a live dot instead of the
-    /// floor.
-    #[must_use]
-    pub fn without_floor(&self) -> Self {
-        let mut context = self.context.after(self.context.floor());
-        self.body.dots().for_each(|dot| context.insert_range(dot.actor, 0, dot.n));
-        let mut gone = Gone::default();
-        for (spot, removed) in self.gone.iter() {
-            gone.add(spot, &removed.after(removed.floor()));
-        }
-        gone.settle(&context);
-        Self { gone, ..Self::new(context, self.body.clone()) }
-    }
-
     /// Drops the counter cells that the floor of `other` has replaced. Returns `other` without the cells that this
     /// object's floor has replaced.
     pub(super) fn drop_cells_below_floors<'a>(&mut self, other: &'a Self) -> Cow<'a, Self> {

@@ -47,7 +47,7 @@ pub const ROUNDS_LEAST: usize = storm::Fault::ALL.len();
 /// Starts a cluster, runs this number of rounds with faults, and checks the responses of all clients.
 pub async fn play(seed: u64, rounds: usize) -> Report {
     let servers = Servers::start(NODES_COUNT, &beside("shoal")).await;
-    live_through(seed, servers, CALLERS_COUNT, async |dice, servers, probes, work| {
+    live_through(seed, servers, async |dice, servers, probes, work| {
         for round in Round::draw(dice, rounds, NODES_COUNT) {
             println!("{round}");
             round.begin(servers).await;
@@ -64,8 +64,7 @@ pub async fn play(seed: u64, rounds: usize) -> Report {
 pub async fn upgrade(seed: u64, from: &Path) -> Report {
     let own = beside("shoal");
     let servers = Servers::start(UPGRADED_NODES_COUNT, from).await;
-    // A consistent keyspace would end the way back.
-    live_through(seed, servers, 0, async |_, servers, probes, work| {
+    live_through(seed, servers, async |_, servers, probes, work| {
         for program in [&own, from, &own] {
             for node in 0..UPGRADED_NODES_COUNT {
                 println!("node{node} is replaced by {}", program.display());
@@ -84,14 +83,13 @@ pub async fn upgrade(seed: u64, from: &Path) -> Report {
 async fn live_through(
     seed: u64,
     mut servers: Servers,
-    callers_count: usize,
     events: impl AsyncFnOnce(&mut Dice, &mut Servers, &[Client], &Work),
 ) -> Report {
     let mut dice = Dice::new(seed);
     let first = servers.client(Client::builder()).await;
     create(&first, KEYSPACE, SPEC).await;
     let mut callers = Vec::new();
-    for _ in 0..callers_count {
+    for _ in 0..CALLERS_COUNT {
         create(&first, callers::KEYSPACE, CONSISTENT).await;
         callers.push((servers.client(Client::builder()).await, dice.number()));
     }
@@ -112,9 +110,7 @@ async fn live_through(
     let shared = SharedCalls::new();
     let call = callers.into_iter().map(|(client, seed)| shared.call_randomly(client, seed, &work));
     join3(happen, join_all(workers.into_iter().map(Worker::run)), join_all(call)).await;
-    if callers_count > 0 {
-        shared.read_all(&first).await;
-    }
+    shared.read_all(&first).await;
 
     let places: Vec<_> = work.history().places().collect();
     join_all(probes.iter().enumerate().map(async |(node, probe)| {

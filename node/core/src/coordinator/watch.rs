@@ -316,8 +316,7 @@ impl Watch {
         (self.place.collection.is_empty() && self.place.key.is_empty()).then_some(self.partition.index)
     }
 
-    /// Returns the place of a key that a replica names. Older replicas name no collection, but refuse to watch a
-    /// partition.
+    /// Returns the place of a key that a replica names. Its collection counts only if a whole partition is watched.
     fn place_of(&self, named: Bytes, key: Bytes) -> Place {
         let collection = if self.whole_partition().is_some() { named } else { self.place.collection.clone() };
         Place { keyspace: self.place.keyspace, collection, key }

@@ -1,15 +1,13 @@
 //! The calendar of tombstone GC: begins the first day and each later one, and notes which members run on a day.
 //!
 //! Shape: a day begins when the date changes, or when a majority has known the present day for the length of a day. So the
-//! calendar goes on after wrong clocks have moved it ahead, and no single node can make it run. The first day begins when all
-//! members have understood the calendar for the length of a day: until then, an operator can go back to the version before.
+//! calendar goes on after wrong clocks have moved it ahead, and no single node can make it run. The first day begins when a
+//! majority has run for the length of a day.
 //! Source: docs/design/tombstone-gc.md#days.
 
 use std::time::Duration;
 
-use shoal_protocol::feature::Features;
 use shoal_protocol::id::NodeId;
-use shoal_protocol::member::{Liveness, Member};
 use shoal_protocol::time::{Day, Instant};
 
 use super::{ForgettingConfig, ForgettingView};
@@ -17,7 +15,7 @@ use crate::cluster::metadata::Stability;
 
 #[derive(Debug, Default)]
 pub(super) struct Days {
-    /// The present day, and since when this process has known it. `Day::NONE` counts once all members understand it.
+    /// The present day, and since when this process has known it.
     known: Option<(Day, Instant)>,
 }
 
@@ -25,10 +23,9 @@ impl Days {
     /// Begins a day in `news` if one is due.
     pub(super) fn advance(&mut self, view: &ForgettingView<'_>, config: ForgettingConfig, news: &mut Stability) {
         let today = news.today;
-        let known = self.known.filter(|(day, _)| *day == today).unwrap_or((today, view.now));
-        self.known = (!today.is_none() || is_understood(view)).then_some(known);
+        let since = self.known.filter(|(day, _)| *day == today).map_or(view.now, |(_, since)| since);
+        self.known = Some((today, since));
 
-        let Some((_, since)) = self.known else { return };
         let tomorrow = today.plus(1);
         if since + Duration::from_millis(config.day_ms as u64) <= view.now && view.members().any(|node| node == view.me)
         {
@@ -59,16 +56,6 @@ pub(super) fn attend(view: &ForgettingView<'_>, news: &mut Stability) {
 /// Returns for how many whole days a member has not run.
 pub(super) fn days_away(stability: &Stability, seen: Day) -> usize {
     if seen.is_none() { 0 } else { stability.today.0.saturating_sub(seen.0).saturating_sub(1).into() }
-}
-
-/// Returns whether all nodes of the active layouts, and all that wait to join, have announced the feature.
-fn is_understood(view: &ForgettingView<'_>) -> bool {
-    let understands = |member: &Member| member.features.contains(Features::FORGETTING);
-    let is_heard = |node| node == view.me || view.gossip.member(node).is_some();
-    let mut present = view.gossip.members().filter(|(member, liveness)| {
-        *liveness != Liveness::Left || view.rings.is_some_and(|rings| rings.lists(member.node))
-    });
-    understands(view.gossip.own()) && view.members().all(is_heard) && present.all(|(member, _)| understands(member))
 }
 
 /// The latest date that the calendar jumps to, in 2049. A clock that is far ahead must leave days for the years to come.

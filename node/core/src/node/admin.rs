@@ -2,12 +2,9 @@
 //! gets its response when the state has accepted or refused it. Requests to show or list keyspaces are served at once.
 
 use shoal_protocol::address::KeyspaceName;
-use shoal_protocol::client::{ClientResponse, KeyspaceInfo, KeyspaceRequest, KeyspaceSpec};
+use shoal_protocol::client::{ClientResponse, KeyspaceRequest};
 use shoal_protocol::cluster::LayoutChange;
 use shoal_protocol::error::RequestError;
-use shoal_protocol::feature::Features;
-use shoal_protocol::id::NodeId;
-use shoal_protocol::member::Liveness;
 use shoal_protocol::time::Now;
 
 use super::calls::Owner;
@@ -25,17 +22,13 @@ impl Node {
         out: &mut Vec<Effect>,
     ) {
         let Call { rights, deadline, request, .. } = call;
-        let is_old = self.workers.get(self.worker_of_client(tag.connection)).old_clients.has(tag.connection);
         let command = match request {
-            KeyspaceRequest::Create { name, spec } => match self.check_understood(&spec) {
-                Ok(()) => KeyspaceCommand::Create { name, spec },
-                Err(error) => return clients::answer(tag, Err(error), out),
-            },
+            KeyspaceRequest::Create { name, spec } => KeyspaceCommand::Create { name, spec },
             KeyspaceRequest::Set { name, change } => KeyspaceCommand::Set { name, change },
             KeyspaceRequest::Drop { name } => KeyspaceCommand::Drop { name },
-            KeyspaceRequest::Show { name } => return clients::answer(tag, self.show_keyspace(name, is_old), out),
+            KeyspaceRequest::Show { name } => return clients::answer(tag, self.show_keyspace(name), out),
             KeyspaceRequest::List => {
-                let listed = self.keyspaces_for(&rights).into_iter().filter(|info| is_readable(info, is_old)).collect();
+                let listed = self.keyspaces_for(&rights);
                 return clients::answer(tag, Ok(ClientResponse::Keyspaces(listed)), out);
             }
         };
@@ -45,35 +38,9 @@ impl Node {
         self.notify_system(now, SystemInput::Change(KeyspaceCall { request, deadline, command }), out);
     }
 
-    /// Describes a keyspace to a client. `is_old`: the client has version 0.1.0.
-    pub(super) fn show_keyspace(&self, name: KeyspaceName, is_old: bool) -> Result<ClientResponse, RequestError> {
-        let info = self.cluster.system.show_keyspace(name)?;
-        if !is_readable(&info, is_old) {
-            return Err(RequestError::BadRequest { reason: "this keyspace needs a newer client".into() });
-        }
-        Ok(ClientResponse::Keyspace(info))
-    }
-
-    /// Checks that all members understand these settings. An older one would refuse the whole cluster metadata.
-    fn check_understood(&self, spec: &KeyspaceSpec) -> Result<(), RequestError> {
-        let (feature, kind) = match spec.ttl_max_s {
-            _ if spec.is_consistent() => (Features::CONSISTENT_KEYSPACES, "a consistent keyspace"),
-            Some(_) => (Features::EXPIRING_KEYSPACES, "an expiring keyspace"),
-            None => return Ok(()),
-        };
-        let (peers, system) = (&self.cluster.peers, &self.cluster.system);
-        let present = || peers.gossip.members().filter(|(_, liveness)| *liveness != Liveness::Left);
-        let older = present().find(|(member, _)| !member.features.contains(feature));
-        let is_unheard =
-            |node: &NodeId| *node != self.config.node && peers.gossip.members().all(|(member, _)| member.node != *node);
-        let reason = if let Some((member, _)) = older {
-            format!("{kind} needs a newer version on node `{}`", member.name)
-        } else if system.target().is_some_and(|layout| layout.members().iter().any(is_unheard)) {
-            format!("{kind} needs a newer version on all nodes, and the version of one node is not known")
-        } else {
-            return Ok(());
-        };
-        Err(RequestError::BadRequest { reason })
+    /// Describes a keyspace to a client.
+    pub(super) fn show_keyspace(&self, name: KeyspaceName) -> Result<ClientResponse, RequestError> {
+        self.cluster.system.show_keyspace(name).map(ClientResponse::Keyspace)
     }
 
     /// Handles an operator's command to change the layout.
@@ -108,31 +75,5 @@ impl Node {
         };
         self.routing.system_calls.intents.insert(request, (tag, report));
         self.notify_system(now, SystemInput::Intend(IntentCall { request, deadline, command }), out);
-    }
-}
-
-fn is_readable(info: &KeyspaceInfo, is_old_client: bool) -> bool {
-    !info.spec.is_consistent() || !is_old_client
-}
-
-#[cfg(test)]
-mod tests {
-    use shoal_protocol::client::ClientRequest;
-    use shoal_protocol::object::Conflict;
-
-    use super::super::Input;
-    use super::super::rig::{Rig, spec};
-    use super::*;
-
-    #[test]
-    fn an_expiring_keyspace_is_refused_while_an_older_node_is_there() {
-        let mut rig = Rig::start(1);
-        let mut hello = rig.node.hello();
-        (hello.member.node, hello.member.name, hello.member.features) = (NodeId(2), "old".into(), Features(0));
-        rig.handle(Input::PeerUp { hello });
-
-        let spec = KeyspaceSpec { conflict: Conflict::Lww, ttl_max_s: Some(60), ..spec() };
-        let create = KeyspaceRequest::Create { name: KeyspaceName::new("sessions").unwrap(), spec };
-        assert!(rig.ask(ClientRequest::Keyspace(create)).unwrap_err().to_string().contains("node `old`"));
     }
 }

@@ -25,7 +25,6 @@ pub(super) use self::routing::WorkerWork;
 use shoal_storage::{CellId, DiskSpace};
 
 use super::calls::PeerAnswer;
-use super::old_clients::OldClients;
 use super::work::{PassedWork, Turn, Work};
 use super::writers::WriteSpace;
 use super::{Asker, ClientTag, Effect, Input, Node, PeerTag};
@@ -87,7 +86,6 @@ pub(super) struct WorkerState {
     pauses: Pauses<(PeerTag, PeerCall)>,
     accounts: Accounts,
     quick_answers: QuickAnswers,
-    pub(super) old_clients: OldClients,
     /// The load of the other workers, a moment ago.
     pub(super) others: WorkerLoad,
     /// The requests of clients, and the requests to replicas that were made for clients.
@@ -209,7 +207,6 @@ impl WorkerState {
             pauses: Pauses::new(),
             accounts: Accounts::default(),
             quick_answers: QuickAnswers::default(),
-            old_clients: OldClients::default(),
             others: WorkerLoad::default(),
             requests_count: 0,
             acked: Acked::default(),
@@ -226,7 +223,6 @@ impl WorkerState {
             self.coordinator.next_deadline(),
             self.proposer.next_deadline(),
             self.pauses.next_deadline(),
-            self.old_clients.next_deadline(),
             self.missed_deadline(),
             cells.iter().filter_map(Replica::next_deadline).min(),
             next_sweep(cells),
@@ -251,7 +247,7 @@ impl WorkerState {
 
     /// Returns the number of pending requests of clients, without watches that wait for a change.
     fn open_requests_count(&self) -> usize {
-        self.coordinator.in_flight() + self.old_clients.waiting_count()
+        self.coordinator.in_flight()
     }
 
     fn missed_deadline(&self) -> Option<Instant> {
@@ -301,9 +297,6 @@ impl WorkerRun<'_> {
             self.run_cell(turn, cell, |replica, effects| replica.tick(now, effects));
         }
         self.resume_paused(turn);
-        if let Some((principal, bytes)) = self.state.old_clients.tick(now.instant, turn.out) {
-            self.state.coordinator.note_work(principal, bytes);
-        }
         if next_sweep(self.cells).is_some_and(|at| at <= now.instant) {
             turn.pass(PassedWork::Sweep);
         }

@@ -29,10 +29,6 @@ impl Workers {
         Self((0..count).map(|id| Some(Box::new(WorkerState::new(WorkerId(id), random, budget, seed)))).collect())
     }
 
-    pub(super) fn get(&self, id: WorkerId) -> &WorkerState {
-        self.0[usize::from(id.0)].as_ref().expect(LENT)
-    }
-
     pub(super) fn get_mut(&mut self, id: WorkerId) -> &mut WorkerState {
         self.0[usize::from(id.0)].as_mut().expect(LENT)
     }

@@ -501,8 +501,7 @@ fn are_due(hints: &Hints, now: Instant, target: NodeId) -> bool {
     hints.first(target).is_some_and(|(queued_at, _)| queued_at + GATHER <= now)
 }
 
-/// Returns whether a hint fits into a frame. Version 0.2.0 could store a larger one, which would hold up all others for
-/// ever.
+/// Returns whether a hint fits into a frame. A larger one would hold up all others for ever.
 fn can_be_sent(row: &HandoffRow) -> bool {
     let fits = row.delta.len() <= PAGE_OBJECT_BYTES_MAX as usize;
     if !fits {

@@ -236,13 +236,13 @@ proptest! {
 }
 
 #[test]
-fn the_keys_of_one_bucket_are_compared_page_by_page_also_with_an_older_node() {
+fn the_keys_of_one_bucket_are_compared_page_by_page() {
     let places = (0..).map(|number| Place { collection: "c".into(), ..place(number) });
     let keys = places.filter(|place| place.keyspace == KEYSPACES[0] && bucket_of(place) == 7).take(30);
     let keys: Vec<_> = keys.map(|place| RowKey::new(place.partition(CLASS), &place)).collect();
     let every = |step: usize| keys.iter().step_by(step).map(|key| (key.clone(), object([step as u64]))).collect();
 
-    for page_rows in [Some(3), None] {
+    for page_rows in [3, usize::MAX] {
         let mut rig = Rig::new([every(2), every(3)]);
         rig.sides[1].page_rows = page_rows;
         let expected = rig.joined();

@@ -110,9 +110,9 @@ impl Default for DiskLimits {
 }
 
 /// Declares the settings for limits. Each has a name, the field of `ServerLimits` that it sets, a unit and a
-/// largest value. A flag that was renamed is also accepted under its former name.
+/// largest value.
 macro_rules! limits {
-    ($($(#[doc = $doc:literal])+ $name:ident: $($field:ident).+, $unit:literal, $max:expr $(, formerly $old:literal)?;)+) => {
+    ($($(#[doc = $doc:literal])+ $name:ident: $($field:ident).+, $unit:literal, $max:expr;)+) => {
         /// One layer of limits. A lower layer provides those that this one does not set.
         #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::Args)]
         #[command(next_help_heading = "Limits (`shoal config show` prints them)")]
@@ -120,7 +120,7 @@ macro_rules! limits {
         pub struct LimitSettings {
             $(
                 $(#[doc = $doc])+
-                #[arg(long, value_name = $unit $(, alias = $old)?)]
+                #[arg(long, value_name = $unit)]
                 pub $name: Option<usize>,
             )+
         }
@@ -159,7 +159,7 @@ limits! {
     requests_max: node.requests_max, "COUNT", usize::MAX;
     /// Memory for clients: their requests, and responses until they are read. One client can use all of it
     /// while no other needs any. Beyond it, scans wait and other requests fail with `overloaded`.
-    client_bytes_max: node.client_bytes_max, "BYTES", usize::MAX / 2, formerly "request-bytes-max";
+    client_bytes_max: node.client_bytes_max, "BYTES", usize::MAX / 2;
     /// Most requests of other nodes that wait for this node's replica.
     replica_requests_max: node.replica_requests_max, "COUNT", usize::MAX;
     /// Most bytes of other nodes' open requests.

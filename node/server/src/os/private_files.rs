@@ -18,7 +18,7 @@ pub fn options() -> OpenOptions {
     options
 }
 
-/// Opens a file with `options`. If an older version has left it open to other users, removes their access.
+/// Opens a file with `options`. If it is open to other users, removes their access.
 pub fn open(options: &OpenOptions, path: &Path) -> io::Result<File> {
     let file = options.open(path)?;
     // An error is ignored: the file may belong to another user and still be writable, and its directory is

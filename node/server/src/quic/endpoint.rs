@@ -88,8 +88,7 @@ pub(crate) fn open(
 
 /// Returns the key of a socket for stateless resets.
 fn reset_key(secret: &ClusterSecret, node: NodeId, number: u8) -> ResetKey {
-    // The first socket keeps the key of earlier versions.
-    let of: Vec<u8> = node.0.to_be_bytes().into_iter().chain((number > 0).then_some(number)).collect();
+    let of: Vec<u8> = node.0.to_be_bytes().into_iter().chain([number]).collect();
     ResetKey(secret.derive("stateless reset", &of))
 }
 

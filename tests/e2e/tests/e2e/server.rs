@@ -4,7 +4,6 @@ mod api;
 mod caller;
 mod cluster;
 mod frozen;
-mod gc;
 mod https;
 mod limits;
 mod meeting;

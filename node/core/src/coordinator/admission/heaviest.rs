@@ -29,11 +29,6 @@ impl<T: Copy> Coordinator<T> {
         self.heaviest.0.take()
     }
 
-    /// Counts work on a response that has left the coordinator.
-    pub fn note_work(&mut self, principal: PrincipalId, bytes: usize) {
-        self.heaviest.note(principal, bytes);
-    }
-
     /// Counts the objects in the response of a replica as work for the client of the operation `id`.
     pub(crate) fn weigh_answer(&mut self, id: OpId, response: &PeerResponse) {
         if let Some(entry) = self.ops.get(&id)

@@ -9,7 +9,6 @@ use std::time::Duration;
 use shoal_protocol::access::Right;
 use shoal_protocol::client::{ClientCall, ClientRequest, ClusterRequest, DataRequest, KeyspaceRequest};
 use shoal_protocol::error::RequestError;
-use shoal_protocol::feature::Features;
 use shoal_protocol::time::{Instant, Now};
 
 use super::WorkerRun;
@@ -24,9 +23,6 @@ impl WorkerRun<'_> {
     /// Handles a client's request.
     pub(super) fn client_called(&mut self, turn: &mut Turn<'_>, tag: ClientTag, caller: &Caller, call: ClientCall) {
         self.state.requests_count += 1;
-        if !caller.features.contains(Features::FORGETTING) {
-            self.state.old_clients.add(tag.connection);
-        }
         match self.admit_call(turn.now, caller, call) {
             Ok(call) if self.node.names_unknown(&call.request) => turn.pass(PassedWork::ClientCall(tag, call)),
             Ok(call) => self.begin(turn, tag, call),
@@ -46,7 +42,7 @@ impl WorkerRun<'_> {
             }),
             // Each operation over HTTP begins with this request.
             ClientRequest::Keyspace(KeyspaceRequest::Show { name }) => {
-                answer(tag, self.node.show_keyspace(name, self.state.old_clients.has(tag.connection)), turn.out);
+                answer(tag, self.node.show_keyspace(name), turn.out);
             }
             ClientRequest::Keyspace(_) | ClientRequest::Cluster(_) | ClientRequest::Access(_) => {
                 turn.pass(PassedWork::ClientCall(tag, client.with(request)));
@@ -59,7 +55,6 @@ impl WorkerRun<'_> {
         let now = turn.now.instant;
         let is_gone = |tag: ClientTag| connections.contains(&tag.connection);
         self.run_coordinator(turn, |coordinator, _, _| coordinator.forget(now, is_gone));
-        connections.iter().for_each(|connection| self.state.old_clients.remove(*connection));
         if self.node.lookups.len() + self.node.gatherings.len() > 0 {
             turn.pass(PassedWork::ClientsGone(connections));
         }
@@ -173,13 +168,10 @@ const ACCOUNTS_COUNT_MAX: usize = 256;
 mod tests {
     use shoal_protocol::client::{BatchItem, Get};
     use shoal_protocol::id::{Actor, RequestId};
-    use shoal_protocol::object::Object;
-    use shoal_protocol::time::Day;
 
     use super::*;
-    use crate::node::old_clients::Answer;
     use crate::node::rig::{Rig, config, place_in};
-    use crate::node::{Input, NodeConfig, NodeLimits, Principal, WorkerId};
+    use crate::node::{Input, NodeConfig, NodeLimits, Principal};
 
     #[test]
     fn a_client_far_above_the_limit_of_requests_does_not_keep_another_one_out() {
@@ -198,32 +190,6 @@ mod tests {
             rig.answers.pop().is_none()
         };
         assert_eq!([is_admitted("hog", 200), is_admitted("hog", 1), is_admitted("other", 1)], [true, false, true]);
-    }
-
-    #[test]
-    fn answers_that_wait_to_be_rewritten_for_an_old_client_count_as_its_open_requests() {
-        let mut rig =
-            Rig::with(NodeConfig { limits: NodeLimits { requests_max: 64, ..NodeLimits::default() }, ..config() }, 1);
-        let get = Get { place: place_in(rig.keyspace(), 0, 1), r: None, min_ctx: None };
-        let get = ClientRequest::Data(DataRequest::Get(get));
-        let to = ClientTag { connection: ConnectionId(2), request: RequestId(1) };
-        let (account, mut with_floor) = (rig.node.budget.account("hog"), Object::default());
-        with_floor.forget(Day(9));
-        rig.node.in_worker(WorkerId::FIRST, |worker| {
-            worker.state.old_clients.add(to.connection);
-            for _ in 0..64 {
-                let result = Err(RequestError::Stale { object: with_floor.encode() });
-                worker.state.old_clients.send(Answer { to, result, held: account.hold() }, &mut Vec::new());
-            }
-        });
-
-        rig.is_storing = true;
-        let ask = |rig: &mut Rig, name: &str| {
-            rig.ask_as(Principal { name: name.into(), ..Principal::operator() }, get.clone()).is_ok()
-        };
-        assert!(!ask(&mut rig, "hog"));
-        rig.handle(Input::ClientsGone { connections: [to.connection].into() });
-        assert!(ask(&mut rig, "hog"));
     }
 
     #[test]

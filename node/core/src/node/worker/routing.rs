@@ -10,7 +10,7 @@ use shoal_storage::CellId;
 use super::WorkerRun;
 use crate::coordinator::{self, Ask, ClusterView, Coordinator};
 use crate::node::work::{PassedWork, QUEUE_KEPT_COUNT, Turn, Work};
-use crate::node::{Asker, ClientTag, Effect, Traced, old_clients, traced};
+use crate::node::{Asker, ClientTag, Effect, Traced, traced};
 use crate::paxos::{ProposerEffect, ProposerInput};
 use crate::replica::{Question, Replica, ReplicaEffect};
 
@@ -146,7 +146,8 @@ impl WorkerRun<'_> {
     fn route_coordinator(&mut self, turn: &mut Turn<'_>, effect: coordinator::Effect<ClientTag>) {
         match effect {
             coordinator::Effect::Answer { to, result, held } => {
-                self.state.old_clients.send(old_clients::Answer { to, result, held }, turn.out);
+                let ClientTag { connection, request } = to;
+                turn.out.push(Effect::AnswerClient { connection, request, result, held: Some(held) });
             }
             coordinator::Effect::MissedWrite(missed) => self.write_missed(turn, missed),
             coordinator::Effect::Exchange { with } => turn.pass_now(PassedWork::Differs(with)),

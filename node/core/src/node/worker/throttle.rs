@@ -108,7 +108,7 @@ mod tests {
         assert_eq!(ask(&mut rig, 2, Duration::ZERO), 2);
         assert_eq!(ask(&mut rig, 1, Duration::ZERO), 3);
 
-        let end = Now { instant: rig.node.workers.get(WorkerId::FIRST).pauses.next_deadline().unwrap(), ..now() };
+        let end = Now { instant: rig.node.workers.get_mut(WorkerId::FIRST).pauses.next_deadline().unwrap(), ..now() };
         rig.node.handle(end, Input::Tick, &mut Vec::new());
         assert_eq!((rig.node.cells.waiting_count(), rig.refusals), (4, vec![]));
     }
@@ -126,6 +126,6 @@ mod tests {
             rig.node.cells.waiting_count()
         };
         assert_eq!([1, 2, 2].map(|principal| ask(&mut rig, principal)), [1, 2, 3]);
-        assert!(rig.node.workers.get(WorkerId::FIRST).pauses.is_pausing(now().instant, PrincipalId(2)));
+        assert!(rig.node.workers.get_mut(WorkerId::FIRST).pauses.is_pausing(now().instant, PrincipalId(2)));
     }
 }

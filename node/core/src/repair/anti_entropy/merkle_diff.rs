@@ -345,12 +345,10 @@ impl Descent {
             return;
         }
 
-        // Both lists are cut to the rows that both cover. An older node lists a bucket from its start.
+        // Both lists are cut to the rows that both cover.
         let is_covered = |key: &RowKey| {
             let bucket = bucket_of(&key.place());
-            let is_before_end =
-                bucket < through || bucket == through && left.after.as_ref().is_none_or(|last| key <= last);
-            is_before_end && Some(key) > after.as_ref()
+            bucket < through || bucket == through && left.after.as_ref().is_none_or(|last| key <= last)
         };
         let [here, there] =
             [here, there].map(|listed| listed.keys.into_iter().filter(|(key, _)| is_covered(key)).collect());

@@ -11,15 +11,15 @@ pub(super) struct Side {
     pub(super) is_synced: bool,
     /// The key of an object that does not fit into a frame.
     pub(super) too_long: Option<Place>,
-    /// Most keys in a list; `None` for a node of version 0.2.0.
-    pub(super) page_rows: Option<usize>,
+    /// Most keys in a list.
+    pub(super) page_rows: usize,
 }
 
 impl Side {
     pub(super) fn new(index: usize, objects: Objects) -> Self {
         let config = RepairConfig { bytes_per_s: 1 << 40, objects_per_s: 1 << 40, ..RepairConfig::default() };
         let repair = Repair::new(NODES[index], config, [index as u8; 32]);
-        let (server, page_rows) = (RowServer::new(1), Some(2 + index));
+        let (server, page_rows) = (RowServer::new(1), 2 + index);
         Self { repair, server, objects, pulled: Vec::new(), is_synced: true, too_long: None, page_rows }
     }
 
@@ -42,9 +42,9 @@ impl Side {
 
     /// Lists keys. The list ends early, as a long one would.
     pub(super) fn list(&self, partition: Partition, buckets: &BTreeSet<u16>, paging: &KeyPaging) -> BucketKeys {
-        let after = match (paging, self.page_rows) {
-            (KeyPaging::After(place), Some(_)) => Some(RowKey::new(partition, place)),
-            _ => None,
+        let after = match paging {
+            KeyPaging::After(place) => Some(RowKey::new(partition, place)),
+            KeyPaging::FirstPage => None,
         };
         let mut through = *buckets.iter().nth(buckets.len() / 2).unwrap();
         let bucket = |key: &RowKey| bucket_of(&key.place());
@@ -58,7 +58,8 @@ impl Side {
         keys.sort_by_key(|(key, _)| bucket(key));
 
         let mut cut_after = None;
-        if let Some(count) = self.page_rows.filter(|count| keys.len() > *count) {
+        let count = self.page_rows;
+        if keys.len() > count {
             keys.truncate(count);
             (through, cut_after) = (bucket(&keys[count - 1].0), Some(keys[count - 1].0.clone()));
         }

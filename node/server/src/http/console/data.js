@@ -50,41 +50,35 @@ async function collections(page, parts, prefix) {
   };
   const list = pagedList({ noun: 'collection', heads: ['Collection', 'Keys', 'Size'], parts, fetchPage });
   page.append(list.element);
-
-  // An older node does not list collections.
-  if ((await list.search(prefix))?.status !== 404) return;
-  list.element.remove();
-  await keys(page, parts, prefix, 'collection');
+  await list.search(prefix);
 }
 
-// Lists the keys of a collection, or those of a whole keyspace.
-async function keys(page, parts, prefix, opens = 'key') {
+// Lists the keys of a collection, or those of a keyspace without collections.
+async function keys(page, parts, prefix) {
   const cells = (record) => {
-    const [collection, key] = ['collection', 'key'].map((name) => member(record, name));
-    const within = collection === undefined ? [parts[0]] : [parts[0], encoded(collection)];
+    const key = member(record, 'key');
     const all = contents(record);
     const siblings = all[0]?.values?.length ?? 1;
     const kind = all.length > 1 ? badge(`${all.length} types`, 'warn') : siblings > 1 ? badge(`${siblings} siblings`, 'warn') : faint(all[0]?.type);
-    const name = [within.length > parts.length && [nameLink(within), faint(' / ')], nameLink([...within, encoded(key)])];
-    return [name, kind, make('code', { class: 'summary' }, short(all.map(summary).join(' | '), 120))];
+    return [nameLink([...parts, encoded(key)]), kind, make('code', { class: 'summary' }, short(all.map(summary).join(' | '), 120))];
   };
   const fetchPage = async (parameters) => {
     const found = parse(await send(`/v1/data/${address(parts)}/${query(parameters)}`));
     return { rows: found.members.get('rows').items.map(cells), cursor: member(found, 'cursor'), complete: member(found, 'complete') };
   };
-  const list = pagedList({ noun: 'key', opens, heads: ['Key', 'Type', 'Value'], parts, fetchPage });
+  const list = pagedList({ noun: 'key', heads: ['Key', 'Type', 'Value'], parts, fetchPage });
   page.append(list.element);
   await list.search(prefix);
 }
 
 const nameLink = (parts) => link(href(parts), short(readable(parts.at(-1)), 120));
 
-// Returns a list that can be searched by prefix, and that grows page by page. `search` returns its error, if it has one.
-function pagedList({ noun, opens = noun, heads, parts, fetchPage }) {
+// Returns a list that can be searched by prefix, and that grows page by page.
+function pagedList({ noun, heads, parts, fetchPage }) {
   const [field, results] = [input('prefix', `${noun === 'key' ? 'Keys' : 'Collections'} that begin with…`, { type: 'search' }), make('div')];
   const searching = form(() => search(field.value), field, make('button', {}, 'Search'));
   const open = ({ name }) => (location.hash = href([...parts, encoded(name.value)]));
-  const opening = form(open, input('name', `Name of a ${opens}`, { required: true }), make('button', { class: 'quiet' }, 'Open or create'));
+  const opening = form(open, input('name', `Name of a ${noun}`, { required: true }), make('button', { class: 'quiet' }, 'Open or create'));
 
   function search(prefix) {
     field.value = prefix;
@@ -107,7 +101,7 @@ function pagedList({ noun, opens = noun, heads, parts, fetchPage }) {
         } while (cursor && body.rows.length === before && foot.isConnected);
       } catch (error) {
         update(foot, problem(error), button('Try again', () => more(cursor), { class: 'quiet' }));
-        return error;
+        return;
       }
 
       const count = body.rows.length;

@@ -32,7 +32,7 @@ pub struct KeyspaceSettings {
     /// In seconds.
     #[serde(default)]
     ttl: Option<u32>,
-    /// In seconds. Left out for other than expiring keyspaces, so that version 0.1.0 can read their backups.
+    /// In seconds. Left out for other than expiring keyspaces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     ttl_max: Option<u32>,
 }

@@ -99,7 +99,7 @@ impl Rig {
     async fn say_hello(&mut self, connection: &Connection, prefix: &[u8]) -> (SendStream, RecvStream, Event) {
         let software = String::new();
         let hello =
-            ClientHello { versions: (2, 2), session: None, access_token: None, software, features: Features::OWN };
+            ClientHello { versions: (3, 3), session: None, access_token: None, software, features: Features::OWN };
         let mut bytes = BytesMut::from(prefix);
         write_frame(&mut bytes, FrameKind::Hello, RequestId(0), |out| codec::encode_to(&hello, out));
         let (mut send, receive) = connection.open_bi().await.unwrap();

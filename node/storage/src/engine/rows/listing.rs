@@ -76,7 +76,7 @@ impl<'a> GrowingList<'a> {
     fn new(request: &'a KeysRequest) -> Self {
         let after = match &request.paging {
             KeyPaging::After(place) => Some(RowKey::new(request.partition, place)),
-            KeyPaging::WholeBuckets | KeyPaging::FirstPage => None,
+            KeyPaging::FirstPage => None,
         };
         let list = BucketKeys { through: request.buckets.last().copied().unwrap_or(0), ..BucketKeys::default() };
         Self { request, after, found: BTreeMap::new(), bytes: 0, list }
@@ -110,8 +110,7 @@ impl<'a> GrowingList<'a> {
             self.bytes -= rows.keys().map(listed_bytes).sum::<usize>();
             (self.list.through, self.list.cut_after) = (*self.request.buckets.range(..bucket).next_back()?, None);
         } else {
-            let may_cut = self.request.paging != KeyPaging::WholeBuckets;
-            let (bucket, rows) = self.found.iter_mut().next().filter(|(_, rows)| may_cut && rows.len() > 1)?;
+            let (bucket, rows) = self.found.iter_mut().next().filter(|(_, rows)| rows.len() > 1)?;
             self.bytes -= listed_bytes(&rows.pop_last()?.0);
             (self.list.through, self.list.cut_after) = (*bucket, rows.keys().next_back().cloned());
         }

@@ -35,7 +35,7 @@ fn other_users_cannot_access_files_of_nodes_and_commands() {
     run(&["backup", "create", "monday"]);
     assert_eq!(open_to_others(&dev.place.path(".")), []);
 
-    // Permissions as an older version left them.
+    // Permissions as a careless copy leaves them.
     let (_, place, ports) = dev.interrupt();
     let [data, log] = ["shoal-dev/n1", "shoal-dev/n1.log"].map(|name| place.path(name));
     let open = |path: &Path, mode| std::fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();

@@ -171,6 +171,7 @@ async fn the_session_of_this_version_is_recorded() {
     if std::env::var_os("ACCEPT_WIRE").is_some() {
         let mut text = String::new();
         script::record().await.iter().for_each(|line| line.write(&mut text));
+        fs::create_dir_all(folder()).unwrap();
         fs::write(&path, text).unwrap();
     }
     assert!(path.exists(), "ACCEPT_WIRE=1 records {}", path.display());

@@ -119,7 +119,7 @@ fn a_follower_of_the_feed_has_the_current_state_of_every_object() {
 
 /// Returns the rows of a partition with their digests: all, or those that the feed lists after an lsn.
 fn list(rig: &mut Rig, after: Option<Lsn>) -> BTreeMap<RowKey, Digest> {
-    let (buckets, paging) = ((0..BUCKETS_COUNT).collect(), KeyPaging::WholeBuckets);
+    let (buckets, paging) = ((0..BUCKETS_COUNT).collect(), KeyPaging::FirstPage);
     let request = KeysRequest { id: KeysId(7), partition: partition(), buckets, after, paging, bytes_max: usize::MAX };
     list_page(rig, request).keys.into_iter().collect()
 }
@@ -149,8 +149,6 @@ fn a_bucket_that_does_not_fit_into_one_list_comes_in_pages() {
         let (id, partition, buckets) = (KeysId(7), partition(), buckets.collect());
         list_page(&mut rig, KeysRequest { id, partition, buckets, after: None, paging, bytes_max })
     };
-    let whole = page(0..3, KeyPaging::WholeBuckets);
-    assert!(whole.keys.len() > 10 && (whole.through, whole.cut_after) == (0, None), "an older node gets whole buckets");
 
     let mut listed = Vec::new();
     for bucket in 0..3 {
