@@ -102,7 +102,6 @@ pub struct BoundOperation {
     /// Acknowledgements to wait for; `None` for the keyspace's setting.
     pub w: Option<u8>,
     /// Quorum mode; `None` for the keyspace's setting.
-    #[serde(default)]
     pub quorum: Option<QuorumMode>,
 }
 
@@ -168,7 +167,7 @@ impl Session {
             last_dot: 0,
             hlc: Hlc::default(),
             ahead: Ahead::default(),
-            chain: Chain::new(grant, false),
+            chain: Chain::new(grant),
             totals: TotalsTable::default(),
             open: SortedMap::new(),
             counting: SortedSet::new(),

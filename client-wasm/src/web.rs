@@ -21,7 +21,7 @@ use wasm_bindgen::prelude::*;
 
 use crate::plain::{self, Plain, unhex};
 use crate::replica::{
-    Basis, Collection, EntryId, Failure, Input, LocalWrite, Outcome, Reading, StoredRecord, Table, WriteId,
+    Basis, Collection, EntryId, Failure, Input, LocalWrite, Outcome, Reading, StoreError, StoredRecord, Table, WriteId,
 };
 use crate::tab::{Action, Answer, Tab};
 
@@ -47,7 +47,7 @@ impl Engine {
     /// last `keep` action.
     ///
     /// # Errors
-    /// The store is damaged, or has a newer format. The error code tells which.
+    /// The store is damaged, or has another format. The error code tells which.
     #[wasm_bindgen(constructor)]
     pub fn new(records: Array, witness: Option<Uint8Array>) -> Result<Self, JsValue> {
         let records =
@@ -56,10 +56,10 @@ impl Engine {
         let witness = witness.and_then(|bytes| codec::decode(&bytes.to_vec()).ok());
         let tab = Tab::load(records, witness, (Math::random() * 2f64.powi(53)) as u64);
         tab.map(|tab| Self { tab }).map_err(|error| {
-            let code = if matches!(error, crate::replica::StoreError::Format { .. }) {
-                "store_newer"
-            } else {
-                "store_damaged"
+            let code = match error {
+                StoreError::Newer { .. } => "store_newer",
+                StoreError::Older { .. } => "store_older",
+                StoreError::Damaged { .. } => "store_damaged",
             };
             failed(code, &error.to_string())
         })

@@ -28,9 +28,9 @@ pub(super) struct Chain {
 pub(super) type StoredChain = (Vec<(u64, u64)>, bool);
 
 impl Chain {
-    /// Creates a chain without places. `has_forgotten`: the session may have written any place before.
-    pub(super) fn new(grant: SessionGrant, has_forgotten: bool) -> Self {
-        Self { hash_key: grant.mac, by_hash: SortedMap::new(), count: 0, has_forgotten }
+    /// Creates a chain without places.
+    pub(super) fn new(grant: SessionGrant) -> Self {
+        Self { hash_key: grant.mac, by_hash: SortedMap::new(), count: 0, has_forgotten: false }
     }
 
     /// Returns `prev` for a new operation `dot` on `place`.
@@ -64,7 +64,7 @@ impl Chain {
     pub(super) fn from_stored(grant: SessionGrant, stored: StoredChain) -> Self {
         let (dots, has_forgotten) = stored;
         let count = dots.len();
-        Self { by_hash: dots.into_iter().collect(), count, ..Self::new(grant, has_forgotten) }
+        Self { by_hash: dots.into_iter().collect(), count, has_forgotten, ..Self::new(grant) }
     }
 
     /// Returns SipHash-1-3 of a place. Stored sessions contain it, so it must never change.
@@ -93,7 +93,7 @@ mod tests {
     }
 
     fn with_key(byte: u8) -> Chain {
-        Chain::new(SessionGrant { actor: Actor::session(10, 7), mac: [byte; 16] }, false)
+        Chain::new(SessionGrant { actor: Actor::session(10, 7), mac: [byte; 16] })
     }
 
     #[test]

@@ -25,20 +25,11 @@ pub struct StoredSession {
     grant: SessionGrant,
     last_dot: u64,
     hlc: Hlc,
-    /// The chain as version 0.1.0 stored it. Now it is written as a chain that has forgotten everything.
-    places: Vec<(Place, u64)>,
-    has_forgotten: bool,
     totals: Vec<((Place, Path), Totals)>,
     /// Operations without a verdict, by dot.
-    #[serde(default)]
     open: Vec<(u64, Open)>,
-    #[serde(default)]
     ahead: Ahead,
-    /// The chain as version 0.2.0 stored it, by a hash without a key. It is read as a chain that has forgotten everything.
-    #[serde(default)]
-    unkeyed_chain: Option<StoredChain>,
-    #[serde(default)]
-    chain: Option<StoredChain>,
+    chain: StoredChain,
 }
 
 /// The bytes are not a stored session. Use a new session.
@@ -54,13 +45,10 @@ impl StoredSession {
             grant: session.grant,
             last_dot: session.last_dot,
             hlc: session.hlc,
-            places: Vec::new(),
-            has_forgotten: true,
             totals: session.totals.into_parts(),
             open: session.open.into_iter().collect(),
             ahead: session.ahead,
-            unkeyed_chain: None,
-            chain: Some(session.chain.into_stored()),
+            chain: session.chain.into_stored(),
         }
     }
 
@@ -76,16 +64,11 @@ impl StoredSession {
     /// Returns the session. The verdict of open operations is unknown.
     #[must_use]
     pub fn resume(self) -> Session {
-        let old_chain = || {
-            let mut chain = Chain::new(self.grant, self.has_forgotten);
-            self.places.iter().for_each(|(place, dot)| chain.set(place, *dot));
-            chain
-        };
         Session {
             last_dot: self.last_dot,
             hlc: self.hlc,
             ahead: self.ahead,
-            chain: self.chain.map_or_else(old_chain, |stored| Chain::from_stored(self.grant, stored)),
+            chain: Chain::from_stored(self.grant, self.chain),
             totals: TotalsTable::from_parts(self.totals),
             ..Session::new(self.grant)
         }
@@ -114,22 +97,4 @@ impl StoredSession {
     }
 }
 
-const VERSION: u8 = 1;
-
-#[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-    use shoal_protocol::id::{Actor, KeyspaceId};
-
-    use super::*;
-
-    #[test]
-    fn a_session_of_an_earlier_version_claims_no_dot_that_it_may_have_written() {
-        let grant = SessionGrant { actor: Actor::session(10, 7), mac: [1; 16] };
-        let place = Place { keyspace: KeyspaceId(1), collection: Bytes::new(), key: "k".into() };
-        let base = StoredSession { last_dot: 9, chain: None, ..StoredSession::of(Session::new(grant)) };
-        let of_0_1 = StoredSession { places: vec![(place.clone(), 5)], has_forgotten: false, ..base.clone() };
-        let of_0_2 = StoredSession { unkeyed_chain: Some((vec![(77, 5)], false)), ..base };
-        assert_eq!([of_0_1, of_0_2].map(|stored| stored.resume().chain.prev(&place, 10)), [5, 9]);
-    }
-}
+const VERSION: u8 = 2;

@@ -88,7 +88,7 @@ export interface Shoal extends Observable<Status>, AsyncDisposable {
    * offline. A keyspace with layout `key` is itself a collection, which cannot be kept offline:
    * `keyspace<Collection>('cache')`. If the keyspace is dropped, the object stands for the next one with its name.
    * Fails with `store_newer` if a newer version of the page has changed the stored data, and no tab with that
-   * version is open.
+   * version is open. Likewise with `store_older`: the data is kept as it is, until `logout` deletes it.
    */
   keyspace<K extends Keyspace | Collection = Keyspace>(name: string, options?: { signal?: AbortSignal }): Promise<K>;
   /** Asks a node for the keyspaces that the token may see. Fails with `offline` if no node responds. */
@@ -340,7 +340,7 @@ export interface MapHandle extends Handle<{ readonly [field: string]: unknown }>
 export class ShoalError extends Error {
   /**
    * A stable code for programs: one of those of the nodes, or `offline`, `not_available_offline`, `not_taken`,
-   * `uncertain`, `pending`, `closed`, `store_newer`, `config`.
+   * `uncertain`, `pending`, `closed`, `store_newer`, `store_older`, `config`.
    */
   readonly code: string;
   /** Whether the same call may succeed later. */

@@ -33,7 +33,7 @@ export class Shoal extends Observable {
   #cluster;
   #name;
   #options;
-  // The reason why this tab must not lead or read the store: a newer version of the page has changed it.
+  // The reason why this tab must not lead or read the store: another version of the page has written it.
   #outdated;
   #nodes;
   #closed = new AbortController();
@@ -63,8 +63,8 @@ export class Shoal extends Observable {
         return new Leader(await load(own), own, this.#cluster, this.#options, tell);
       } catch (error) {
         own.close();
-        if (error.code !== 'store_newer') throw error;
-        // Writes of this tab go to the inbox, where a tab with the newer version finds them.
+        if (!['store_newer', 'store_older'].includes(error.code)) throw error;
+        // Writes of this tab go to the inbox, where a tab with that version finds them.
         this.#outdated = error;
         this.#tell({ degraded: error.message });
         return null;

@@ -301,13 +301,27 @@ test('a large collection is loaded once, and later only its changes', async () =
   assert.ok(later < first / 20, `${later} bytes after one change, ${first} at first`);
 });
 
-test('a tab with an older version does not use a newer store, and reports that', async () => {
+test('a newer store is refused untouched', () => refusesStore('newer', 99));
+test('an older store is refused untouched', () => refusesStore('older', 3));
+
+// Returns everything in the page's database, as text. Runs in the page.
+async function storedBytes() {
+  const result = (request) => new Promise((done) => (request.onsuccess = () => done(request.result)));
+  const [{ name, version }] = await indexedDB.databases();
+  const database = await result(indexedDB.open(name));
+  const stores = [...database.objectStoreNames].map((table) => database.transaction(table).objectStore(table));
+  const all = await Promise.all(stores.flatMap((store) => [store.getAllKeys(), store.getAll()]).map(result));
+  database.close();
+  return JSON.stringify([version, all, localStorage.getItem(name)], (_, one) => (one instanceof ArrayBuffer ? new Uint8Array(one) : one));
+}
+
+async function refusesStore(age, format) {
   const context = await device();
   const page = await tab(context, cluster.url(0));
   NODES.forEach(pull);
   await until(page, () => shoal.status.state === 'online', false);
-  await page.evaluate(async () => {
-    await list.counter('newer').add(1);
+  await page.evaluate(async (format) => {
+    await list.counter('unsent').add(1);
     shoal.close();
     const [{ name }] = await indexedDB.databases();
     const database = await new Promise((done) => (indexedDB.open(name).onsuccess = ({ target }) => done(target.result)));
@@ -316,26 +330,34 @@ test('a tab with an older version does not use a newer store, and reports that',
     await new Promise((done) => {
       meta.openCursor().onsuccess = ({ target: { result: cursor } }) => {
         if (!cursor) return done();
-        if (cursor.value.length === 1) cursor.update(new Uint8Array([99]));
+        if (cursor.value.length === 1) cursor.update(new Uint8Array([format]));
         cursor.continue();
       };
     });
     database.close();
-  });
+  }, format);
   NODES.forEach(plug);
-  const older = await context.newPage();
-  await older.goto(`${cluster.url(0)}/shoal/demo/blank.html`);
-  const seen = await older.evaluate(async () => {
+  const other = await context.newPage();
+  await other.goto(`${cluster.url(0)}/shoal/demo/blank.html`);
+  const before = await other.evaluate(storedBytes);
+  const seen = await other.evaluate(async () => {
     const { connect } = await import('/shoal/index.js');
     const shoal = await connect();
     const codes = await Promise.all([shoal.keyspace('app'), shoal.logout()].map((one) => one.catch(({ code }) => code)));
     return { ...shoal.status, codes };
   });
-  // The older version must not lose the writes that wait in the newer store.
-  assert.deepEqual(seen.codes, ['store_newer', 'pending']);
+  // The writes that wait in the store must not be lost.
+  assert.deepEqual(seen.codes, [`store_${age}`, 'pending']);
   assert.equal(seen.leads, false);
-  assert.match(seen.degraded, /newer version/);
-});
+  assert.match(seen.degraded, new RegExp(`${age} version`));
+  assert.equal(await other.evaluate(storedBytes), before);
+
+  await other.evaluate(async () => {
+    const { connect } = await import('/shoal/index.js');
+    await (await connect()).logout({ force: true });
+    await (await connect()).keyspace('app');
+  });
+}
 
 test('a value disappears when it expires, without a message from a node', async () => {
   await cluster.run(['keyspace', 'create', 'short', '--conflict', 'siblings', '--ttl', '3']);

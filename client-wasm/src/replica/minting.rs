@@ -35,7 +35,6 @@ pub(super) struct StoredIdentity {
     /// The session that the witness named when this record was written. If the witness now names neither this
     /// session nor `session`, the store is an older copy.
     witnessed: Option<Actor>,
-    #[serde(default)]
     correction_ms: i64,
 }
 

@@ -41,7 +41,6 @@ pub(super) struct Entry {
     pub(super) acked: Seen,
     pub(super) stage: Stage,
     /// The local writes that get the entry's outcome.
-    #[serde(default)]
     pub(super) writes: Vec<WriteId>,
 }
 

@@ -1,6 +1,6 @@
 //! Loads a replica from the records of its store, and writes these records.
 //!
-//! Shape: every value is MessagePack, and `Record::Format` has the version of all values. A store with a newer
+//! Shape: every value is MessagePack, and `Record::Format` has the version of all values. A store with another
 //! version is not changed. The values contain the session's proof, so the store must be as private as the browser's
 //! profile.
 
@@ -25,7 +25,12 @@ use super::{Effect, EntryId, Outcome, Replica, StoredRecord, Table, Witness};
 pub enum StoreError {
     /// A newer version has written the store. Use that version, or begin with an empty store.
     #[error("a newer version of this page has changed the store (format {found}): reload")]
-    Format { found: u16 },
+    Newer { found: u16 },
+    /// An older version has written the store. Only that version can send the writes that wait in it.
+    #[error(
+        "an older version of this page wrote the store (format {found}): sync with that version, then call logout() and reload"
+    )]
+    Older { found: u16 },
     /// A record cannot be decoded. Begin with an empty store. Writes that were not sent yet may be lost.
     #[error("a record of {table:?} is damaged")]
     Damaged {
@@ -51,24 +56,20 @@ impl Replica {
         let mut held = Held::default();
         let mut entries = SortedMap::new();
         let mut identity = StoredIdentity::default();
-        let mut format = 0;
 
-        // Find the format first, because records of a newer one cannot be read.
-        let mut decoded = Vec::with_capacity(records.len());
+        // Find the format first, because the records of another one cannot be read.
+        let (table, key) = Record::Format.key();
+        let stored = records.iter().find(|record| record.table == table && record.key == key);
+        let format = stored.map(|record| read(table, record.value.as_deref().unwrap_or_default())).transpose()?;
+        match format {
+            None | Some(FORMAT) => {}
+            Some(found @ ..FORMAT) => return Err(StoreError::Older { found }),
+            Some(found) => return Err(StoreError::Newer { found }),
+        }
+
         for StoredRecord { table, key, value } in records {
-            let record = Record::of(table, &key)?;
             let value = value.unwrap_or_default();
-            if record == Record::Format {
-                format = read(table, &value)?;
-            }
-            decoded.push((table, record, value));
-        }
-        if format > FORMAT {
-            return Err(StoreError::Format { found: format });
-        }
-
-        for (table, record, value) in decoded {
-            match record {
+            match Record::of(table, &key)? {
                 Record::Format => {}
                 Record::Identity => identity = read(table, &value)?,
                 Record::Keyspace(_) => keyspaces.push(read(table, &value)?),
@@ -98,7 +99,7 @@ impl Replica {
 
         let clock = Hlc::default();
         let mut replica = Self { keyspaces, held, outbox, minter, delivery, journal, clock, loaded };
-        if format < FORMAT {
+        if format.is_none() {
             replica.journal.note(Record::Format);
         }
         if let Some(doubtful) = doubtful {
@@ -142,5 +143,5 @@ fn entry(table: Table, value: &[u8]) -> Result<Entry, StoreError> {
     Ok(entry)
 }
 
-/// Version of all values. Version 2 added `Entry::writes`, and 3 `Stage::Sessionless`; older stores can be loaded.
-const FORMAT: u16 = 3;
+/// Version of all values.
+const FORMAT: u16 = 4;

@@ -7,7 +7,6 @@ mod server;
 mod store;
 
 use shoal_protocol::client::{KeyspaceLayout, KeyspaceSpec, QuorumMode};
-use shoal_protocol::codec;
 use shoal_protocol::id::Class;
 use shoal_protocol::object::{Conflict, Element, Value, View, merge};
 use shoal_protocol::time::{Day, WallTime};

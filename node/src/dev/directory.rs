@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 
 use shoal_client::url::ClusterUrl;
 use shoal_server::auth::secret::{ClusterSecrets, SECRET_BYTES};
+use shoal_server::StartError;
+use shoal_server::os::disk::DirectoryDisk;
 use shoal_server::os::private_files;
 use shoal_server::tls::ClusterCa;
 
@@ -30,6 +32,7 @@ pub(super) struct DevDirectory {
 impl DevDirectory {
     /// Opens the directory, or creates it for this number of nodes.
     pub(super) fn open(path: &Path, nodes: Option<u16>) -> Result<Self, Failure> {
+        check_formats(path)?;
         let is_new = !path.exists();
         private_files::make_directory(path).map_err(|error| Failure::file(path, &error))?;
         // The absolute path also works from the directories of the children and of the user.
@@ -134,6 +137,19 @@ impl DevDirectory {
         // The file is missing if the cluster did not start.
         let _ = std::fs::remove_file(DevInfo::path(&self.path));
     }
+}
+
+/// Refuses the data of another version. The nodes would do so, too, but only after writing to their logs.
+fn check_formats(directory: &Path) -> Result<(), Failure> {
+    for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
+        DirectoryDisk::check_format(&entry.path()).map_err(|error| {
+            Failure::from(StartError::Store { path: entry.path(), error }).hint(format_args!(
+                "for an empty cluster, move {} away or choose another --data-dir",
+                directory.display()
+            ))
+        })?;
+    }
+    Ok(())
 }
 
 /// Returns the last lines of a node's log.

@@ -29,7 +29,7 @@ use crate::effect::{StoreDone, StoreEffect, StoreFailure};
 
 pub use disk::{Disk, LogMode};
 pub use io_threads::{Lane, LogLane, ReadLane, Rest, RowsLane};
-pub use open::{Doubt, OpenError, OpenOptions};
+pub use open::{Doubt, META_FILE, OpenError, OpenOptions, check_format};
 
 /// An open store, as its I/O threads.
 #[derive(Debug)]

@@ -153,7 +153,7 @@ pub struct VerifyReport {
     pub digests_wrong: Vec<(Partition, u16)>,
     /// Partitions with unreadable or wrong counts.
     pub counts_wrong: Vec<Partition>,
-    /// Partitions with wrong row counts or missing expiries. This is not damage: version 0.1.0 keeps neither.
+    /// Partitions with wrong row counts or missing expiries. No data is lost: a sweep computes both again.
     pub uncounted: Vec<Partition>,
     /// Number of entries in the change feeds, including outdated ones.
     pub feed_entries: u64,

@@ -53,7 +53,7 @@ fn a_failed_commit_is_repeated() {
 }
 
 #[test]
-fn an_older_store_is_loaded_and_a_newer_one_is_refused_unchanged() {
+fn a_store_of_another_format_is_refused() {
     let (_, mut browser) = pair();
     browser.write(&note(), add(5));
     browser.settle_store();
@@ -62,34 +62,16 @@ fn an_older_store_is_loaded_and_a_newer_one_is_refused_unchanged() {
     let load = |format: &'static [u8]| {
         let records = database.iter().map(|((table, key), stored)| {
             let is_format = *table == Table::Meta && *key == Record::Format.key().1;
-            let value = match table {
-                _ if is_format => Bytes::from_static(format),
-                // Format 1 did not have the last field, the ids of the writes.
-                Table::Outbox if *format == [1] => without_writes(stored),
-                Table::State | Table::Outbox | Table::Meta => stored.clone(),
-            };
+            let value = if is_format { Bytes::from_static(format) } else { stored.clone() };
             StoredRecord { table: *table, key: key.clone(), value: Some(value) }
         });
         Replica::load(records.collect(), browser.witness, 1, &mut Vec::new())
     };
 
-    assert_eq!(load(&[4]).unwrap_err(), StoreError::Format { found: 4 });
+    assert_eq!(load(&[3]).unwrap_err(), StoreError::Older { found: 3 });
+    assert_eq!(load(&[4]).unwrap().pending_count(), 1);
+    assert_eq!(load(&[5]).unwrap_err(), StoreError::Newer { found: 5 });
     assert!(matches!(load(&[0xc1]), Err(StoreError::Damaged { .. })));
-    for format in [&[1], &[2], &[3]] {
-        assert_eq!(load(format).unwrap().pending_count(), 1);
-    }
-
-    let mut effects = Vec::new();
-    load(&[1]).unwrap().handle(start(), Input::Tick, &mut effects);
-    let told = |record: &StoredRecord| record.key == Record::Format.key().1 && record.value.as_deref() == Some(&[3]);
-    assert!(matches!(&effects[..], [Effect::Commit(records)] if records.iter().any(told)), "{effects:?}");
-}
-
-fn without_writes(entry: &Bytes) -> Bytes {
-    let writes = codec::encode(&[WriteId(1)]);
-    let fields = entry[0];
-    let rest = entry[1..].strip_suffix(&writes[..]).expect("the names of writes come last");
-    [&[fields - 1], rest].concat().into()
 }
 
 #[test]

@@ -25,7 +25,6 @@ pub(super) struct Record {
     pub(super) complete: BTreeSet<Partition>,
     pub(super) settled: Option<Settlement>,
     /// How far the rows of each store went when `in_step` or `swept` last changed.
-    #[serde(default)]
     pub(super) flushed: Vec<Lsn>,
 }
 

@@ -73,10 +73,6 @@ pub struct DotFloor {
 #[derive(Serialize, Deserialize)]
 struct RefillsBlob(Vec<(NodeId, Partition, StoreGeneration)>, Vec<(Partition, DotFloor)>);
 
-/// The format of version 1.
-#[derive(Serialize, Deserialize)]
-struct StoredCounts(Vec<(NodeId, Partition, StoreGeneration)>);
-
 impl Refills {
     /// Reads the counts that a store has kept. `stored` is `None` if it has kept none.
     pub(crate) fn open(stored: Option<&[u8]>) -> Result<Self, RefillsError> {
@@ -86,17 +82,13 @@ impl Refills {
         let bad = |error: codec::CodecError| damaged(error.to_string());
         let RefillsBlob(entries, floors) = match version {
             VERSION => codec::decode(body).map_err(bad)?,
-            VERSION_WITHOUT_FLOORS => {
-                let StoredCounts(entries) = codec::decode(body).map_err(bad)?;
-                RefillsBlob(entries, Vec::new())
-            }
-            newer => return Err(damaged(format!("version {newer}; this build knows {VERSION}"))),
+            other => return Err(damaged(format!("version {other}; this build knows {VERSION}"))),
         };
         let noted: RefillCounts =
             entries.into_iter().map(|(node, partition, store)| ((node, partition), store)).collect();
         let durable = DurableRefills(Arc::new(noted.clone()));
         let opened = Self { durable, noted, floors: floors.into_iter().collect(), writing: None };
-        if version == VERSION && opened.bytes() != stored {
+        if opened.bytes() != stored {
             return Err(damaged("not canonical".into()));
         }
         Ok(opened)
@@ -154,8 +146,6 @@ impl Refills {
 /// Name of the blob with the counts.
 pub(crate) const REFILLS_BLOB: &str = "refills";
 const VERSION: u8 = 2;
-/// The version before floors were added.
-const VERSION_WITHOUT_FLOORS: u8 = 1;
 
 #[cfg(test)]
 mod tests {
@@ -198,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn floors_survive_a_restart_and_the_format_of_version_1_is_read() {
+    fn floors_survive_a_restart() {
         let mut refills = Refills::default();
         refills.note(NODE, PARTITION, store_generation(0, 5, 2));
         refills.note_floor(PARTITION, DotFloor { incarnation: Actor(5), n: 10 });
@@ -207,9 +197,6 @@ mod tests {
         assert!(again.is_below_floor(PARTITION, dot(5, 9)) && !again.is_below_floor(PARTITION, dot(5, 10)));
         assert!(!again.is_below_floor(PARTITION, dot(6, 9)));
         assert!(!again.is_below_floor(Partition { index: 8, ..PARTITION }, dot(5, 9)));
-        let mut old = vec![VERSION_WITHOUT_FLOORS];
-        old.extend_from_slice(&codec::encode(&StoredCounts(vec![(NODE, PARTITION, store_generation(0, 5, 2))])));
-        assert_eq!(Refills::open(Some(&old)).unwrap().durable.count(NODE, PARTITION, Actor(5)), RefillCount(2));
     }
 
     #[test]

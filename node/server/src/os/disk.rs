@@ -18,7 +18,7 @@ use redb::StorageBackend;
 use redb::backends::FileBackend;
 use shoal_storage::engine::cells::directory_name;
 use shoal_storage::engine::wal::{BLOCK_BYTES, Blocks};
-use shoal_storage::engine::{Disk, LogMode, OpenError};
+use shoal_storage::engine::{Disk, LogMode, META_FILE, OpenError, check_format};
 use shoal_storage::{CellId, StoreFailure};
 use tracing::info;
 
@@ -39,9 +39,10 @@ impl DirectoryDisk {
     ///
     /// # Errors
     /// `OpenError::Locked` if another process uses the directory, `OpenError::Disk` if it cannot be created
-    /// or written.
+    /// or written, `OpenError::OtherFormat` if another version wrote it.
     pub fn open(path: impl Into<PathBuf>) -> Result<Self, OpenError> {
         let path = path.into();
+        Self::check_format(&path)?;
         own(&path).map_err(failed)?;
         let lock = writable(&path.join(LOCK_FILE)).map_err(failed)?;
         match lock.try_lock() {
@@ -49,6 +50,15 @@ impl DirectoryDisk {
             Err(TryLockError::WouldBlock) => Err(OpenError::Locked),
             Err(TryLockError::Error(error)) => Err(failed(error)),
         }
+    }
+
+    /// Checks the format of the store in a directory, if there is one, and writes nothing.
+    ///
+    /// # Errors
+    /// `OpenError::OtherFormat`.
+    pub fn check_format(path: &Path) -> Result<(), OpenError> {
+        // If the file exists and cannot be read, opening the store reports that.
+        fs::read(path.join(META_FILE)).map_or(Ok(()), |bytes| check_format(&bytes))
     }
 
     fn sync_directory(&self) -> io::Result<()> {

@@ -34,7 +34,6 @@ pub(super) struct ImportProgress {
     /// The blake3 hash of all bytes before the position.
     pub(super) prefix: [u8; 32],
     /// Number of lines whose keys were to be absent, and were not.
-    #[serde(default)]
     pub(super) skipped: u64,
 }
 

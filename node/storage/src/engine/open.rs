@@ -4,11 +4,12 @@
 //! created under a temporary name, filled, closed and renamed, rows first: a store exists once `meta.redb`
 //! exists. (redb cannot open a file after an interrupted creation.) The WAL creates its own files. Of a
 //! node's stores, only the home store is created here; `cells` creates the others before it.
-//! Invariant: a data directory that belongs to another node, or has an unknown format, is refused and not
-//! changed.
+//! Invariant: a data directory that belongs to another node is refused and keeps its content. One of another format keeps
+//! every byte, because the host calls `check_format` first.
 
 use std::io;
 
+use redb::backends::InMemoryBackend;
 use redb::{Database, DatabaseError, StorageBackend, StorageError};
 use shoal_protocol::id::{Actor, ClusterId, Lsn, NodeId};
 use shoal_protocol::object::Object;
@@ -29,7 +30,7 @@ use super::wal::{Damage, Damaged, Log, LogOptions};
 use super::{Engine, guarded};
 
 /// Format version of the data directory that this version reads and writes.
-pub(super) const FORMAT: u32 = 2;
+pub(super) const FORMAT: u32 = 3;
 
 #[derive(Clone, Copy, Debug)]
 pub struct OpenOptions {
@@ -93,9 +94,11 @@ pub enum OpenError {
     /// when the directory is created: start with that number, or omit it.
     #[error("this is store {found}, not {expected}; the number of stores is fixed when the data directory is created")]
     OtherCells { found: CellPlace, expected: CellPlace },
-    /// Another version of Shoal wrote the directory. Export the data with that version and import it with
-    /// this one.
-    #[error("the data directory has format {found}; this version reads {FORMAT}")]
+    /// Another version of Shoal wrote the directory. A backup carries its data over.
+    #[error(
+        "the data directory has format {found}, and this version reads only format {FORMAT}; nothing was changed. \
+         Run `shoal backup create` with the version that wrote it, then `shoal restore` into a cluster with empty directories"
+    )]
     OtherFormat { found: u32 },
     /// Another process uses the data directory. Stop that process.
     #[error("the data directory is in use by another process")]
@@ -180,6 +183,25 @@ impl<D: Disk> Engine<D> {
             is_dead: false,
         };
         Ok((engine, recovered))
+    }
+}
+
+/// Checks the format of a store, given the bytes of its meta file. redb writes to every file that it opens, so it gets a
+/// copy in memory. Unreadable bytes pass: opening the store reports the damage.
+///
+/// # Errors
+/// `OpenError::OtherFormat`.
+pub fn check_format(meta_file: &[u8]) -> Result<(), OpenError> {
+    let found = guarded(|| {
+        let copy = InMemoryBackend::new();
+        copy.set_len(meta_file.len() as u64)?;
+        copy.write(0, meta_file)?;
+        let database = Database::builder().create_with_backend(copy).map_err(super::failed)?;
+        Meta::new(database).read().map(|(identity, ..)| identity.format)
+    });
+    match found {
+        Ok(found) if found != FORMAT => Err(OpenError::OtherFormat { found }),
+        Ok(_) | Err(_) => Ok(()),
     }
 }
 
@@ -373,7 +395,8 @@ pub(super) fn damaged(file: &'static str, reason: &str) -> OpenError {
 }
 
 const COPY_BYTES: usize = 1 << 20;
-pub(super) const META_FILE: &str = "meta.redb";
+/// The file that identifies a store and names its format.
+pub const META_FILE: &str = "meta.redb";
 const META_NEW_FILE: &str = "meta.redb.new";
 const COPY_FILE: &str = "copy.redb.new";
 pub(super) const ROWS_FILE: &str = "rows.redb";
@@ -383,8 +406,6 @@ pub(super) const ROWS_NEW_FILE: &str = "rows.redb.new";
 
 #[cfg(test)]
 mod tests {
-    use redb::backends::InMemoryBackend;
-
     use super::*;
 
     #[test]

@@ -36,7 +36,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use redb::{Database, ReadableDatabase, ReadableTableMetadata, TableDefinition, TableError, WriteTransaction};
+use redb::{Database, ReadableDatabase, ReadableTableMetadata, TableDefinition, WriteTransaction};
 use shoal_protocol::id::Partition;
 use shoal_protocol::object::DigestKey;
 
@@ -99,18 +99,6 @@ pub(super) fn begin(database: &Database, store_id: u64) -> Result<(), StoreFailu
     transaction.commit().map_err(failed)
 }
 
-/// Creates the tables that a file of version 0.1.0 lacks. They are filled by sweeps.
-fn add_tables(database: &Database) -> Result<(), StoreFailure> {
-    let tallies = database.begin_read().map_err(failed)?.open_table(TALLIES);
-    if !matches!(tallies, Err(TableError::TableDoesNotExist(_))) {
-        return Ok(());
-    }
-    let transaction = write(database)?;
-    transaction.open_table(TALLIES).map_err(failed)?;
-    transaction.open_table(EXPIRIES).map_err(failed)?;
-    transaction.commit().map_err(failed)
-}
-
 /// Returns whether no row was ever written.
 pub(super) fn is_unused(database: &Database) -> Result<bool, StoreFailure> {
     let transaction = database.begin_read().map_err(failed)?;
@@ -121,7 +109,6 @@ impl RowsWriter {
     /// Opens the rows in `database`, which must belong to the store `store_id`. `cache_bytes` is the size of
     /// redb's page cache.
     pub(super) fn open(database: Database, store_id: u64, cache_bytes: usize) -> Result<Self, StoreFailure> {
-        add_tables(&database)?;
         let database = Arc::new(database);
         let snapshot = Snapshot::take(&database)?;
         if snapshot.store_id != store_id {

@@ -22,9 +22,6 @@ use super::{PEAK_BYTES, RowsWriter, put_state};
 
 /// The rows file and its copy on the disk.
 pub(in crate::engine) trait RowsFiles: Debug + Send {
-    /// Returns the length of the rows file.
-    fn rows_len(&self) -> Result<u64, StoreFailure>;
-
     /// Returns whether the disk can take this many bytes, and keep its reserve.
     fn has_room(&self, bytes: u64) -> bool;
 
@@ -116,13 +113,10 @@ impl RowsWriter {
     fn peak(&self, bytes: u64) -> Result<u64, StoreFailure> {
         let Some(compactor) = &self.compactor else { return Ok(bytes) };
         let stored = self.reader().snapshot().peak_bytes;
-        // Version 0.1.0 has not noted the peak. The file is never much larger than its rows were, unless it is new.
-        let guessed = if stored == 0 { compactor.files.rows_len()? / LEN_FACTOR_MAX } else { 0 };
-        let known = if guessed > compactor.gain_min { guessed } else { stored };
         if bytes >= compactor.gain_min && bytes > stored + stored / 8 {
-            self.commit(|transaction| put_state(transaction, PEAK_BYTES, bytes.max(known)))?;
+            self.commit(|transaction| put_state(transaction, PEAK_BYTES, bytes))?;
         }
-        Ok(bytes.max(known))
+        Ok(bytes.max(stored))
     }
 
     fn replace_by(&mut self, copy: RowsCopy, bytes: u64) -> Result<(), StoreFailure> {

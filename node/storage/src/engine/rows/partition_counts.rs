@@ -44,5 +44,4 @@ impl RowCounts {
     }
 }
 
-/// Version 1 had no bytes. Such counts are computed again, as if they were damaged.
 const VERSION: u8 = 2;

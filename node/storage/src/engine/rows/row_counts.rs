@@ -2,8 +2,8 @@
 //!
 //! Shape: partition (5), keyspace id (8) -> sealed: version (1), live, tombstones, expired, hints, bytes (8 each,
 //! big-endian). A hint counts for the keyspace of the object that it changes.
-//! Invariant: the row counts of a partition add up to its counts. If they do not, they were damaged or version 0.1.0
-//! has written rows without them, and a sweep counts the partition again. That is not a loss of data.
+//! Invariant: the row counts of a partition add up to its counts. If they do not, they were damaged,
+//! and a sweep counts the partition again. That is not a loss of data.
 
 use std::collections::BTreeMap;
 

@@ -50,8 +50,7 @@ impl DueRow {
     fn of(key: &RowKey, row: &Row<'_>, row_bytes: usize, at: WallTime) -> Option<Self> {
         let (object, ends_at) = (Object::decode(row.object).ok()?, row.ends_at);
         let expiry = RowFacts::of(key, row_bytes, Some(&object), ends_at).expiry;
-        // Version 0.2.0 lists some rows only at their end.
-        (expiry == Some(at) || ends_at == Some(at)).then_some(Self { object, ends_at })
+        (expiry == Some(at)).then_some(Self { object, ends_at })
     }
 
     /// Returns the object without the values that have expired `by` this time; `None` if that is postponed. A row that is due again

@@ -12,10 +12,6 @@ use crate::maintenance::sweeping::Swept;
 pub(super) struct InMemory;
 
 impl RowsFiles for InMemory {
-    fn rows_len(&self) -> Result<u64, StoreFailure> {
-        Ok(0)
-    }
-
     fn has_room(&self, _: u64) -> bool {
         true
     }
@@ -41,10 +37,6 @@ struct Cramped {
 }
 
 impl RowsFiles for Cramped {
-    fn rows_len(&self) -> Result<u64, StoreFailure> {
-        Ok(0)
-    }
-
     fn has_room(&self, bytes: u64) -> bool {
         !self.has_copy.load(Relaxed) && bytes <= self.free_bytes
     }

@@ -134,13 +134,16 @@ fn a_row_that_replaced_an_unreadable_one_does_not_end() {
 }
 
 #[test]
-fn rows_of_version_0_1_0_are_counted_and_expire() {
+fn rows_that_are_missing_from_the_derived_tables_are_counted_and_expire() {
     let mut world = expiring();
     let RowsWriter { current, database, .. } = std::mem::replace(&mut world.writer, World::new().writer);
     drop(current);
     let database = Arc::into_inner(database).unwrap();
     let transaction = database.begin_write().unwrap();
     assert!(transaction.delete_table(TALLIES).unwrap() && transaction.delete_table(EXPIRIES).unwrap());
+    for table in [TALLIES, EXPIRIES] {
+        transaction.open_table(table).unwrap();
+    }
     transaction.commit().unwrap();
 
     world.writer = RowsWriter::open(database, 1, 0).unwrap();
