@@ -73,7 +73,7 @@ spec:
           labelSelector: { matchLabels: { app: shoal } }
       containers:
         - name: shoal
-          image: shoal:0.2.0
+          image: shoal:0.3.0
           args: [server]
           env:
             - { name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }

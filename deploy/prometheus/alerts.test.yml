@@ -112,9 +112,9 @@ tests:
   - name: an upgrade may take a day
     interval: 5m
     input_series:
-      - { series: 'shoal_build_info{instance="n1", version="0.1.0"}', values: "1x320" }
-      - { series: 'shoal_build_info{instance="n2", version="0.1.0"}', values: "1x320" }
-      - { series: 'shoal_build_info{instance="n3", version="0.2.0"}', values: "1x320" }
+      - { series: 'shoal_build_info{instance="n1", version="0.3.0"}', values: "1x320" }
+      - { series: 'shoal_build_info{instance="n2", version="0.3.0"}', values: "1x320" }
+      - { series: 'shoal_build_info{instance="n3", version="0.4.0"}', values: "1x320" }
     alert_rule_test:
       - { alertname: ShoalVersionsDiffer, eval_time: 23h }
       - alertname: ShoalVersionsDiffer

@@ -20,7 +20,7 @@ pub(crate) mod tests {
             weight: 100,
             advertise_peer: vec![format!("n{node}:7400")],
             advertise_client: vec![format!("n{node}:7400")],
-            version: "0.1.0".into(),
+            version: "0.3.0".into(),
             stores: vec![StoreLease { incarnation: Actor(node), lease_end: 65_536 }],
             boot_nonce: 1,
             layouts: vec![LayoutId(7)],

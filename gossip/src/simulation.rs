@@ -116,7 +116,7 @@ pub fn member(node: NodeId, boot_nonce: u64) -> Member {
         weight: 100,
         advertise_peer: vec![address(7400)],
         advertise_client: vec![address(7401)],
-        version: "0.1.0".into(),
+        version: "0.3.0".into(),
         stores: (0..4).map(|store| StoreLease { incarnation: Actor(node.0 << 8 | store), lease_end: 65_536 }).collect(),
         boot_nonce,
         layouts: vec![LayoutId(7)],

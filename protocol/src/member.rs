@@ -139,7 +139,7 @@ mod tests {
             weight: 100,
             advertise_peer: vec!["n1:7400".into()],
             advertise_client: vec!["n1:7400".into()],
-            version: "0.1.0".into(),
+            version: "0.3.0".into(),
             stores: vec![StoreLease { incarnation: Actor(5), lease_end: 65_536 }],
             boot_nonce: 1,
             layouts: Vec::new(),
