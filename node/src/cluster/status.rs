@@ -8,8 +8,8 @@ use shoal_server::json::reports;
 use shoal_server::tls::https_certificate::HttpsAuthority;
 
 use super::members;
-use crate::connection::config::{ConfigSource, is_complete, operator_of, url_of};
 use crate::connection::Connect;
+use crate::connection::config::{ConfigSource, is_complete, operator_of, url_of};
 use crate::terminal::failure::{CONFIG, Failure, NOT_SERVING};
 use crate::terminal::output::{Output, note};
 

@@ -5,9 +5,9 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use shoal_client::url::ClusterUrl;
+use shoal_server::auth::secret::ClusterSecrets;
 use shoal_server::config::{LISTEN_DEFAULT, ServerConfig, Settings};
 use shoal_server::tls::https_certificate::HttpsFiles;
-use shoal_server::auth::secret::ClusterSecrets;
 use shoal_server::tls::{ClusterCa, pins};
 
 use super::Operator;

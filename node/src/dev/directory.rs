@@ -9,8 +9,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use shoal_client::url::ClusterUrl;
-use shoal_server::auth::secret::{ClusterSecrets, SECRET_BYTES};
 use shoal_server::StartError;
+use shoal_server::auth::secret::{ClusterSecrets, SECRET_BYTES};
 use shoal_server::os::disk::DirectoryDisk;
 use shoal_server::os::private_files;
 use shoal_server::tls::ClusterCa;

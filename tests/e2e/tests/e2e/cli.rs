@@ -16,6 +16,7 @@ mod data;
 mod dev;
 mod disk;
 mod examples;
+mod fixtures;
 mod gc;
 mod http;
 mod https;
