@@ -12,7 +12,6 @@ use crate::causality::Context;
 use crate::id::Actor;
 use crate::object::body::Body;
 use crate::object::counter::{Cell, Counter};
-use crate::object::gone::Gone;
 use crate::object::join::{DotStore, Join};
 use crate::object::register::Entry;
 use crate::object::{CONTEXT_RANGE_WEIGHT, Object, Value};
