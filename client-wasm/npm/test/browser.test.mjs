@@ -364,10 +364,10 @@ test('a value disappears when it expires, without a message from a node', async 
   const page = await tab(await device(), cluster.url(0));
   await page.evaluate(async () => {
     globalThis.codes = await (await shoal.keyspace('short')).collection('codes').sync();
-    await codes.register('login').put(1234).acked;
     globalThis.seen = [];
     const login = codes.register('login');
     login.subscribe(() => seen.push(login.value));
+    await login.put(1234).acked;
   });
   NODES.forEach(pull);
   await until(page, () => [codes.register('login').value, codes.live().value.length, seen.at(-1)], [null, 0, null]);

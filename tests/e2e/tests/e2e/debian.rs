@@ -3,7 +3,7 @@
 //! About 60,000 records are imported twice, as separate keys and as one collection, read through another node
 //! and compared. Then they are imported a third time while one node is killed with SIGKILL. No acknowledged
 //! record may be lost. Once the node is back and all keys were read, each of the three replicas alone must
-//! have all records.
+//! have all records. The tiers below the release tier use a part of the list.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,6 +12,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use serde_json::Value;
+use shoal_e2e::stepped::Stepped;
+use shoal_testkit::ports::Ports;
+use shoal_testkit::tier;
 
 type Records = BTreeMap<(String, String), String>;
 
@@ -100,11 +103,12 @@ fn shoal() -> Command {
     Command::new(programs.join("shoal"))
 }
 
-fn packages(arguments: &[&str], to: &Path) -> Records {
+fn packages(arguments: &[&str], percent: usize, to: &Path) -> Records {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/debian-packages");
-    let file = fs::File::create(to).unwrap();
-    let status = Command::new(script).args(arguments).stdout(file).status().unwrap();
-    assert!(status.success(), "debian-packages: {status}");
+    let output = Command::new(script).args(arguments).stderr(Stdio::inherit()).output().unwrap();
+    assert!(output.status.success(), "debian-packages: {}", output.status);
+    let lines = String::from_utf8(output.stdout).unwrap();
+    fs::write(to, lines.split_inclusive('\n').step_by(100 / percent).collect::<String>()).unwrap();
     records(to)
 }
 
@@ -126,11 +130,12 @@ fn records(file: &Path) -> Records {
 
 #[test]
 fn debians_package_list_survives_imports_and_a_killed_node() {
-    let dev = Dev::start(7_470);
+    let (ports, percent) = (Ports::reserve(), tier::count("percent of the packages", [10, 10, 100]));
+    let dev = Dev::start(ports.base);
     let (plain, collected) = (dev.path("plain.ndjson"), dev.path("collection.ndjson"));
-    let keys = packages(&["--plain"], &plain);
-    let rows = packages(&["--collection", "packages"], &collected);
-    assert!(keys.len() >= 50_000 && keys.len() == rows.len());
+    let keys = packages(&["--plain"], percent, &plain);
+    let rows = packages(&["--collection", "packages"], percent, &collected);
+    assert!(keys.len() >= 500 * percent && keys.len() == rows.len());
 
     dev.run(&["--via", &dev.node(0), "import", "cache", plain.to_str().unwrap()]);
     assert!(dev.export("cache", 1, "2") == keys, "plain keys differ");
@@ -139,15 +144,16 @@ fn debians_package_list_survives_imports_and_a_killed_node() {
 
     // Import the records into another keyspace, and kill a node in the meantime.
     dev.run(&["keyspace", "create", "again", "--conflict", "siblings"]);
-    let mut import = dev.command(&["import", "again", collected.to_str().unwrap()]).spawn().unwrap();
+    let mut import = Stepped::start(&mut dev.command(&["import", "again", collected.to_str().unwrap()]), &dev.node(0));
+    let values_bytes: usize = rows.values().map(String::len).sum();
+    while import.forwarded_bytes < values_bytes / 4 && import.step() {}
     let arrived = || -> usize { dev.run(&["count", "again/packages"]).trim().parse().unwrap() };
-    while arrived() < rows.len() / 4 {
-        assert!(import.try_wait().unwrap().is_none(), "the import ended before the node was killed");
-    }
+    import.run_until(|| arrived() > 0);
+    assert!(arrived() < rows.len());
     let victim = dev.pid(2);
     let listen = dev.node(2);
     assert!(Command::new("kill").args(["-9", &victim.to_string()]).status().unwrap().success());
-    assert!(import.wait().unwrap().success(), "every record of the import is acknowledged");
+    assert!(import.finish(), "every record of the import is acknowledged");
     assert!(dev.export("again", 0, "2") == rows, "all acknowledged records are found");
 
     // The node is back: read every key from all three replicas, then ask each replica alone.

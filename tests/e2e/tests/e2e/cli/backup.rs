@@ -5,8 +5,10 @@ use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 use std::process::Stdio;
 
+use shoal_e2e::stepped::Stepped;
+
 use super::import::records;
-use super::program::{Dev, Place, signal};
+use super::program::{Dev, Place};
 
 /// Returns the records of a keyspace, except those of the collection that is being written.
 fn quiet(dev: &Dev, keyspace: &str) -> BTreeSet<String> {
@@ -48,15 +50,19 @@ fn a_backup_made_during_writes_can_be_restored_into_a_cluster_of_one() {
     dev.run(&["keyspace", "set", "short", "--ttl", "86400"]).ok();
     dev.run(&["put", "short/for-a-day", "2"]).ok();
 
-    let busy = dev.place.write("busy.ndjson", &counters("busy", 100_000));
-    let mut writer = dev.place.command(&["import", "app", &busy]).stderr(Stdio::null()).spawn().unwrap();
-    while dev.run(&["count", "app/busy"]).ok() == "0\n" {}
+    dev.run(&["import", "app", &dev.place.write("busy.ndjson", &counters("busy", 5_000))]).ok();
     let backup = dev.place.path("backup");
     let backup = backup.to_str().unwrap();
-    dev.run(&["backup", "create", backup, "--part-bytes", "20000"]).ok();
-    assert!(writer.try_wait().unwrap().is_none(), "the writer ended before the backup");
-    writer.kill().unwrap();
-    writer.wait().unwrap();
+    let mut create = dev.place.command(&["backup", "create", backup, "--part-bytes", "20000"]);
+    let mut creating = Stepped::start(create.stdout(Stdio::null()), dev.address(0));
+    creating.run_until(|| dev.place.path("backup/app.0001.ndjson.gz").exists());
+    let mut writes_count = 0;
+    while creating.step() {
+        // The first writes change existing keys, and the later ones add keys.
+        dev.run(&["counter", "add", &format!("app/busy/{}", writes_count * 2_000), "1"]).ok();
+        writes_count += 1;
+    }
+    assert!(creating.finish() && writes_count > 0);
     dev.run(&["backup", "create", backup]).fails("backup", 1);
 
     let other = Dev::start_one();
@@ -102,18 +108,13 @@ fn a_keyspace_that_is_dropped_during_a_backup_is_left_out_and_the_others_are_sav
     dev.run(&["put", "app/users/ada", "1"]).ok();
 
     let create = ["backup", "create", "backup", "--part-bytes", "1"];
-    let mut backup = dev.place.command(&create).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-    // The backup runs only in short steps, so it cannot get past the first keyspace unnoticed.
-    while !dev.place.path("backup/ahead.0001.ndjson.gz").exists() {
-        signal("-CONT", backup.id());
-        signal("-STOP", backup.id());
-        assert!(backup.try_wait().unwrap().is_none(), "the backup ended before the drop");
-    }
+    let mut create = dev.place.command(&create);
+    let mut backup = Stepped::start(create.stdout(Stdio::null()).stderr(Stdio::piped()), dev.address(0));
+    backup.run_until(|| dev.place.path("backup/ahead.0001.ndjson.gz").exists());
     dev.run(&["keyspace", "drop", "ahead"]).ok();
-    signal("-CONT", backup.id());
-    let ended = backup.wait_with_output().unwrap();
-    let notes = String::from_utf8_lossy(&ended.stderr);
-    assert!(ended.status.success() && notes.contains("`ahead` was dropped"), "{notes}");
+    let has_succeeded = backup.finish();
+    let notes = std::io::read_to_string(backup.process.stderr.take().unwrap()).unwrap();
+    assert!(has_succeeded && notes.contains("`ahead` was dropped"), "{notes}");
 
     let other = Dev::start_one();
     other.run(&["restore", dev.place.path("backup").to_str().unwrap()]).ok();
@@ -128,12 +129,9 @@ fn a_killed_backup_and_a_killed_restore_continue_and_count_nothing_twice() {
     dev.run(&["keyspace", "create", "ahead", "--conflict", "siblings"]).ok();
     dev.run(&["counter", "add", "ahead/n/0", "7"]).ok();
     let create = ["backup", "create", "backup", "--part-bytes", "50000"];
-    let mut backup = dev.place.command(&create).stdout(Stdio::null()).spawn().unwrap();
-    while !dev.place.path("backup/app.0002.ndjson.gz").exists() {
-        assert!(backup.try_wait().unwrap().is_none(), "the backup ended before it was killed");
-    }
-    signal("-KILL", backup.id());
-    backup.wait().unwrap();
+    let mut backup = Stepped::start(dev.place.command(&create).stdout(Stdio::null()), dev.address(0));
+    backup.run_until(|| dev.place.path("backup/app.0002.ndjson.gz").exists());
+    backup.kill();
     dev.run(&["restore", "backup"]).fails("backup", 1);
     let again = dev.run(&create);
     assert!(again.err.contains("continuing after "), "{again:?}");
@@ -142,15 +140,9 @@ fn a_killed_backup_and_a_killed_restore_continue_and_count_nothing_twice() {
     let other = Dev::start_one();
     let backup = dev.place.path("backup");
     let restore = ["restore", backup.to_str().unwrap()];
-    let mut first = other.place.command(&restore).stderr(Stdio::null()).spawn().unwrap();
-    // Stop the restore while counting; it could otherwise end in between.
-    while other.run(&["count", "app"]).ok().trim().parse::<u32>().unwrap() < 1_000 {
-        signal("-CONT", first.id());
-        signal("-STOP", first.id());
-        assert!(first.try_wait().unwrap().is_none(), "the restore ended before it was killed");
-    }
-    signal("-KILL", first.id());
-    first.wait().unwrap();
+    let mut first = Stepped::start(other.place.command(&restore).stderr(Stdio::null()), other.address(0));
+    first.run_until(|| other.run(&["count", "app"]).ok().trim().parse::<u32>().unwrap() >= 1_000);
+    first.kill();
     // Another user can continue the restore with its stored progress.
     let elsewhere = Place::new();
     std::fs::rename(other.place.path("state"), elsewhere.path("state")).unwrap();

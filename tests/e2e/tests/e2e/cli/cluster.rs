@@ -5,7 +5,6 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
-use std::time::Instant;
 
 use serde_json::Value;
 
@@ -27,7 +26,7 @@ impl Load {
         let thread = thread::spawn(move || {
             let run = |arguments: &[&str]| client.run(&[&["--url", &url], arguments].concat()).ok();
             let mut count = 0;
-            while !stopped.load(Ordering::Relaxed) {
+            while count < SPREAD || !stopped.load(Ordering::Relaxed) {
                 let [counter, set] = loaded(count % SPREAD);
                 run(&["set", "add", &set, &count.to_string()]);
                 run(&["counter", "add", &counter, "1"]);
@@ -46,7 +45,6 @@ impl Load {
         self.stop.store(true, Ordering::Relaxed);
         let count = self.thread.join().unwrap();
         println!("{count} additions to each");
-        assert!(count > 0);
         servers.until_equal();
         for (holder, collection) in holders.iter().flat_map(|holder| (0..SPREAD).map(move |each| (*holder, each))) {
             let added = count / SPREAD + u64::from(collection < count % SPREAD);
@@ -126,10 +124,8 @@ fn a_node_with_a_deleted_directory_recovers_its_data_without_a_command() {
     let load = Load::begin(&servers);
     servers.kill(1);
     servers.wipe(1);
-    let begin = Instant::now();
     servers.start_again(1);
     servers.until_held_by(&[0, 1, 2]);
-    println!("1,000 rows of 1 kB were complete again after {:.1} s", begin.elapsed().as_secs_f64());
     load.end(&servers, &[0, 1, 2]);
     assert_eq!(filled(&servers, 1), 1_000);
 }

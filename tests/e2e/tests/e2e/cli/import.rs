@@ -5,7 +5,9 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 use std::process::Stdio;
 
-use super::program::{Dev, signal};
+use shoal_e2e::stepped::Stepped;
+
+use super::program::Dev;
 
 /// Returns records of all types, one of which has a key that is not UTF-8.
 pub(super) fn records() -> String {
@@ -96,23 +98,21 @@ fn content_counts_once_even_if_imported_as_a_file_and_as_a_stream() {
 #[test]
 fn a_killed_import_of_a_stream_continues_and_counts_nothing_twice() {
     let dev = Dev::start();
-    let lines: String = (0..20_000)
+    let lines: String = (0..4_000)
         .map(|n| format!("{{\"collection\":\"n\",\"key\":\"{n}\",\"type\":\"counter\",\"value\":7}}\n"))
         .collect();
     let mut command = dev.place.command(&["import", "app"]);
-    let mut import = command.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-    import.stdin.take().unwrap().write_all(lines.as_bytes()).unwrap();
-    while dev.run(&["count", "app/n"]).ok().trim().parse::<u32>().unwrap() < 500 {
-        assert!(import.try_wait().unwrap().is_none(), "the import ended before it was killed");
-    }
-    signal("-KILL", import.id());
-    import.wait().unwrap();
+    let mut import = Stepped::start(command.stdin(Stdio::piped()).stderr(Stdio::null()), dev.address(0));
+    let (mut stdin, input) = (import.process.stdin.take().unwrap(), lines.clone());
+    std::thread::spawn(move || stdin.write_all(input.as_bytes()));
+    import.run_until(|| dev.run(&["count", "app/n"]).ok().trim().parse::<u32>().unwrap() >= 500);
+    import.kill();
 
     let again = dev.place.run_with(&["import", "app"], lines.as_bytes());
     assert!(again.err.contains("continuing after line "), "{again:?}");
     again.ok();
     let values = dev.run(&["scan", "app/n"]).ok();
-    assert_eq!(values.lines().count(), 20_000);
+    assert_eq!(values.lines().count(), 4_000);
     let wrong: Vec<_> = values.lines().filter(|line| !line.ends_with("\t7")).collect();
     assert!(wrong.is_empty(), "{wrong:?}");
 }
@@ -121,21 +121,18 @@ fn a_killed_import_of_a_stream_continues_and_counts_nothing_twice() {
 fn a_killed_import_of_a_file_continues_and_counts_nothing_twice() {
     let dev = Dev::start();
     let lines: String =
-        (0..20_000).map(|n| format!("{{\"key\":\"{n}\",\"type\":\"counter\",\"value\":7}}\n")).collect();
+        (0..4_000).map(|n| format!("{{\"key\":\"{n}\",\"type\":\"counter\",\"value\":7}}\n")).collect();
     let file = dev.place.write("counters.ndjson", &lines);
     let arguments = ["import", "app", &file, "--collection", "n", "--resume", "state.import"];
-    let mut import = dev.place.command(&arguments).stderr(Stdio::null()).spawn().unwrap();
-    while dev.run(&["count", "app/n"]).ok().trim().parse::<u32>().unwrap() < 500 {
-        assert!(import.try_wait().unwrap().is_none(), "the import ended before it was killed");
-    }
-    signal("-KILL", import.id());
-    import.wait().unwrap();
+    let mut import = Stepped::start(dev.place.command(&arguments).stderr(Stdio::null()), dev.address(0));
+    import.run_until(|| dev.run(&["count", "app/n"]).ok().trim().parse::<u32>().unwrap() >= 500);
+    import.kill();
 
     let again = dev.run(&arguments);
     assert!(again.err.contains("continuing after line "), "{again:?}");
     again.ok();
     let values = dev.run(&["scan", "app/n"]).ok();
-    assert_eq!(values.lines().count(), 20_000);
+    assert_eq!(values.lines().count(), 4_000);
     let wrong: Vec<_> = values.lines().filter(|line| !line.ends_with("\t7")).collect();
     assert!(wrong.is_empty(), "{wrong:?}");
 }

@@ -24,6 +24,11 @@ impl Done {
         self.out
     }
 
+    /// Returns whether the command has changed nothing, because the cluster was unavailable or too slow.
+    pub(super) fn has_given_up(&self) -> bool {
+        self.code == Some(4) || self.err.contains("error[timeout]")
+    }
+
     /// Checks that the command failed with this error code and exit code, and printed nothing on standard
     /// output.
     #[track_caller]
@@ -145,6 +150,11 @@ impl Dev {
 
     pub(super) fn run(&self, arguments: &[&str]) -> Done {
         self.place.run(arguments)
+    }
+
+    /// Runs a command with a short timeout, and again if that has passed before a node responded.
+    pub(super) fn run_until_connected(&self, arguments: &[&str]) -> Done {
+        std::iter::repeat_with(|| self.run(arguments)).find(|done| !done.err.contains("error[connect]")).unwrap()
     }
 
     pub(super) fn url(&self) -> &str {

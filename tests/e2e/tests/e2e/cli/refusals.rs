@@ -70,7 +70,7 @@ fn an_absent_cluster_and_a_different_cluster_give_different_errors() {
     let nobody = format!("shoal://127.0.0.1:{}/?ca={OTHER_CA}", ports.base);
     dev.run(&["get", "app/a/b", "--timeout", "1", "--url", &nobody]).fails("connect", 4);
     let another = format!("shoal://{}/?ca={OTHER_CA}", dev.address(0));
-    dev.run(&["get", "app/a/b", "--timeout", "1", "--url", &another]).fails("untrusted", 7);
+    dev.run_until_connected(&["get", "app/a/b", "--timeout", "1", "--url", &another]).fails("untrusted", 7);
 }
 
 #[test]
