@@ -4,13 +4,6 @@
 //! their last dot. Each law is checked on merges of random selections of the resulting deltas. The seed is fixed;
 //! `PROPTEST_RNG_SEED` gives other histories, and `PROPTEST_CASES` more.
 
-use std::alloc::System;
-
-use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
-
-#[global_allocator]
-static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
-
 mod laws {
     mod codec;
     mod context;

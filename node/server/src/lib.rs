@@ -34,8 +34,3 @@ pub fn count_allocations_with(read: fn() -> u64) {
 }
 
 static ALLOCATIONS: OnceLock<fn() -> u64> = OnceLock::new();
-
-/// Lets unit tests count their allocations.
-#[cfg(test)]
-#[global_allocator]
-static ALLOCATOR: &stats_alloc::StatsAlloc<std::alloc::System> = &stats_alloc::INSTRUMENTED_SYSTEM;

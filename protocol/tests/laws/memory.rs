@@ -4,11 +4,12 @@ use shoal_protocol::causality::Dot;
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::{Element, Mint, Object, Operation, Totals, Value, bind};
 use shoal_protocol::time::Hlc;
-use stats_alloc::INSTRUMENTED_SYSTEM;
 
-fn memory() -> usize {
-    let stats = INSTRUMENTED_SYSTEM.stats();
-    stats.bytes_allocated.saturating_sub(stats.bytes_deallocated)
+/// Returns the result of `make`, and the bytes that it keeps allocated.
+fn with_memory<T>(make: impl FnOnce() -> T) -> (T, usize) {
+    let mut made = None;
+    let bytes = allocation_counter::measure(|| made = Some(make())).bytes_current;
+    (made.expect("`measure` calls its argument"), bytes.try_into().expect("the result takes memory"))
 }
 
 /// Returns `operation` on the field to which `path` leads.
@@ -63,9 +64,7 @@ fn no_object_takes_much_more_memory_than_it_weighs() {
     ];
 
     for (name, operation) in shapes {
-        let before = memory();
-        let object = object(operation);
-        let memory = memory() - before;
+        let (object, memory) = with_memory(|| object(operation));
         let weight = object.weight();
         assert!(memory <= 2 * weight, "{name}: {memory} bytes, but a weight of {weight}");
         assert!(weight <= 2 * memory, "{name}: a weight of {weight}, but {memory} bytes");
@@ -75,9 +74,7 @@ fn no_object_takes_much_more_memory_than_it_weighs() {
 #[test]
 fn the_bytes_of_an_object_take_little_more_memory_than_their_length() {
     let object = object(|n| Operation::SetAdd { element: Element::Int(n as i64) });
-    let before = memory();
-    let bytes = object.encode();
-    let memory = memory() - before;
+    let (bytes, memory) = with_memory(|| object.encode());
     assert!(memory <= 2 * bytes.len() + 1_000, "{memory} bytes for {}", bytes.len());
 }
 

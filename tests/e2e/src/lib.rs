@@ -3,3 +3,4 @@
 pub mod chaos;
 pub mod programs;
 pub mod requests;
+pub mod stepped;

@@ -205,6 +205,8 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let log = tracing_subscriber::fmt().with_writer(file.reopen().unwrap()).finish();
         let rates = Rates::new(RateLimits { operations_per_s: 10, burst: 10 });
+        // With a single subscriber in the process, another test's thread could disable the event for all threads.
+        let _second = tracing::Dispatch::new(tracing_subscriber::fmt().with_env_filter("off").finish());
         tracing::subscriber::with_default(log, || {
             for (name, pause_ms) in [("user ada", 10), ("user bob", 50), ("user eve", 100)] {
                 let principal = named(name);

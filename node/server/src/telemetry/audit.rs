@@ -272,6 +272,8 @@ mod tests {
         let error = RequestError::Forbidden { grant: format!("write:app/{}", "ö".repeat(10_000)) };
         let mut audit = Audit::new(Auth::On, &mut Registry::default());
         let ada = Principal { name: "token ada".into(), credential: Some(CredentialId(7)), ..Principal::operator() };
+        // With a single subscriber in the process, another test's thread could disable the event for all threads.
+        let _second = tracing::Dispatch::new(tracing_subscriber::fmt().with_env_filter("off").finish());
         tracing::subscriber::with_default(log, || audit.refused(Instant(0), &ada, None, &error));
         let line = std::fs::read_to_string(file).unwrap();
         assert!(line.contains("write:app/ö") && line.len() < 1_000, "{line}");

@@ -11,11 +11,11 @@ use std::process::Stdio;
 use rustix::process::{Pid, Signal, kill_process};
 use shoal_client::url::ClusterUrl;
 use shoal_client::{Builder, Client};
+use shoal_testkit::ports::Ports;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
 use super::links::Links;
-use crate::programs::Ports;
 
 /// Some nodes of one cluster, named `node0` and so on.
 #[derive(Debug)]

@@ -11,7 +11,6 @@ use shoal_client::{
     QuorumMode, View, Watch, WatchEvent, WatchFrom,
 };
 use shoal_server::testing::Cluster;
-use stats_alloc::INSTRUMENTED_SYSTEM;
 
 fn spec(layout: KeyspaceLayout, conflict: Conflict) -> KeyspaceSpec {
     let class = Class { n: 3, r: 0, w: 0 };
@@ -180,9 +179,8 @@ async fn operations_of_a_batch_share_the_object_that_they_are_based_on() {
     assert!(batch.send().await.unwrap().iter().all(Result::is_ok));
 
     let (snapshot, mut batch) = (key.read().await.unwrap(), client.batch());
-    let before = INSTRUMENTED_SYSTEM.stats().bytes_allocated;
-    elements.for_each(|operation| batch.operate_on(&key, &snapshot, operation));
-    let allocated = INSTRUMENTED_SYSTEM.stats().bytes_allocated - before;
+    let fill = || elements.for_each(|operation| batch.operate_on(&key, &snapshot, operation));
+    let allocated = allocation_counter::measure(fill).bytes_total as usize;
     assert!(allocated < 2_000 * 2_000 * size_of::<i64>(), "{allocated} bytes");
 }
 

@@ -4,19 +4,10 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "these tests write files and start processes")]
 
-use std::alloc::System;
-
-use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
-
-/// Counts allocations, for `client`.
-#[global_allocator]
-static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
-
 mod chaos;
 mod cli;
 mod client;
 mod consistent;
-mod cpu;
 mod crowded_keys;
 mod debian;
 mod server;

@@ -6,17 +6,8 @@
     reason = "these tests read and write files; the worlds in src do not"
 )]
 
-use std::alloc::System;
-
-use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
-
-/// Counts allocations, for `costs`.
-#[global_allocator]
-static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
-
 mod accidents;
 mod conditional;
-mod costs;
 mod crowds;
 mod gc;
 mod histories;

@@ -139,7 +139,6 @@ const MEMBERS_MAX: usize = 32;
 mod tests {
     use serde_json::json;
     use shoal_protocol::object::TypeTag;
-    use stats_alloc::{INSTRUMENTED_SYSTEM, Region};
 
     use super::super::{DESCRIPTION, MANUAL};
     use super::*;
@@ -199,10 +198,8 @@ mod tests {
         }
 
         for text in texts {
-            let region = Region::new(&INSTRUMENTED_SYSTEM);
-            assert!(read(&text).is_err());
-            let bytes = region.change().bytes_allocated;
-            assert!(bytes < 2 * text.len(), "{bytes} bytes for {text:.30}");
+            let bytes = allocation_counter::measure(|| assert!(read(&text).is_err())).bytes_total;
+            assert!(bytes < 2 * text.len() as u64, "{bytes} bytes for {text:.30}");
         }
     }
 

@@ -278,13 +278,12 @@ mod tests {
     use shoal_protocol::id::{Class, Partition};
     use shoal_protocol::object::{Digest, Mint, Operation, bind};
     use shoal_protocol::time::Hlc;
-    use stats_alloc::{INSTRUMENTED_SYSTEM, Region};
 
     use super::*;
 
     /// Returns how many bytes are allocated to explain a set of 1,000 elements. Its writer has made `gone_count` other
     /// writes that left nothing.
-    fn allocated_bytes(gone_count: u64) -> usize {
+    fn allocated_bytes(gone_count: u64) -> u64 {
         let dot = |n| Dot { actor: Actor(1), n };
         let mut object = Object::of_context((0..gone_count).map(|at| dot(2 * at + 1)).collect());
         for at in 1..=1_000 {
@@ -299,11 +298,13 @@ mod tests {
             hints: Vec::new(),
             stores: Vec::new(),
         };
-        let region = Region::new(&INSTRUMENTED_SYSTEM);
-        let document =
-            ExplainedKey::of(&explanation, &[], WallTime(0)).unwrap().document(&Address::parse("app/sets/a").unwrap());
-        assert_eq!(document["live"][999]["had_seen_at_most"].as_array().unwrap().len(), WRITES_COUNT_MAX);
-        region.change().bytes_allocated
+        let allocated = allocation_counter::measure(|| {
+            let document = ExplainedKey::of(&explanation, &[], WallTime(0))
+                .unwrap()
+                .document(&Address::parse("app/sets/a").unwrap());
+            assert_eq!(document["live"][999]["had_seen_at_most"].as_array().unwrap().len(), WRITES_COUNT_MAX);
+        });
+        allocated.bytes_total
     }
 
     #[test]

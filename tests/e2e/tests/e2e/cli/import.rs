@@ -120,8 +120,7 @@ fn a_killed_import_of_a_stream_continues_and_counts_nothing_twice() {
 #[test]
 fn a_killed_import_of_a_file_continues_and_counts_nothing_twice() {
     let dev = Dev::start();
-    let lines: String =
-        (0..4_000).map(|n| format!("{{\"key\":\"{n}\",\"type\":\"counter\",\"value\":7}}\n")).collect();
+    let lines: String = (0..4_000).map(|n| format!("{{\"key\":\"{n}\",\"type\":\"counter\",\"value\":7}}\n")).collect();
     let file = dev.place.write("counters.ndjson", &lines);
     let arguments = ["import", "app", &file, "--collection", "n", "--resume", "state.import"];
     let mut import = Stepped::start(dev.place.command(&arguments).stderr(Stdio::null()), dev.address(0));

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 
 use serde_json::Value;
-pub(super) use shoal_e2e::programs::{Ports, beside};
+pub(super) use shoal_e2e::programs::beside;
+pub(super) use shoal_testkit::ports::Ports;
 
 /// The output of a command, and how it ended.
 #[derive(Debug)]

@@ -5,12 +5,12 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use shoal_client::Client;
-use shoal_e2e::programs::Ports;
 use shoal_protocol::client::Status;
 use shoal_server::auth::secret::ClusterSecrets;
 use shoal_server::config::ServerConfig;
 use shoal_server::testing::Cluster;
 use shoal_server::{RunningServer, Server};
+use shoal_testkit::ports::Ports;
 
 use super::caller::{config, secret};
 

@@ -8,12 +8,12 @@ use shoal_client::{
     Address, Class, Client, Conflict, Keyspace, KeyspaceChange, KeyspaceLayout, KeyspaceSpec, Operation, QuorumMode,
     Value, WatchFrom,
 };
-use shoal_e2e::programs::Ports;
 use shoal_protocol::frame::FrameKind;
 use shoal_protocol::id::RequestId;
 use shoal_server::auth::secret::ClusterSecrets;
 use shoal_server::config::ServerConfig;
 use shoal_server::{RunningServer, Server};
+use shoal_testkit::ports::Ports;
 
 use super::super::caller::{config, secret};
 use super::Line;

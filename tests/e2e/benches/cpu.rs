@@ -1,4 +1,7 @@
-//! The CPU time of requests, relative to an echo.
+//! The CPU time of requests, relative to an echo. It fails if they exceed tests/cpu.txt by more than 30 %.
+//!
+//! That table is for the dev profile and an idle machine: `scripts/test cpu`.
+#![allow(clippy::disallowed_methods, reason = "this benchmark writes a file")]
 
 use std::fmt::Write;
 use std::path::Path;
@@ -13,8 +16,8 @@ fn figures(table: &str) -> Vec<(&str, Vec<f64>)> {
 
 /// CPU time depends on the machine, but so does that of an echo over plain QUIC, which is measured for
 /// comparison. Both include the clients.
-#[tokio::test]
-async fn requests_use_no_more_cpu_relative_to_an_echo_than_the_table_allows() {
+#[tokio::main(flavor = "current_thread")]
+async fn main() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../cpu.txt");
     let mut requests = Requests::start(1_000).await.unwrap();
 
@@ -31,6 +34,7 @@ async fn requests_use_no_more_cpu_relative_to_an_echo_than_the_table_allows() {
         let echoes = median(rounds.iter().map(|round| round[at] / round[0]));
         let _ = writeln!(table, "{name:<20}{echoes:>15.1}");
     }
+    print!("{table}");
 
     if std::env::var_os("ACCEPT_COSTS").is_some() {
         std::fs::write(&path, &table).unwrap();
@@ -41,7 +45,7 @@ async fn requests_use_no_more_cpu_relative_to_an_echo_than_the_table_allows() {
     let is_no_more = both.all(|((name, known), (same, now))| name == same && now[0] <= known[0] * 1.3);
     assert!(
         known.len() == counted.len() && is_no_more,
-        "the costs exceed tests/cpu.txt by more than 30 %; ACCEPT_COSTS=1 replaces the file:\n{table}"
+        "the costs exceed tests/cpu.txt by more than 30 %; ACCEPT_COSTS=1 replaces the file"
     );
 }
 

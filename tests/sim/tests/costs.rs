@@ -1,11 +1,17 @@
 //! The costs of operations are recorded and must not grow unnoticed.
 //!
-//! To change them on purpose, run these tests with `ACCEPT_COSTS=1` and commit the tables with the change.
+//! To change them on purpose, run this test with `ACCEPT_COSTS=1` and commit the table with the change.
+//! Invariant: this program has one test, because it counts the allocations of the whole process.
+#![allow(clippy::disallowed_methods, reason = "this test writes a file")]
 
+use std::alloc::System;
 use std::path::Path;
 
 use shoal_sim::cluster::costs;
-use stats_alloc::INSTRUMENTED_SYSTEM;
+use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
+
+#[global_allocator]
+static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 fn allocations() -> u64 {
     let stats = INSTRUMENTED_SYSTEM.stats();

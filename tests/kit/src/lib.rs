@@ -1,0 +1,4 @@
+//! What the tests of all crates share. This crate has no dependencies, so that any crate can use it.
+
+pub mod ports;
+pub mod tier;
