@@ -13,7 +13,6 @@ use shoal_sim::cluster::faults::Act;
 use shoal_sim::cluster::stage::{CONSISTENT, Stage};
 use shoal_sim::cluster::{Options, run};
 use shoal_sim::conditional::model;
-use shoal_storage::rules::Rule;
 
 const INCREMENT: Change = Change::Add { by: 1, least: None, most: None };
 
@@ -21,16 +20,6 @@ const INCREMENT: Change = Change::Add { by: 1, least: None, most: None };
 fn the_histories_of_the_model_are_linearizable() {
     for seed in 0..500 {
         assert_eq!(model::run(seed, None).join("\n"), "", "seed {seed}");
-    }
-}
-
-#[test]
-fn the_checker_sees_each_broken_rule() {
-    for rule in Rule::CONDITIONAL {
-        let is_seen = |seed| model::run(seed, Some(rule)).iter().any(|finding| finding.contains("not linearizable"));
-        let seed = (0..20_000).find(|seed| is_seen(*seed));
-        println!("{rule:?}: seed {seed:?}");
-        assert!(seed.is_some(), "no history shows {rule:?}");
     }
 }
 

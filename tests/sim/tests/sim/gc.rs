@@ -15,7 +15,6 @@ use shoal_protocol::id::{Actor, Class, KeyspaceId};
 use shoal_protocol::object::{Conflict, Operation, View};
 use shoal_protocol::time::WallTime;
 use shoal_sim::cluster::faults::{Act, Talk};
-use shoal_sim::cluster::mutant::Mutant;
 use shoal_sim::cluster::stage::{CONSISTENT, Stage, USUAL};
 use shoal_sim::cluster::{Options, run};
 use shoal_sim::days::model;
@@ -56,15 +55,6 @@ fn act_on(stage: &mut Stage, act: fn(usize) -> Act, nodes: &[usize]) {
 #[test]
 fn the_model_keeps_its_promises_in_10_000_histories() {
     (0..10_000).for_each(|seed| assert_eq!(model::run(seed, None), [""; 0], "seed {seed}"));
-}
-
-#[test]
-fn the_ledger_sees_each_mutant_of_the_model() {
-    use model::Mutant::{ActorsLive, ForgetsAtOnce, NeverBehind, NoComparison, NoHorizon};
-    for mutant in [ActorsLive, NoComparison, NeverBehind, ForgetsAtOnce, NoHorizon] {
-        let is_seen = |seed| model::run(seed, Some(mutant)).iter().any(|finding| finding.contains("items"));
-        assert!((0..2_000).any(is_seen), "no history shows {mutant:?}");
-    }
 }
 
 fn play(seeds: Range<u64>) {
@@ -320,20 +310,4 @@ scripts! {
     a_node_takes_over_only_from_a_complete_holder:
         values_survive_a_comparison_with_an_empty_replica needs TakesFromComplete;
     a_day_is_settled_only_by_comparing: a_replica_that_missed_deletes_brings_nothing_back needs SettlesByComparing;
-}
-
-fn is_seen(rule: Rule) {
-    let options = Options { days: true, mutant: Some(Mutant::Breaks(rule)), ..Options::default() };
-    let breaks_ledger = |seed| run(seed, options).findings.iter().any(|finding| finding.contains("ledger"));
-    assert!((0..50).any(breaks_ledger), "no history needs {rule:?}");
-}
-
-#[test]
-fn accepting_the_writes_of_ended_actors_is_seen() {
-    is_seen(Rule::ActorsEnd);
-}
-
-#[test]
-fn removing_a_tombstone_before_its_writer_has_ended_is_seen() {
-    is_seen(Rule::RemoversEnd);
 }

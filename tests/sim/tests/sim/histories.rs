@@ -1,12 +1,11 @@
-//! Simulated histories: new ones with a fixed range of seeds, old ones that once broke a rule, and mutants that
-//! the checkers must notice. A night is enough for 10,000 histories with all kinds of faults:
+//! Simulated histories: new ones with a fixed range of seeds, and old ones that once broke a rule.
+//! A night is enough for 10,000 histories with all kinds of faults:
 //! `cargo run -p shoal-tests --bin sim -- 0 --count 10000 --mix`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use shoal_protocol::object::View;
-use shoal_sim::cluster::mutant::Mutant;
 use shoal_sim::cluster::silence::add_past_silent_replicas;
 use shoal_sim::cluster::{Options, Report, run};
 
@@ -156,33 +155,6 @@ fn one_seed_gives_one_trace() {
     assert_ne!(run(0, Options::default()).hash, run(1, Options::default()).hash);
 }
 
-/// Checks that the mutant breaks a rule in at least one of `MUTANT_SEEDS` histories.
-fn is_seen(mutant: Mutant) {
-    let options = Options { mutant: Some(mutant), ..Options::default() };
-    let seen = (0..MUTANT_SEEDS).any(|seed| !run(seed, options).findings.is_empty());
-    assert!(seen, "no checker sees {mutant:?} in {MUTANT_SEEDS} histories");
-}
-
-macro_rules! mutants {
-    ($($name:ident: $mutant:ident;)*) => { $( #[test] fn $name() { is_seen(Mutant::$mutant); } )* };
-}
-
-mutants! {
-    acks_before_the_sync_are_seen: AckBeforeSync;
-    a_read_quorum_of_one_is_seen: QuorumOfOne;
-    skipping_a_delta_whose_dot_is_covered_is_seen: SkipCovered;
-    repeating_under_a_fresh_dot_is_seen: FreshDot;
-    read_repairs_thrown_away_are_seen: NoRepair;
-    a_hint_forgotten_before_its_target_synced_it_is_seen: HintForgotten;
-    a_comparison_that_skips_a_level_is_seen: SkipLevel;
-    a_comparison_of_truncated_ranges_is_seen: TruncatedRanges;
-    limits_in_merge_are_seen: LimitInMerge;
-    taking_admission_for_an_ack_is_seen: AdmittedIsAck;
-    answering_twice_is_seen: AnswerTwice;
-    never_answering_is_seen: NeverAnswer;
-    waiting_for_a_node_that_stays_away_is_seen: WaitForAll;
-}
-
 /// Seeds that once broke a rule, and the reason.
 const REGRESSIONS: &[(u64, &str)] = &[
     (129, "one node showed a new keyspace that the two others reported as gone"),
@@ -252,5 +224,3 @@ const FAULTS: &[&str] = &[
     "fault disk full",
     "fault clock jump",
 ];
-/// Limit on the histories in which a mutant must be noticed.
-const MUTANT_SEEDS: u64 = 1_000;

@@ -1,0 +1,14 @@
+//! Mutants of Paxos, in the model of conditional writes.
+
+use shoal_sim::conditional::model;
+use shoal_storage::rules::Rule;
+
+#[test]
+fn the_checker_sees_each_broken_rule() {
+    for rule in Rule::CONDITIONAL {
+        let is_seen = |seed| model::run(seed, Some(rule)).iter().any(|finding| finding.contains("not linearizable"));
+        let seed = (0..20_000).find(|seed| is_seen(*seed));
+        println!("{rule:?}: seed {seed:?}");
+        assert!(seed.is_some(), "no history shows {rule:?}");
+    }
+}

@@ -1,0 +1,31 @@
+//! Mutants of tombstone garbage collection, in the model and in simulated clusters.
+
+use shoal_sim::cluster::mutant::Mutant;
+use shoal_sim::cluster::{Options, run};
+use shoal_sim::days::model;
+use shoal_storage::rules::Rule;
+
+#[test]
+fn the_ledger_sees_each_mutant_of_the_model() {
+    use model::Mutant::{ActorsLive, ForgetsAtOnce, NeverBehind, NoComparison, NoHorizon};
+    for mutant in [ActorsLive, NoComparison, NeverBehind, ForgetsAtOnce, NoHorizon] {
+        let is_seen = |seed| model::run(seed, Some(mutant)).iter().any(|finding| finding.contains("items"));
+        assert!((0..2_000).any(is_seen), "no history shows {mutant:?}");
+    }
+}
+
+fn is_seen(rule: Rule) {
+    let options = Options { days: true, mutant: Some(Mutant::Breaks(rule)), ..Options::default() };
+    let breaks_ledger = |seed| run(seed, options).findings.iter().any(|finding| finding.contains("ledger"));
+    assert!((0..50).any(breaks_ledger), "no history needs {rule:?}");
+}
+
+#[test]
+fn accepting_the_writes_of_ended_actors_is_seen() {
+    is_seen(Rule::ActorsEnd);
+}
+
+#[test]
+fn removing_a_tombstone_before_its_writer_has_ended_is_seen() {
+    is_seen(Rule::RemoversEnd);
+}

@@ -1,0 +1,34 @@
+//! Mutants of requests and repair, in random histories.
+
+use shoal_sim::cluster::mutant::Mutant;
+use shoal_sim::cluster::{Options, run};
+
+/// Checks that the mutant breaks a rule in at least one of `MUTANT_SEEDS` histories.
+fn is_seen(mutant: Mutant) {
+    let options = Options { mutant: Some(mutant), ..Options::default() };
+    let seen = (0..MUTANT_SEEDS).any(|seed| !run(seed, options).findings.is_empty());
+    assert!(seen, "no checker sees {mutant:?} in {MUTANT_SEEDS} histories");
+}
+
+macro_rules! mutants {
+    ($($name:ident: $mutant:ident;)*) => { $( #[test] fn $name() { is_seen(Mutant::$mutant); } )* };
+}
+
+mutants! {
+    acks_before_the_sync_are_seen: AckBeforeSync;
+    a_read_quorum_of_one_is_seen: QuorumOfOne;
+    skipping_a_delta_whose_dot_is_covered_is_seen: SkipCovered;
+    repeating_under_a_fresh_dot_is_seen: FreshDot;
+    read_repairs_thrown_away_are_seen: NoRepair;
+    a_hint_forgotten_before_its_target_synced_it_is_seen: HintForgotten;
+    a_comparison_that_skips_a_level_is_seen: SkipLevel;
+    a_comparison_of_truncated_ranges_is_seen: TruncatedRanges;
+    limits_in_merge_are_seen: LimitInMerge;
+    taking_admission_for_an_ack_is_seen: AdmittedIsAck;
+    answering_twice_is_seen: AnswerTwice;
+    never_answering_is_seen: NeverAnswer;
+    waiting_for_a_node_that_stays_away_is_seen: WaitForAll;
+}
+
+/// Limit on the histories in which a mutant must be noticed.
+const MUTANT_SEEDS: u64 = 1_000;
