@@ -364,7 +364,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2_000))]
+    #![proptest_config(ProptestConfig::with_cases(shoal_testkit::tier::count("cases", [200, 2_000, 20_000])))]
 
     /// Every successful operation counts exactly once, a refused one not at all, and an unknown one at most
     /// once.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use shoal_gossip::simulation::{self, Network, feed, member};
 use shoal_gossip::{Gossip, GossipConfig, Input, Member};
 use shoal_protocol::id::NodeId;
+use shoal_testkit::tier;
 
 use crate::{RECOVERY_BOUND, cluster};
 
@@ -114,5 +115,5 @@ fn play(seed: u64) {
 
 #[test]
 fn after_any_faults_all_members_agree_and_stay_in_agreement() {
-    (0..200).for_each(play);
+    tier::seeds([40, 200, 2_000]).for_each(play);
 }

@@ -7,6 +7,7 @@ use shoal_protocol::causality::Dot;
 use shoal_protocol::id::Actor;
 use shoal_protocol::object::{Conflict, Element, Mint, Object, Operation, Value, View, bind, own_total};
 use shoal_protocol::time::{Hlc, WallTime};
+use shoal_testkit::tier;
 
 /// One step of a history.
 #[derive(Clone, Debug)]
@@ -41,7 +42,11 @@ pub(crate) const MINTERS: [Actor; 3] = [Actor::session(20_000, 1), Actor::sessio
 pub(crate) fn config() -> ProptestConfig {
     let config = ProptestConfig { failure_persistence: None, ..ProptestConfig::default() };
     match config.rng_seed {
-        RngSeed::Random => ProptestConfig { rng_seed: RngSeed::Fixed(1), cases: config.cases.max(CASES), ..config },
+        RngSeed::Random => ProptestConfig {
+            rng_seed: RngSeed::Fixed(1),
+            cases: config.cases.max(tier::count("cases", CASES)),
+            ..config
+        },
         RngSeed::Fixed(_) => config,
     }
 }
@@ -149,5 +154,5 @@ fn field() -> impl Strategy<Value = String> {
     prop_oneof![Just("f".to_owned()), Just("g".to_owned())]
 }
 
-/// Cases of each law. All laws together take a second or two.
-const CASES: u32 = 2_000;
+/// Cases of each law, by tier.
+const CASES: [u32; 3] = [2_000, 2_000, 20_000];

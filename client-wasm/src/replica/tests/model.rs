@@ -446,7 +446,7 @@ fn bits(sum: i64) -> Items {
 const BITS_MAX: u32 = 31;
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2_000))]
+    #![proptest_config(ProptestConfig::with_cases(shoal_testkit::tier::count("cases", [200, 2_000, 20_000])))]
 
     /// An acknowledged write happened once, and so did a write that was durable in a browser whose store was
     /// never rolled back. A refused write never happened, an uncertain one at most once. All browsers show the

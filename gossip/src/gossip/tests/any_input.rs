@@ -50,7 +50,7 @@ fn input() -> impl Strategy<Value = Input> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(shoal_testkit::tier::count("cases", [16, 64, 640])))]
 
     /// For any inputs in any order, the outputs report every change of belief once, and the next deadline is
     /// in the future.

@@ -218,7 +218,7 @@ fn objects(sizes: impl IntoIterator<Item = (u32, u64)>) -> Objects {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(40))]
+    #![proptest_config(ProptestConfig::with_cases(shoal_testkit::tier::count("cases", [10, 40, 400])))]
     #[test]
     fn whatever_two_nodes_hold_one_exchange_makes_them_equal(
         shared in proptest::collection::btree_map(0..400u32, 1..4u64, 0..200),

@@ -201,7 +201,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(20_000))]
+        #![proptest_config(ProptestConfig::with_cases(shoal_testkit::tier::count("cases", [2_000, 20_000, 200_000])))]
 
         #[test]
         fn two_replicas_become_equal_whatever_sums_they_have(a in any_counter(), b in any_counter()) {

@@ -18,12 +18,6 @@ pub const STORE_ID: u64 = 0x0123_4567_89ab_cdef;
 /// Eight blocks: a header and space for a few groups.
 pub const OPTIONS: LogOptions = LogOptions { segment_bytes: 8 * 4096, secret: 0 };
 
-/// Returns the seeds to test. `SHOAL_LOG_SEEDS` sets their number for a long run (100,000 crash images take
-/// about 200).
-pub fn seeds(usual: u64) -> std::ops::Range<u64> {
-    0..std::env::var("SHOAL_WAL_SEEDS").map_or(usual, |count| count.parse().unwrap())
-}
-
 pub type SimLog = Log<SimLogFile>;
 
 /// Creates a record with `bytes` of content derived from its lsn.

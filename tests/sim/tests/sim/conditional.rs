@@ -3,7 +3,6 @@
 //! For more histories: `cargo run -p shoal-tests --all-features --bin model -- 0 --count 100000 --consistent`, and
 //! `--bin sim -- 0 --count 1000 --mix --consistent`.
 
-use std::ops::Range;
 use std::time::Duration;
 
 use shoal_protocol::conditional::{Ballot, Change, VoteAsk};
@@ -13,32 +12,31 @@ use shoal_sim::cluster::faults::Act;
 use shoal_sim::cluster::stage::{CONSISTENT, Stage};
 use shoal_sim::cluster::{Options, run};
 use shoal_sim::conditional::model;
+use shoal_testkit::tier;
 
 const INCREMENT: Change = Change::Add { by: 1, least: None, most: None };
 
 #[test]
 fn the_histories_of_the_model_are_linearizable() {
-    for seed in 0..500 {
+    for seed in tier::seeds([100, 500, 500]) {
         assert_eq!(model::run(seed, None).join("\n"), "", "seed {seed}");
-    }
-}
-
-fn play(seeds: Range<u64>) {
-    let mut seen = Vec::new();
-    for seed in seeds {
-        let report = run(seed, Options { consistent: true, mix: true, ..Options::default() });
-        let again = format!("cargo run -p shoal-tests --bin sim -- {seed} --mix --consistent --trace");
-        assert!(report.findings.is_empty(), "{}{}\nto see it: {again}", report.scenario, report.findings.join("\n"));
-        seen.extend(report.figures.into_keys());
-    }
-    for ending in ["conditional writes made", "locks acquired", "changed", "too_little", "held", "fenced"] {
-        assert!(seen.contains(&ending), "no call has ended with: {ending}");
     }
 }
 
 #[test]
 fn the_histories_of_whole_nodes_are_linearizable() {
-    play(0..20);
+    let mut seen = Vec::new();
+    for seed in tier::seeds([3, 20, 20]) {
+        let report = run(seed, Options { consistent: true, mix: true, ..Options::default() });
+        let again = format!("cargo run -p shoal-tests --bin sim -- {seed} --mix --consistent --trace");
+        assert!(report.findings.is_empty(), "{}{}\nto see it: {again}", report.scenario, report.findings.join("\n"));
+        seen.extend(report.figures.into_keys());
+    }
+    tier::coverage(|| {
+        for ending in ["conditional writes made", "locks acquired", "changed", "too_little", "held", "fenced"] {
+            assert!(seen.contains(&ending), "no call has ended with: {ending}");
+        }
+    });
 }
 
 #[test]

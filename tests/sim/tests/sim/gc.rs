@@ -19,6 +19,7 @@ use shoal_sim::cluster::stage::{CONSISTENT, Stage, USUAL};
 use shoal_sim::cluster::{Options, run};
 use shoal_sim::days::model;
 use shoal_storage::rules::Rule;
+use shoal_testkit::tier;
 
 const DAY_S: u64 = 5;
 const DAYS: ForgettingConfig = ForgettingConfig { day_ms: DAY_S as usize * 1_000, away_days: 3 };
@@ -53,29 +54,20 @@ fn act_on(stage: &mut Stage, act: fn(usize) -> Act, nodes: &[usize]) {
 }
 
 #[test]
-fn the_model_keeps_its_promises_in_10_000_histories() {
-    (0..10_000).for_each(|seed| assert_eq!(model::run(seed, None), [""; 0], "seed {seed}"));
+fn the_model_keeps_its_promises_in_random_histories() {
+    tier::seeds([300, 2_000, 10_000]).for_each(|seed| assert_eq!(model::run(seed, None), [""; 0], "seed {seed}"));
 }
 
-fn play(seeds: Range<u64>) {
+#[test]
+fn a_cluster_that_purges_keeps_its_promises_in_random_histories() {
     let mut floors_count = 0;
-    for seed in seeds {
+    for seed in tier::seeds([2, 12, 50]) {
         let report = run(seed, Options { days: true, ..Options::default() });
         let again = format!("cargo run -p shoal-tests --bin sim -- {seed} --days --trace");
         assert!(report.findings.is_empty(), "{}{}\nto see it: {again}", report.scenario, report.findings.join("\n"));
         floors_count += report.figures.get("reads with a floor").copied().unwrap_or_default();
     }
-    assert!(floors_count > 0, "nothing was purged");
-}
-
-#[test]
-fn a_cluster_that_forgets_keeps_its_promises_in_the_first_25_histories() {
-    play(0..25);
-}
-
-#[test]
-fn a_cluster_that_forgets_keeps_its_promises_in_the_second_25_histories() {
-    play(25..50);
+    tier::coverage(|| assert!(floors_count > 0, "nothing was purged"));
 }
 
 #[test]

@@ -8,6 +8,7 @@ use std::time::Duration;
 use shoal_protocol::object::View;
 use shoal_sim::cluster::silence::add_past_silent_replicas;
 use shoal_sim::cluster::{Options, Report, run};
+use shoal_testkit::tier;
 
 /// All kinds of faults at once: nodes join and leave, disks are lost or restored, bits flip.
 const MIX: Options = Options {
@@ -42,48 +43,36 @@ fn explain(report: &Report) -> String {
 }
 
 fn must_happen(figures: &BTreeMap<&'static str, u64>, all: &[&str]) {
-    for what in all {
-        assert!(figures.contains_key(what), "there was no `{what}`: {figures:#?}");
-    }
-}
-
-macro_rules! histories {
-    ($($name:ident: $seeds:expr;)*) => { $( #[test] fn $name() { play($seeds, MIX); } )* };
-}
-
-// There is a test for each range, so that they run in parallel.
-histories! {
-    a_changing_cluster_keeps_its_promises_in_the_second_125_histories: 125..250;
-    a_changing_cluster_keeps_its_promises_in_the_third_125_histories: 250..375;
-    a_changing_cluster_keeps_its_promises_in_the_fourth_125_histories: 375..500;
-    a_changing_cluster_keeps_its_promises_in_the_fifth_125_histories: 500..625;
-    a_changing_cluster_keeps_its_promises_in_the_sixth_125_histories: 625..750;
-    a_changing_cluster_keeps_its_promises_in_the_seventh_125_histories: 750..875;
-    a_changing_cluster_keeps_its_promises_in_the_eighth_125_histories: 875..1000;
+    tier::coverage(|| {
+        for what in all {
+            assert!(figures.contains_key(what), "there was no `{what}`: {figures:#?}");
+        }
+    });
 }
 
 /// These histories also show that the mix contains every kind of change.
 #[test]
-fn a_changing_cluster_keeps_its_promises_in_the_first_125_histories_which_see_every_change() {
-    must_happen(&play(0..125, MIX), CHANGES);
+fn a_changing_cluster_keeps_its_promises_in_histories_which_see_every_change() {
+    must_happen(&play(tier::seeds([16, 125, 1_000]), MIX), CHANGES);
 }
 
 /// Here all nodes stay in the cluster. Some keyspaces need only one ack for a write, and some nodes stay away
 /// until the end.
 #[test]
-fn a_cluster_keeps_its_promises_in_200_histories_which_see_every_fault() {
-    must_happen(&play(0..200, Options::default()), FAULTS);
+fn a_cluster_keeps_its_promises_in_histories_which_see_every_fault() {
+    must_happen(&play(tier::seeds([20, 200, 200]), Options::default()), FAULTS);
 }
 
 /// Watchers continue at other nodes with their cursors, while nodes fail, lose their disks, join and leave.
 #[test]
 fn watchers_have_seen_the_final_state_of_every_key() {
+    let count = tier::count("triples of seeds", [2, 15, 50]);
     let (mut changes, mut restarts) = (0, 0);
     for (options, how, seeds) in [
-        (Options { watches: true, ..Options::default() }, "--watches", (0..100).collect()),
+        (Options { watches: true, ..Options::default() }, "--watches", (0..2 * count).collect()),
         // Seed 66 once failed: a hint reached a node that had given its partition away, and was dropped with
         // the node's rows.
-        (Options { watches: true, ..MIX }, "--watches --mix", (0..50).chain([66]).collect::<Vec<u64>>()),
+        (Options { watches: true, ..MIX }, "--watches --mix", (0..count).chain([66]).collect::<Vec<u64>>()),
     ] {
         for seed in seeds {
             let report = run(seed, options);
@@ -92,25 +81,28 @@ fn watchers_have_seen_the_final_state_of_every_key() {
             restarts += report.figures.get("watches restarted").copied().unwrap_or_default();
         }
     }
-    assert!(
-        changes > 10_000 && restarts > 0,
-        "the histories have too few events: {changes} changes, {restarts} restarts of watches"
-    );
+    tier::coverage(|| {
+        assert!(
+            changes > 200 * count && restarts > 0,
+            "the histories have too few events: {changes} changes, {restarts} restarts of watches"
+        )
+    });
 }
 
 #[test]
 fn nodes_with_several_workers_keep_their_promises() {
     let several = Options { workers: true, ..MIX };
-    must_happen(&play(0..40, several), &["messages between workers"]);
-    play(60..75, Options { watches: true, ..several });
-    play(75..90, Options { consistent: true, ..several });
-    play(90..95, Options { days: true, ..several });
+    let count = tier::count("seeds of each kind", [1, 5, 40]);
+    must_happen(&play(0..count, several), &["messages between workers"]);
+    play(60..60 + count, Options { watches: true, ..several });
+    play(75..75 + count, Options { consistent: true, ..several });
+    play(90..90 + count, Options { days: true, ..several });
 }
 
 /// In every tenth history, one session crowds a key.
 #[test]
 fn a_write_to_a_crowded_key_counts_twice_only_after_an_unknown_outcome() {
-    let figures = play((202..1_200).step_by(10), Options::default());
+    let figures = play(tier::seeds([4, 100, 100]).map(|n| 202 + 10 * n), Options::default());
     must_happen(&figures, &["fallen back", "fallen back after an unknown outcome"]);
 }
 
@@ -148,7 +140,7 @@ fn a_write_without_a_session_is_acknowledged_within_half_a_second_and_counts_onc
 
 #[test]
 fn one_seed_gives_one_trace() {
-    for seed in 0..20 {
+    for seed in tier::seeds([2, 5, 20]) {
         let [first, second] = [0, 1].map(|_| run(seed, Options::default()));
         assert_eq!((first.hash, first.events), (second.hash, second.events), "seed {seed} gave two histories");
     }

@@ -1,11 +1,9 @@
-//! The oracle agrees with every read of 100,000 random histories, and notices every broken rule.
+//! The oracle agrees with every read of random histories, and notices every broken rule.
 
 use std::ops::Range;
 
 use shoal_sim::oracle::{Fault, Mutant, explain, run};
-
-/// Number of histories in each of the eight parts.
-const PART: u64 = 12_500;
+use shoal_testkit::tier;
 
 fn agrees_on(seeds: Range<u64>) {
     for seed in seeds {
@@ -15,25 +13,9 @@ fn agrees_on(seeds: Range<u64>) {
     }
 }
 
-/// There is a test for each part, so that they run in parallel.
-macro_rules! parts {
-    ($($name:ident = $part:literal),*) => {
-        $(#[test]
-        fn $name() {
-            agrees_on($part * PART..($part + 1) * PART);
-        })*
-    };
-}
-
-parts! {
-    the_oracle_agrees_on_histories_of_part_0 = 0,
-    the_oracle_agrees_on_histories_of_part_1 = 1,
-    the_oracle_agrees_on_histories_of_part_2 = 2,
-    the_oracle_agrees_on_histories_of_part_3 = 3,
-    the_oracle_agrees_on_histories_of_part_4 = 4,
-    the_oracle_agrees_on_histories_of_part_5 = 5,
-    the_oracle_agrees_on_histories_of_part_6 = 6,
-    the_oracle_agrees_on_histories_of_part_7 = 7
+#[test]
+fn the_oracle_agrees_on_random_histories() {
+    agrees_on(tier::seeds([2_000, 10_000, 100_000]));
 }
 
 #[test]
@@ -43,7 +25,7 @@ fn the_same_seed_gives_the_same_history() {
     }
 }
 
-/// Checks seeds outside of the parts that once found an error. So far only mutants have caused such errors: each
+/// Checks further seeds that once found an error. So far only mutants have caused such errors: each
 /// seed must still catch its mutant, and must find nothing without it.
 #[test]
 fn the_oracle_agrees_on_histories_that_once_found_an_error() {

@@ -25,6 +25,7 @@
 use shoal_sim::cluster::stories::STORIES;
 use shoal_sim::cluster::story::Story;
 use shoal_sim::cluster::{Options, run};
+use shoal_testkit::tier;
 
 fn story(name: &str) -> Option<&'static Story> {
     STORIES.iter().find(|(known, _)| *known == name).map(|(_, story)| story)
@@ -32,7 +33,7 @@ fn story(name: &str) -> Option<&'static Story> {
 
 fn told(name: &str) {
     let story = story(name);
-    for seed in 0..SEEDS {
+    for seed in tier::seeds(SEEDS) {
         let report = run(seed, Options { story, ..Options::default() });
         let again = format!("cargo run -p shoal-tests --bin sim -- {seed} --story {name} --trace");
         assert!(report.findings.is_empty(), "{}\nto see it: {again}", report.findings.join("\n"));
@@ -79,5 +80,5 @@ stories! {
     a_loss_of_power_while_nodes_join_and_leave_loses_nothing
 }
 
-/// Number of seeds for each story. They differ in timing, in the disks, and in the clients' other operations.
-const SEEDS: u64 = 5;
+/// Number of seeds for each story, by tier. They differ in timing, in the disks, and in the clients' other operations.
+const SEEDS: [u64; 3] = [1, 2, 5];

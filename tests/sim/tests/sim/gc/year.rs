@@ -40,8 +40,9 @@ fn the_bytes_of_a_session_store_a_shop_and_a_chat_stay_flat_for_a_year() {
     let mut business = Business { stage, sessions, shop, chat, sold: 0 };
 
     // In each month one node is away for a week. Every second one comes back with an empty disk.
+    let days = MONTH * tier::count("months", [3, 3, 12]);
     let mut monthly_bytes = Vec::new();
-    for day in 0..12 * MONTH {
+    for day in 0..days {
         let (month, date) = (day / MONTH, day % MONTH);
         let node = 1 + month as usize % 4;
         match date {
@@ -60,13 +61,13 @@ fn the_bytes_of_a_session_store_a_shop_and_a_chat_stay_flat_for_a_year() {
     let Business { mut stage, sold, .. } = business;
     assert!(monthly_bytes.iter().all(|bytes| *bytes < monthly_bytes[1] * 5 / 4), "{monthly_bytes:?}");
 
-    let last_week = 12 * MONTH - WEEK..12 * MONTH;
+    let last_week = days - WEEK..days;
     assert_eq!(view(&mut stage, shop, SOLD), View::Counter(sold));
     assert_eq!(
         view(&mut stage, shop, CARTS),
         View::Set(last_week.clone().map(|day| Element::Int(day.into())).collect())
     );
-    let messages = (0..12 * MONTH).filter(|day| view(&mut stage, chat, *day) != View::Absent);
+    let messages = (0..days).filter(|day| view(&mut stage, chat, *day) != View::Absent);
     assert!(messages.eq(last_week));
 }
 

@@ -10,6 +10,7 @@ use shoal_protocol::time::Instant;
 use shoal_sim::cluster::disk::{SimDisk, Survival};
 use shoal_sim::storage::{History, Rig, check, partition, random};
 use shoal_storage::{Compaction, RowKey};
+use shoal_testkit::tier;
 
 const STAYS: KeyspaceId = KeyspaceId(0);
 const DROPPED: KeyspaceId = KeyspaceId(9);
@@ -78,7 +79,8 @@ fn a_compaction_gives_space_back_and_loses_nothing_at_any_crash_or_disk_error() 
 
     // Most operations write pages of the copy. Those around its rename are among the last ones.
     let mut outcomes = BTreeSet::new();
-    for point in (1..=count).filter(|point| point + 90 > count || point.is_multiple_of(17)) {
+    let points = (1..=count).filter(|point| point + 90 > count || point.is_multiple_of(17));
+    for point in tier::sample("fault points", 10, points) {
         let disk = filled.copy();
         if point.is_multiple_of(3) {
             disk.error_at(point)
@@ -92,5 +94,5 @@ fn a_compaction_gives_space_back_and_loses_nothing_at_any_crash_or_disk_error() 
         assert_eq!(Rig::open(&image).unwrap().scan_all(STAYS).rows.len(), 70, "fault at {point}");
         assert!(image.files().iter().all(|(name, _)| name != "rows.redb.new"));
     }
-    assert_eq!(outcomes.len(), 2, "faults before and after the rename");
+    tier::coverage(|| assert_eq!(outcomes.len(), 2, "faults before and after the rename"));
 }

@@ -2,13 +2,14 @@
 
 use shoal_sim::cluster::disk::{SimDisk, Survival};
 use shoal_sim::storage::{Rig, check, workload};
+use shoal_testkit::tier;
 
 const TURNS: usize = 20;
 
 #[test]
 fn a_crash_at_any_point_loses_nothing_synced() {
     let mut images = 0;
-    let wanted = images_wanted(5_000);
+    let wanted = tier::count("crash images", [200, 2_000, 100_000]);
     for seed in 0.. {
         if images >= wanted {
             break;
@@ -20,7 +21,7 @@ fn a_crash_at_any_point_loses_nothing_synced() {
             continue;
         }
 
-        for point in 1..=whole.operations() {
+        for point in tier::sample("crash points", 60, 1..=whole.operations()) {
             for survival in Survival::ALL {
                 let disk = SimDisk::default();
                 disk.crash_at(point);
@@ -36,7 +37,7 @@ fn a_crash_at_any_point_loses_nothing_synced() {
 #[test]
 fn a_second_crash_during_recovery_loses_nothing_synced() {
     let mut images = 0;
-    let wanted = images_wanted(2_500);
+    let wanted = tier::count("crash images", [100, 1_000, 100_000]);
     for seed in 0.. {
         if images >= wanted {
             break;
@@ -44,7 +45,7 @@ fn a_second_crash_during_recovery_loses_nothing_synced() {
         let whole = SimDisk::default();
         workload(&whole, seed, TURNS);
 
-        for point in (1..=whole.operations()).step_by(11) {
+        for point in tier::sample("first crash points", 4, (1..=whole.operations()).step_by(11)) {
             let disk = SimDisk::default();
             disk.crash_at(point);
             let history = workload(&disk, seed, TURNS);
@@ -70,10 +71,4 @@ fn a_second_crash_during_recovery_loses_nothing_synced() {
             }
         }
     }
-}
-
-/// Number of crash images to test; `SHOAL_CRASH_IMAGES` raises it for a long run.
-fn images_wanted(count: u64) -> u64 {
-    let wanted = std::env::var("SHOAL_CRASH_IMAGES").ok();
-    wanted.map_or(count, |wanted| wanted.parse().expect("SHOAL_CRASH_IMAGES is a number"))
 }

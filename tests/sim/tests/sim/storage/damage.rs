@@ -10,6 +10,7 @@ use shoal_sim::storage::{History, KEYS_COUNT, LWW, Rig, SIBLINGS, below, key, op
 use shoal_storage::engine::wal::BLOCK_BYTES;
 use shoal_storage::engine::{Disk, Doubt, Engine, Lane, OpenError, OpenOptions};
 use shoal_storage::{RowKey, StoreDone, StoreEvent, StoreFailure};
+use shoal_testkit::tier;
 
 /// The behaviour of a store with a flipped bit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,19 +31,19 @@ enum Outcome {
 #[test]
 fn data_with_a_flipped_bit_is_never_returned() {
     let outcomes = flip_bits(Doubt::Nothing);
-    assert!(outcomes.get(&Outcome::Named).is_some_and(|count| *count > 20), "{outcomes:?}");
+    tier::coverage(|| assert!(outcomes.get(&Outcome::Named).is_some_and(|count| *count > 20), "{outcomes:?}"));
     // redb looks up keys in pages that it does not verify. The test limits the share of such misses, so that
     // it notices a change in redb.
     let missing = outcomes.get(&Outcome::Missing).copied().unwrap_or(0);
     let all: usize = outcomes.values().sum();
 
-    assert!(missing * 50 < all, "{outcomes:?}");
+    tier::coverage(|| assert!(missing * 50 < all, "{outcomes:?}"));
 }
 
 #[test]
 fn with_verified_pages_a_flipped_bit_never_hides_a_row() {
     let outcomes = flip_bits(Doubt::Pages);
-    assert!(outcomes.get(&Outcome::Refused).is_some_and(|count| *count > 100), "{outcomes:?}");
+    tier::coverage(|| assert!(outcomes.get(&Outcome::Refused).is_some_and(|count| *count > 100), "{outcomes:?}"));
     assert_eq!(outcomes.get(&Outcome::Missing), None, "{outcomes:?}");
 }
 
@@ -53,7 +54,8 @@ fn flip_bits(doubt: Doubt) -> BTreeMap<Outcome, usize> {
     let objects = history.objects(history.applied.len());
     let mut outcomes = BTreeMap::new();
     let mut random = random(1);
-    for (file, flips) in [("rows.redb", 3_000), ("meta.redb", 300)] {
+    let count = tier::count("flipped bits in the rows", [200, 3_000, 3_000]);
+    for (file, flips) in [("rows.redb", count), ("meta.redb", count / 10)] {
         let used: Vec<usize> = used_bytes(&disk.bytes(file));
         for _ in 0..flips {
             let byte = used[below(&mut random, used.len() as u64) as usize];

@@ -4,6 +4,7 @@ use shoal_sim::cluster::disk::{SimDisk, Space, Survival};
 use shoal_sim::storage::{History, KEYS_COUNT, Rig, check, key, options, random, workload};
 use shoal_storage::engine::{OpenError, OpenOptions};
 use shoal_storage::{StoreEvent, StoreFailure};
+use shoal_testkit::tier;
 
 const TURNS: usize = 20;
 
@@ -11,7 +12,7 @@ const TURNS: usize = 20;
 fn an_io_error_at_any_point_loses_nothing_synced() {
     let whole = SimDisk::default();
     workload(&whole, 1, TURNS);
-    for point in 1..=whole.operations() {
+    for point in tier::sample("error points", 25, 1..=whole.operations()) {
         let disk = SimDisk::default();
         disk.error_at(point);
         let history = workload(&disk, 1, TURNS);
@@ -29,7 +30,7 @@ fn after_an_io_error_the_store_does_not_rely_on_writes_that_were_not_synced() {
     workload(&whole, 1, TURNS);
 
     let mut failed = 0;
-    for point in 1..=whole.operations() {
+    for point in tier::sample("error points", 25, 1..=whole.operations()) {
         let disk = SimDisk::default();
         let Ok(mut rig) = Rig::open(&disk) else { panic!("a healthy disk") };
         let mut history = History::default();
@@ -46,7 +47,7 @@ fn after_an_io_error_the_store_does_not_rely_on_writes_that_were_not_synced() {
         check(&disk.crash(Survival::Nothing, point), &history, &what);
     }
 
-    assert!(failed > 100, "{failed} errors were met");
+    tier::coverage(|| assert!(failed > 100, "{failed} errors were met"));
 }
 
 #[test]

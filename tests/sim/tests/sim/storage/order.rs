@@ -10,6 +10,7 @@ use shoal_sim::cluster::disk::{SimDisk, Survival};
 use shoal_sim::storage::{History, KEYS_COUNT, LWW, Rig, SIBLINGS, below, key, options, partition, random};
 use shoal_storage::engine::Engine;
 use shoal_storage::{RepairEvent, RowKey, ScanId, ScanPage, StoreDone, StoreEffect, StoreEvent, StoreFailure, Visible};
+use shoal_testkit::tier;
 
 /// A running scan: its request, the rows returned so far, and the rows that it must return.
 struct Walk {
@@ -42,7 +43,7 @@ struct World {
 #[test]
 fn in_any_order_of_completions_reads_are_current_and_only_durable_writes_are_acknowledged() {
     let (mut walks_finished, mut failures, mut synced) = (0, 0, 0);
-    for seed in 0..60 {
+    for seed in tier::seeds([6, 60, 60]) {
         let mut world = World::new(seed);
         for _ in 0..900 {
             world.step();
@@ -52,7 +53,9 @@ fn in_any_order_of_completions_reads_are_current_and_only_durable_writes_are_ack
         walks_finished += world.walks_finished;
         failures += world.failures;
     }
-    assert!(walks_finished > 500 && failures > 100 && synced > 5_000, "{walks_finished} {failures} {synced}");
+    tier::coverage(|| {
+        assert!(walks_finished > 500 && failures > 100 && synced > 5_000, "{walks_finished} {failures} {synced}")
+    });
 }
 
 impl World {

@@ -4,7 +4,8 @@
 use shoal_protocol::id::Lsn;
 use shoal_sim::cluster::disk::{SimDisk, Survival};
 use shoal_sim::storage::random;
-use shoal_sim::storage::wal::{History, open_whole, record, seeds};
+use shoal_sim::storage::wal::{History, open_whole, record};
+use shoal_testkit::tier;
 
 const STEPS: usize = 40;
 
@@ -38,7 +39,7 @@ fn check(image: &SimDisk, history: &History, what: &str) {
 #[test]
 fn a_crash_at_any_point_loses_nothing_synced_and_is_not_reported_as_damage() {
     let (mut images, mut eventful) = (0, 0);
-    let seeds = seeds(16);
+    let seeds = tier::seeds([1, 16, 240]);
     for seed in seeds.clone() {
         let whole = SimDisk::default();
         let history = work(&whole, 0, seed, STEPS);
@@ -53,14 +54,16 @@ fn a_crash_at_any_point_loses_nothing_synced_and_is_not_reported_as_damage() {
             }
         }
     }
-    assert!(images > 5_000, "{images} images");
-    assert!(2 * eventful > seeds.end, "only {eventful} seeds release segments and reopen the WAL");
+    tier::coverage(|| {
+        assert!(images > 5_000, "{images} images");
+        assert!(2 * eventful > seeds.end, "only {eventful} seeds release segments and reopen the WAL");
+    });
 }
 
 #[test]
 fn a_second_crash_during_or_after_recovery_loses_nothing_synced() {
     let mut images = 0;
-    for seed in seeds(8) {
+    for seed in tier::seeds([1, 8, 240]) {
         let whole = SimDisk::default();
         work(&whole, 0, seed, STEPS);
         for point in (1..=whole.operations()).step_by(3) {
@@ -84,5 +87,5 @@ fn a_second_crash_during_or_after_recovery_loses_nothing_synced() {
         }
     }
 
-    assert!(images > 3_000, "{images} images");
+    tier::coverage(|| assert!(images > 3_000, "{images} images"));
 }

@@ -3,12 +3,13 @@
 use shoal_protocol::id::Lsn;
 use shoal_sim::cluster::disk::{SimDisk, Space, Survival};
 use shoal_sim::storage::random;
-use shoal_sim::storage::wal::{History, OPTIONS, open_whole, record, seeds};
+use shoal_sim::storage::wal::{History, OPTIONS, open_whole, record};
 use shoal_storage::StoreFailure;
+use shoal_testkit::tier;
 
 #[test]
 fn records_returned_after_an_error_survive_a_power_loss() {
-    for seed in seeds(6) {
+    for seed in tier::seeds([1, 6, 240]) {
         let whole = SimDisk::default();
         History::default().work(&whole, &mut random(seed), 40).unwrap();
         for point in 1..=whole.operations() {
