@@ -7,8 +7,6 @@ use shoal_storage::rules::Rule;
 fn the_checker_sees_each_broken_rule() {
     for rule in Rule::CONDITIONAL {
         let is_seen = |seed| model::run(seed, Some(rule)).iter().any(|finding| finding.contains("not linearizable"));
-        let seed = (0..20_000).find(|seed| is_seen(*seed));
-        println!("{rule:?}: seed {seed:?}");
-        assert!(seed.is_some(), "no history shows {rule:?}");
+        crate::search(rule, 20_000, is_seen);
     }
 }

@@ -10,14 +10,14 @@ fn the_ledger_sees_each_mutant_of_the_model() {
     use model::Mutant::{ActorsLive, ForgetsAtOnce, NeverBehind, NoComparison, NoHorizon};
     for mutant in [ActorsLive, NoComparison, NeverBehind, ForgetsAtOnce, NoHorizon] {
         let is_seen = |seed| model::run(seed, Some(mutant)).iter().any(|finding| finding.contains("items"));
-        assert!((0..2_000).any(is_seen), "no history shows {mutant:?}");
+        crate::search(mutant, 2_000, is_seen);
     }
 }
 
 fn is_seen(rule: Rule) {
     let options = Options { days: true, mutant: Some(Mutant::Breaks(rule)), ..Options::default() };
     let breaks_ledger = |seed| run(seed, options).findings.iter().any(|finding| finding.contains("ledger"));
-    assert!((0..50).any(breaks_ledger), "no history needs {rule:?}");
+    crate::search(rule, 50, breaks_ledger);
 }
 
 #[test]

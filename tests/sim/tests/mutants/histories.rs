@@ -6,8 +6,7 @@ use shoal_sim::cluster::{Options, run};
 /// Checks that the mutant breaks a rule in at least one of `MUTANT_SEEDS` histories.
 fn is_seen(mutant: Mutant) {
     let options = Options { mutant: Some(mutant), ..Options::default() };
-    let seen = (0..MUTANT_SEEDS).any(|seed| !run(seed, options).findings.is_empty());
-    assert!(seen, "no checker sees {mutant:?} in {MUTANT_SEEDS} histories");
+    crate::search(mutant, MUTANT_SEEDS, |seed| !run(seed, options).findings.is_empty());
 }
 
 macro_rules! mutants {

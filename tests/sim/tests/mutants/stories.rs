@@ -9,8 +9,8 @@ use shoal_storage::rules::Rule;
 fn is_seen(mutant: Mutant, name: &str) {
     let story = STORIES.iter().find(|(known, _)| *known == name).map(|(_, story)| story);
     let options = Options { story, mutant: Some(mutant), ..Options::default() };
-    let seen = (0..MUTANT_SEEDS).any(|seed| !run(seed, options).findings.is_empty());
-    assert!(options.story.is_some() && seen, "{mutant:?} is not seen in {MUTANT_SEEDS} runs of {name}");
+    assert!(story.is_some(), "unknown story {name}");
+    crate::search(mutant, MUTANT_SEEDS, |seed| !run(seed, options).findings.is_empty());
 }
 
 macro_rules! rules {

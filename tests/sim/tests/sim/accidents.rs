@@ -7,6 +7,7 @@ use shoal_protocol::id::Class;
 use shoal_protocol::object::Conflict;
 use shoal_sim::cluster::faults::Act;
 use shoal_sim::cluster::stage::{Stage, USUAL};
+use shoal_testkit::tier;
 
 const YEAR: Duration = Duration::from_secs(365 * 86_400);
 /// Seconds in which nodes notice that others have gone or come.
@@ -92,10 +93,14 @@ fn recovers(nodes_count: usize, wiped_count: usize, gone_count: usize) {
 
 #[test]
 fn a_cluster_with_one_intact_store_serves_again_when_the_nodes_that_are_gone_were_removed() {
+    let mut cases = Vec::new();
     for nodes_count in [3, 5] {
         for wiped_count in 0..nodes_count {
-            (0..nodes_count - wiped_count).for_each(|gone_count| recovers(nodes_count, wiped_count, gone_count));
+            cases.extend((0..nodes_count - wiped_count).map(|gone_count| (nodes_count, wiped_count, gone_count)));
         }
+    }
+    for (nodes_count, wiped_count, gone_count) in tier::sample("accidents", 4, cases) {
+        recovers(nodes_count, wiped_count, gone_count);
     }
 }
 

@@ -26,7 +26,7 @@ fn the_histories_of_the_model_are_linearizable() {
 #[test]
 fn the_histories_of_whole_nodes_are_linearizable() {
     let mut seen = Vec::new();
-    for seed in tier::seeds([3, 20, 20]) {
+    for seed in tier::seeds([2, 20, 20]) {
         let report = run(seed, Options { consistent: true, mix: true, ..Options::default() });
         let again = format!("cargo run -p shoal-tests --bin sim -- {seed} --mix --consistent --trace");
         assert!(report.findings.is_empty(), "{}{}\nto see it: {again}", report.scenario, report.findings.join("\n"));

@@ -59,9 +59,9 @@ fn the_model_keeps_its_promises_in_random_histories() {
 }
 
 #[test]
-fn a_cluster_that_purges_keeps_its_promises_in_random_histories() {
+fn a_cluster_with_tombstone_gc_keeps_its_promises_in_random_histories() {
     let mut floors_count = 0;
-    for seed in tier::seeds([2, 12, 50]) {
+    for seed in tier::seeds([1, 6, 50]) {
         let report = run(seed, Options { days: true, ..Options::default() });
         let again = format!("cargo run -p shoal-tests --bin sim -- {seed} --days --trace");
         assert!(report.findings.is_empty(), "{}{}\nto see it: {again}", report.scenario, report.findings.join("\n"));

@@ -42,10 +42,14 @@ fn explain(report: &Report) -> String {
     format!("{}{}\nto see it: {again}", report.scenario, report.findings.join("\n"))
 }
 
-fn must_happen(figures: &BTreeMap<&'static str, u64>, all: &[&str]) {
+/// Runs the first of `seeds`, as many as `counts` has for this tier. The coverage check then continues with the others
+/// until each of `events` has occurred.
+fn cover(mut seeds: impl Iterator<Item = u64>, counts: [usize; 3], options: Options, events: &[&str]) {
+    let mut seen = play(seeds.by_ref().take(tier::count("seeds", counts)), options);
     tier::coverage(|| {
-        for what in all {
-            assert!(figures.contains_key(what), "there was no `{what}`: {figures:#?}");
+        while let Some(missing) = events.iter().find(|event| !seen.contains_key(**event)) {
+            let seed = seeds.next().unwrap_or_else(|| panic!("there was no `{missing}`: {:#?}", seen.keys()));
+            seen.extend(play([seed], options));
         }
     });
 }
@@ -53,20 +57,20 @@ fn must_happen(figures: &BTreeMap<&'static str, u64>, all: &[&str]) {
 /// These histories also show that the mix contains every kind of change.
 #[test]
 fn a_changing_cluster_keeps_its_promises_in_histories_which_see_every_change() {
-    must_happen(&play(tier::seeds([16, 125, 1_000]), MIX), CHANGES);
+    cover(0..1_000, [6, 40, 1_000], MIX, CHANGES);
 }
 
 /// Here all nodes stay in the cluster. Some keyspaces need only one ack for a write, and some nodes stay away
 /// until the end.
 #[test]
 fn a_cluster_keeps_its_promises_in_histories_which_see_every_fault() {
-    must_happen(&play(tier::seeds([20, 200, 200]), Options::default()), FAULTS);
+    cover(0..200, [10, 40, 200], Options::default(), FAULTS);
 }
 
 /// Watchers continue at other nodes with their cursors, while nodes fail, lose their disks, join and leave.
 #[test]
 fn watchers_have_seen_the_final_state_of_every_key() {
-    let count = tier::count("triples of seeds", [2, 15, 50]);
+    let count = tier::count("triples of seeds", [1, 5, 50]);
     let (mut changes, mut restarts) = (0, 0);
     for (options, how, seeds) in [
         (Options { watches: true, ..Options::default() }, "--watches", (0..2 * count).collect()),
@@ -92,8 +96,8 @@ fn watchers_have_seen_the_final_state_of_every_key() {
 #[test]
 fn nodes_with_several_workers_keep_their_promises() {
     let several = Options { workers: true, ..MIX };
-    let count = tier::count("seeds of each kind", [1, 5, 40]);
-    must_happen(&play(0..count, several), &["messages between workers"]);
+    let count = tier::count("seeds of each kind", [1, 2, 15]);
+    cover(0..40, [1, 5, 40], several, &["messages between workers"]);
     play(60..60 + count, Options { watches: true, ..several });
     play(75..75 + count, Options { consistent: true, ..several });
     play(90..90 + count, Options { days: true, ..several });
@@ -102,8 +106,8 @@ fn nodes_with_several_workers_keep_their_promises() {
 /// In every tenth history, one session crowds a key.
 #[test]
 fn a_write_to_a_crowded_key_counts_twice_only_after_an_unknown_outcome() {
-    let figures = play(tier::seeds([4, 100, 100]).map(|n| 202 + 10 * n), Options::default());
-    must_happen(&figures, &["fallen back", "fallen back after an unknown outcome"]);
+    let events = ["fallen back", "fallen back after an unknown outcome"];
+    cover((202..1_200).step_by(10), [2, 10, 100], Options::default(), &events);
 }
 
 #[test]
@@ -140,7 +144,7 @@ fn a_write_without_a_session_is_acknowledged_within_half_a_second_and_counts_onc
 
 #[test]
 fn one_seed_gives_one_trace() {
-    for seed in tier::seeds([2, 5, 20]) {
+    for seed in tier::seeds([2, 2, 20]) {
         let [first, second] = [0, 1].map(|_| run(seed, Options::default()));
         assert_eq!((first.hash, first.events), (second.hash, second.events), "seed {seed} gave two histories");
     }

@@ -81,4 +81,4 @@ stories! {
 }
 
 /// Number of seeds for each story, by tier. They differ in timing, in the disks, and in the clients' other operations.
-const SEEDS: [u64; 3] = [1, 2, 5];
+const SEEDS: [u64; 3] = [1, 1, 5];

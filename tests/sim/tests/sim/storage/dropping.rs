@@ -5,6 +5,7 @@ use shoal_protocol::object::{Element, Object, Operation};
 use shoal_sim::cluster::disk::{SimDisk, Survival};
 use shoal_sim::storage::{BUDGET, History, KEYS_COUNT, LWW, Rig, SIBLINGS, key, options, partition, random, verify};
 use shoal_storage::{DropId, Extent, RepairEvent, StoreBudget, StoreEvent};
+use shoal_testkit::tier;
 
 /// The extent that is dropped.
 const EXTENT: Extent = Extent { partition: partition(), keyspace: Some(SIBLINGS) };
@@ -81,7 +82,7 @@ fn check(image: &SimDisk, done: &Done, what: &str) {
 #[test]
 fn dropped_rows_stay_deleted_after_a_crash_at_any_point() {
     let mut dropped = 0;
-    for seed in 0..4 {
+    for seed in tier::seeds([1, 4, 4]) {
         let whole = SimDisk::default();
         let done = workload(&whole, seed);
         assert!(done.dropped && done.is_complete && done.later.is_some(), "seed {seed}");
@@ -96,7 +97,7 @@ fn dropped_rows_stay_deleted_after_a_crash_at_any_point() {
             check(&image, &done, &format!("seed {seed}, crash at {point}, {survival:?}"));
         }
     }
-    assert!(dropped > 10, "{dropped} crashes after a drop");
+    tier::coverage(|| assert!(dropped > 10, "{dropped} crashes after a drop"));
 }
 
 /// Other nodes have acks up to that lsn, and would treat a store below it as an older copy.

@@ -12,6 +12,7 @@ use shoal_sim::storage::{DIGEST_KEY, History, KEYS_COUNT, LWW, Rig, below, key, 
 use shoal_storage::{
     BucketKeys, FeedId, FeedPage, FeedRequest, IngestId, KeysId, KeysRequest, RepairEvent, RowKey, StoreEvent,
 };
+use shoal_testkit::tier;
 
 /// Copies objects by following a change feed.
 #[derive(Default)]
@@ -67,7 +68,7 @@ fn ingest(rig: &mut Rig, rows: BTreeMap<RowKey, Object>) -> IngestId {
 #[test]
 fn a_follower_of_the_feed_has_the_current_state_of_every_object() {
     let (mut pages, mut ingested) = (0, 0);
-    for seed in 0..40 {
+    for seed in tier::seeds([4, 40, 40]) {
         let mut rig = Rig::open(&SimDisk::default()).unwrap();
         let mut history = History::default();
         let mut random = random(seed);
@@ -114,7 +115,7 @@ fn a_follower_of_the_feed_has_the_current_state_of_every_object() {
         }
     }
 
-    assert!(pages > 1_000 && ingested > 500, "{pages} pages, {ingested} loads");
+    tier::coverage(|| assert!(pages > 1_000 && ingested > 500, "{pages} pages, {ingested} loads"));
 }
 
 /// Returns the rows of a partition with their digests: all, or those that the feed lists after an lsn.
@@ -166,7 +167,7 @@ fn a_bucket_that_does_not_fit_into_one_list_comes_in_pages() {
 #[test]
 fn a_list_of_changes_contains_every_row_that_changed_since_earlier_digests() {
     let (mut lists, mut short) = (0, 0);
-    for seed in 0..60 {
+    for seed in tier::seeds([6, 60, 60]) {
         let mut rig = Rig::open(&SimDisk::default()).unwrap();
         let mut history = History::default();
         let mut random = random(seed);
@@ -213,7 +214,7 @@ fn a_list_of_changes_contains_every_row_that_changed_since_earlier_digests() {
         }
     }
 
-    assert!(lists > 300 && short > 50, "{lists} lists, {short} of them shorter than all rows");
+    tier::coverage(|| assert!(lists > 300 && short > 50, "{lists} lists, {short} of them shorter than all rows"));
 }
 
 #[test]

@@ -10,6 +10,7 @@ use shoal_protocol::object::{Element, Object, Operation};
 use shoal_sim::cluster::disk::SimDisk;
 use shoal_sim::storage::{History, KEYS_COUNT, Rig, below, key, partition, random};
 use shoal_storage::{Changed, RowKey, StoreEffect, StoreEvent, WatchId, WatchRequest};
+use shoal_testkit::tier;
 
 /// Watches a key or a collection.
 struct Watcher {
@@ -67,7 +68,7 @@ impl Watcher {
 #[test]
 fn a_watcher_receives_the_last_state_of_every_key() {
     let mut told = 0;
-    for seed in 0..40 {
+    for seed in tier::seeds([4, 40, 40]) {
         let mut rig = Rig::open(&SimDisk::default()).unwrap();
         let mut history = History::default();
         let mut random = random(seed);
@@ -120,7 +121,7 @@ fn a_watcher_receives_the_last_state_of_every_key() {
         }
     }
 
-    assert!(told > 500, "only {told} changes were delivered");
+    tier::coverage(|| assert!(told > 500, "only {told} changes were delivered"));
 }
 
 #[test]

@@ -1,12 +1,13 @@
 //! Histories of forming a cluster: there is exactly one first layout, under any losses, cuts and crashes.
 
 use shoal_storage::rules::Rule;
+use shoal_testkit::tier;
 
 use super::*;
 
 #[test]
 fn three_and_five_nodes_form_exactly_one_layout_despite_losses_and_crashes() {
-    for seed in 0..150 {
+    for seed in tier::seeds([15, 150, 150]) {
         for nodes_count in [3, 5] {
             let setup = Setup { nodes_count, expect: nodes_count, seed_node: seed as usize % nodes_count };
             let mut world = World::new(seed, setup);
@@ -22,7 +23,7 @@ fn three_and_five_nodes_form_exactly_one_layout_despite_losses_and_crashes() {
 #[test]
 fn rival_proposals_with_too_few_members_form_exactly_one_layout() {
     let (mut rivalries, mut later_rounds) = (0, 0);
-    for seed in 0..300 {
+    for seed in tier::seeds([30, 300, 300]) {
         let mut world = World::new(seed, Setup { nodes_count: 7, expect: 3, seed_node: seed as usize % 7 });
         world.add_faults(12);
         world.run_for(RUN);
@@ -32,8 +33,10 @@ fn rival_proposals_with_too_few_members_form_exactly_one_layout() {
         rivalries += usize::from(founding.proposals.len() > 1);
         later_rounds += usize::from(founding.formed().unwrap().round > 0);
     }
-    assert!(rivalries >= 20, "the histories are too tame: {rivalries} with competing proposals");
-    assert!(later_rounds > 0, "votes never split: {later_rounds}");
+    tier::coverage(|| {
+        assert!(rivalries >= 20, "the histories are too tame: {rivalries} with competing proposals");
+        assert!(later_rounds > 0, "votes never split: {later_rounds}");
+    });
 }
 
 #[test]

@@ -4,6 +4,7 @@ use shoal_protocol::address::KeyspaceName;
 use shoal_protocol::client::{KeyspaceChange, KeyspaceInfo, KeyspaceLayout, KeyspaceSpec, QuorumMode};
 use shoal_protocol::id::Class;
 use shoal_protocol::object::Conflict;
+use shoal_testkit::tier;
 
 use super::*;
 
@@ -25,7 +26,7 @@ fn create(text: &str) -> KeyspaceCommand {
 #[test]
 fn at_most_one_of_concurrent_creations_of_a_name_is_acknowledged_and_it_stays() {
     let mut won = 0;
-    for seed in 0..150 {
+    for seed in tier::seeds([15, 150, 150]) {
         let nodes_count = if seed % 2 == 0 { 3 } else { 5 };
         let mut world = formed_world(seed, nodes_count);
         world.add_faults(8);
@@ -56,7 +57,7 @@ fn at_most_one_of_concurrent_creations_of_a_name_is_acknowledged_and_it_stays() 
         );
     }
 
-    assert!(won >= 100, "too few creations succeeded: {won}");
+    tier::coverage(|| assert!(won >= 100, "too few creations succeeded: {won}"));
 }
 
 #[test]
@@ -160,7 +161,7 @@ fn a_wiped_member_learns_the_layout_and_its_new_store_counts_towards_majorities(
 #[test]
 fn a_wiped_member_does_not_complete_the_majority_of_a_rival_creation() {
     let mut won = 0;
-    for seed in 0..300 {
+    for seed in tier::seeds([30, 300, 300]) {
         let mut world = formed_world(seed, 3);
         world.add_faults(8);
 
@@ -191,7 +192,7 @@ fn a_wiped_member_does_not_complete_the_majority_of_a_rival_creation() {
         won += acked;
     }
 
-    assert!(won >= 150, "too few creations succeeded: {won}");
+    tier::coverage(|| assert!(won >= 150, "too few creations succeeded: {won}"));
 }
 
 #[test]

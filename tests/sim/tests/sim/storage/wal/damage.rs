@@ -7,6 +7,7 @@ use shoal_sim::cluster::disk::{SimDisk, Survival};
 use shoal_sim::storage::wal::{OPTIONS, STORE_ID, open, open_whole, record};
 use shoal_storage::engine::wal::{Damaged, Log, LogOptions, SegmentState};
 use shoal_storage::{LogRecord, StoreFailure};
+use shoal_testkit::tier;
 
 /// Fills and reuses segments of four blocks, until three of them contain records above 40 that are followed by old
 /// groups, and seals the WAL. Returns the records above 40.
@@ -59,7 +60,7 @@ fn a_record_with_a_flipped_bit_is_reported_and_never_returned() {
     let written = sealed(&whole);
     let mut reported = 0;
     for (name, _) in whole.files() {
-        for (byte, content) in whole.bytes(&name).into_iter().enumerate() {
+        for (byte, content) in tier::sample("bytes of a segment", 1_000, whole.bytes(&name).into_iter().enumerate()) {
             let bits = if content == 0 { 0..1 } else { 0..8 };
             for bit in bits {
                 whole.flip(&name, byte, bit);
@@ -69,7 +70,7 @@ fn a_record_with_a_flipped_bit_is_reported_and_never_returned() {
             }
         }
     }
-    assert!(reported > 6 * 4096, "{reported} reported");
+    tier::coverage(|| assert!(reported > 6 * 4096, "{reported} reported"));
     assert!(!check_named(&whole, 40, &written, "nothing flipped"));
 }
 
@@ -82,7 +83,7 @@ fn a_flipped_bit_anywhere_in_the_newest_segment_is_reported() {
     log.append(&disk, &written[2..]).unwrap();
     log.seal(&disk).unwrap();
     // The header, a group of one block and a group of two. The closing group after them contains no records.
-    for byte in 0..4 * 4096 {
+    for byte in tier::sample("bytes", 1_000, 0..4 * 4096) {
         disk.flip("log-000001", byte, (byte % 8) as u8);
         assert!(check_named(&disk, 0, &written, &format!("byte {byte}")), "byte {byte} is not reported");
         disk.flip("log-000001", byte, (byte % 8) as u8);
