@@ -121,6 +121,9 @@ pub(super) fn decode(bytes: &[u8]) -> Result<SystemState, StateError> {
         return Err(StateError::Version { version });
     }
     let wire: WireState = codec::decode(body).map_err(|error| malformed(&error.to_string()))?;
+    if wire.proposals.iter().any(|proposal| proposal.context_keys.0.is_empty()) {
+        return Err(malformed("a proposal has no context key"));
+    }
 
     let proposals = wire.proposals.into_iter().map(Proposal::from).map(|proposal| (proposal.id(), proposal)).collect();
     let rounds = |rounds: BTreeMap<u32, u64>| rounds.into_iter().map(|(round, id)| (round, ProposalId(id))).collect();

@@ -434,4 +434,16 @@ mod tests {
         let shown = format!("{keys:?}");
         assert!(!shown.contains(&format!("{:?}", keys.session.0)) && !shown.contains(&format!("{:?}", keys.digest.0)));
     }
+
+    #[test]
+    fn a_proposal_without_a_context_key_is_refused() {
+        let mut keys = ClusterKeys::draw(&mut ChaCha8Rng::seed_from_u64(1));
+        keys.contexts.0.clear();
+        let proposal = Proposal { round: 0, layout: Layout::new(Intent::default(), BTreeMap::new()), keys };
+        let mut state = SystemState::default();
+        state.founding.proposals.insert(proposal.id(), proposal);
+
+        let reason = "a proposal has no context key".into();
+        assert_eq!(SystemState::decode(&state.encode()), Err(StateError::Malformed { reason }));
+    }
 }
