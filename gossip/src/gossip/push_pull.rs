@@ -33,7 +33,7 @@ impl Wanted {
     /// `pause`, or `WANT_COUNT_MAX` requests are open.
     pub(super) fn add(&mut self, now: Instant, node: NodeId, pause: Duration) {
         self.asked.retain(|_, at| now.since(*at) < pause);
-        if self.asked.len() < WANT_COUNT_MAX && !self.asked.contains_key(&node) {
+        if self.asked.len().max(self.to_ask.len()) < WANT_COUNT_MAX && !self.asked.contains_key(&node) {
             self.asked.insert(node, now);
             self.to_ask.push(node);
         }
@@ -189,7 +189,18 @@ mod tests {
         assert_eq!(wanted.to_ask.len(), 1);
         wanted.add(Instant(1_000_000), NodeId(0), pause);
         assert_eq!(wanted.to_ask.len(), 2);
+        wanted.to_ask.clear();
         (0..1000).for_each(|node| wanted.add(Instant(1_000_000), NodeId(node), pause));
-        assert_eq!((wanted.asked.len(), wanted.to_ask.len()), (WANT_COUNT_MAX, WANT_COUNT_MAX + 1));
+        assert_eq!((wanted.asked.len(), wanted.to_ask.len()), (WANT_COUNT_MAX, WANT_COUNT_MAX - 1));
+    }
+
+    #[test]
+    fn a_message_that_names_members_before_it_describes_them_cannot_overfill_the_request() {
+        let mut wanted = Wanted::default();
+        for node in (0..1000).map(NodeId) {
+            wanted.add(Instant(0), node, Duration::from_secs(1));
+            wanted.remove(node);
+        }
+        assert_eq!(wanted.to_ask.len(), WANT_COUNT_MAX);
     }
 }
