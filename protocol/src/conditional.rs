@@ -398,6 +398,13 @@ impl Epoch {
         Self((Stamp::of(wall).0.min(FIRST_VERSION_MAX) / Ballot::PER_EPOCH).max(1))
     }
 
+    /// Returns the epoch after this one, or the last whose ballots fit into dots. Only a faulty peer names one that high,
+    /// and replicas promise it only once.
+    #[must_use]
+    pub fn next(self) -> Self {
+        Self(self.0.saturating_add(1).min(u64::MAX / 2 / Ballot::PER_EPOCH - 1))
+    }
+
     /// Returns the ballot before the first one that is proposed in this epoch.
     #[must_use]
     pub const fn start(self) -> Ballot {

@@ -148,7 +148,7 @@ impl Hlc {
     /// Returns the next reading: higher than `self`, and not behind the wall clock.
     #[must_use]
     pub fn next(self, wall: WallTime) -> Self {
-        Self((self.0 + 1).max(wall.0 << Self::LOGICAL_BITS))
+        Self(self.0.saturating_add(1).max(wall.0 << Self::LOGICAL_BITS))
     }
 }
 
@@ -173,5 +173,10 @@ mod tests {
         let ahead = Hlc::default().next(WallTime(CLOCK_AHEAD_MS_MAX + 10));
         assert!(ahead.next_write(WallTime(10)) > ahead);
         assert_eq!(ahead.next_write(WallTime(9)).wall(), WallTime(9));
+    }
+
+    #[test]
+    fn the_highest_hlc_does_not_overflow() {
+        assert_eq!(Hlc(u64::MAX).next(WallTime(10)), Hlc(u64::MAX));
     }
 }

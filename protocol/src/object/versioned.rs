@@ -214,4 +214,11 @@ mod tests {
             assert_eq!(object.forgotten(Day::LAST), Forgotten::Unchanged);
         }
     }
+
+    #[test]
+    fn the_ballots_after_any_epoch_fit_into_an_object() {
+        let ballot = Ballot(Epoch(u64::MAX).next().start().0 + Ballot::PER_EPOCH - 1);
+        let last = Versioned { ballot, ..Versioned::default() };
+        assert_eq!(Versioned::of(&last.object()), Some(last));
+    }
 }

@@ -224,7 +224,7 @@ const fn wall_at(clock: i64, instant: Instant) -> WallTime {
 
 /// Returns the wall time at which the monotonic clock was 0.
 fn at_zero(wall: WallTime, instant: Instant) -> i64 {
-    wall.0.cast_signed() - (instant.0 / 1_000).cast_signed()
+    wall.0.min(WALL_MS_MAX).cast_signed() - (instant.0 / 1_000).cast_signed()
 }
 
 /// Largest difference that is ignored. Guess: more than a message takes on busy machines, less than people
@@ -244,6 +244,8 @@ const JUMP_DOUBTED_FOR: Duration = Duration::from_secs(600);
 const REPORT_RUNS_FOR: Duration = Duration::from_secs(10);
 /// If this node's clock is set by more than this, all clocks are compared again.
 const STEP_MS: u64 = 100;
+/// A later reading counts as this one, so that differences of clocks cannot overflow. It is the last that an `Hlc` can hold.
+const WALL_MS_MAX: u64 = (1 << 48) - 1;
 
 #[cfg(test)]
 mod tests {
@@ -377,5 +379,10 @@ mod tests {
         clocks.forget(NodeId(3));
         assert!(clocks.differed_lately(at + DATES_AHEAD_FOR / 2));
         assert!(!clocks.differed_lately(at + DATES_AHEAD_FOR));
+    }
+
+    #[test]
+    fn a_peer_that_reports_an_absurd_time_is_outvoted() {
+        assert_eq!(clocks(&[1 << 63, 1_000_000]).is_off_by_ms(), None);
     }
 }

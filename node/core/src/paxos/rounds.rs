@@ -187,7 +187,7 @@ impl<T> Proposer<T> {
         self.remembered.epochs.remove(&queue.place);
         queue.promised = match queue.promised.max(newest.ballot.epoch()) {
             Epoch(0) => Epoch::first(at.around.now.wall),
-            Epoch(latest) => Epoch(latest + 1),
+            latest => latest.next(),
         };
         self.begin_poll(at, queue, RoundPhase::Prepare(queue.promised), newest);
     }

@@ -110,7 +110,7 @@ impl Founding {
         if self.proposals.keys().any(|&id| !self.is_dead(id)) {
             return None;
         }
-        let next = self.proposals.values().map(|p| p.round + 1).max().unwrap_or(0);
+        let next = self.proposals.values().map(|p| p.round.saturating_add(1)).max().unwrap_or(0);
         (next < ROUNDS_MAX).then_some(next)
     }
 }

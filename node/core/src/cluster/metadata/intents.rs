@@ -341,7 +341,7 @@ fn changed(
     }
 
     let last = published.map(|role| role.revision).max(staged.map(|role| role.revision));
-    changed.revision = last.map_or(0, |last| last + 1);
+    changed.revision = last.map_or(0, |last| last.saturating_add(1));
 
     let stays = |other: &NodeId| *other != node;
     if (changed.state == NodeState::Leaving || changed.weight == 0) && !target.members().iter().any(stays) {

@@ -201,7 +201,7 @@ impl SystemState {
         if self.incarnation(node) == Some(store) {
             return false;
         }
-        let count = self.incarnations.get(&node).map_or(0, |register| register.marker.0) + 1;
+        let count = self.incarnations.get(&node).map_or(0, |register| register.marker.0).saturating_add(1);
         self.incarnations.insert(node, LWWReg { val: store, marker: (count, store) });
         true
     }
@@ -445,5 +445,13 @@ mod tests {
 
         let reason = "a proposal has no context key".into();
         assert_eq!(SystemState::decode(&state.encode()), Err(StateError::Malformed { reason }));
+    }
+
+    #[test]
+    fn the_highest_store_generation_does_not_overflow() {
+        let mut state = SystemState::default();
+        state.incarnations.insert(NodeId(1), LWWReg { val: Actor(1), marker: (u64::MAX, Actor(1)) });
+        state.announce(NodeId(1), Actor(2));
+        assert_eq!(state.incarnations[&NodeId(1)].marker, (u64::MAX, Actor(2)));
     }
 }

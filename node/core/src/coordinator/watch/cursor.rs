@@ -22,7 +22,7 @@ pub(super) struct ReplicaProgress {
 
 impl ReplicaProgress {
     pub(super) fn stop_before(&mut self, lsn: Lsn) {
-        self.through.lsn = self.through.lsn.min(Lsn(lsn.0 - 1));
+        self.through.lsn = self.through.lsn.min(Lsn(lsn.0.saturating_sub(1)));
     }
 }
 
@@ -59,3 +59,17 @@ pub(super) fn place_hash(place: &Place, partition: Option<u16>) -> u64 {
 const CURSOR_VERSION: u8 = 1;
 /// Space for marks of a hundred replicas, many more than a partition has.
 const CURSOR_BYTES_MAX: usize = 4 << 10;
+
+#[cfg(test)]
+mod tests {
+    use shoal_protocol::id::Actor;
+
+    use super::*;
+
+    #[test]
+    fn a_change_that_a_peer_reports_at_lsn_0_moves_the_mark_to_the_start() {
+        let mut progress = ReplicaProgress { through: Mark { store: Actor(1), lsn: Lsn(5) }, is_whole: true };
+        progress.stop_before(Lsn(0));
+        assert_eq!(progress.through.lsn, Lsn(0));
+    }
+}

@@ -192,7 +192,7 @@ impl AddressedObject {
                     let Done { version, number } = outcome?;
                     return Ok(DoneDocument {
                         version,
-                        value: number.map(|last| last - block_rest),
+                        value: number.map(|last| last.saturating_sub(block_rest)),
                         fence: is_acquire.then_some(version),
                     });
                 }
