@@ -169,19 +169,6 @@ impl Op {
         }
     }
 
-    /// Returns whether a replica may still respond.
-    pub(super) fn asks_outstanding(&self) -> bool {
-        match self {
-            Self::Read(read) => read.outstanding() > 0,
-            Self::Write(write) => write.outstanding() > 0,
-            Self::Scan(scan) => scan.outstanding() > 0,
-            // A watch sends a replica several requests at once, and does not count them.
-            Self::Watch(_) => true,
-            Self::Proposing(proposing) => proposing.outstanding() > 0,
-            Self::Batch(_) | Self::Confirming(_) => false,
-        }
-    }
-
     /// Returns the bytes of the objects that replicas have shown so far. 0 for a write, which is shown no
     /// objects, and for a scan, which has reserved memory before it began.
     pub(super) fn held_bytes(&self) -> usize {

@@ -137,10 +137,6 @@ impl Proposing {
         self.proposal.write.is_some()
     }
 
-    pub(crate) fn outstanding(&self) -> usize {
-        self.waiting.len()
-    }
-
     pub(crate) const fn is_finished(&self) -> bool {
         self.answered
     }

@@ -237,10 +237,6 @@ impl Read {
         self.answer(Err(RequestError::Unavailable { replied, needed }))
     }
 
-    pub(crate) fn outstanding(&self) -> usize {
-        self.waiting.len()
-    }
-
     /// Returns the size of the objects that replicas have shown, or of a large one that they were asked for; 0 after
     /// the response.
     pub(crate) fn held_bytes(&self) -> usize {

@@ -235,10 +235,6 @@ impl ScanPages {
         self.unavailable()
     }
 
-    pub(crate) fn outstanding(&self) -> usize {
-        self.feeds.values().filter(|feed| feed.waiting).count()
-    }
-
     /// Returns the size of the objects that wait in the feeds.
     pub(crate) fn unmerged_bytes(&self) -> usize {
         self.feeds.values().flat_map(|feed| &feed.rows).map(|(_, _, object)| object.len()).sum()

@@ -262,10 +262,6 @@ impl Write {
         self.payload.bytes_count()
     }
 
-    pub(crate) fn outstanding(&self) -> usize {
-        self.waiting.len()
-    }
-
     pub(crate) fn has_answered(&self) -> bool {
         self.stage >= WriteStage::Answered
     }

@@ -35,9 +35,6 @@ impl AbandonedPages {
 impl<T: Copy> Coordinator<T> {
     /// Gives up the open replica requests of an operation that has ended.
     pub(crate) fn give_up_questions(&mut self, now: Instant, ended: &RunningOp<T>) {
-        if !ended.op.asks_outstanding() {
-            return;
-        }
         let is_late = ended.deadline <= now && !ended.op.is_watch();
         let is_abandoned = is_late || ended.origin.is_some();
 

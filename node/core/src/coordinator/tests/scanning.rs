@@ -164,6 +164,7 @@ fn a_page_goes_on_with_another_replica_if_one_is_silent() {
         assert!(!scene.trace.contains("request 3"), "{}", scene.trace);
         scene.wait(1);
         scene.answer(first, rows());
+        assert_eq!(scene.coordinator.asks.len(), 0, "the request to the silent replica ends with the scan");
         assert!(scene.trace.ends_with("response 9 1 rows, complete true\n"), "{}", scene.trace);
     }
 }
