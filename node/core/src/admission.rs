@@ -9,6 +9,7 @@
 //! Invariant: the counters equal the sums of the existing reservations.
 
 mod buckets;
+mod invariants;
 mod throttle;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use shoal_protocol::id::PrincipalId;
 
 pub(crate) use self::buckets::LeakyBuckets;
+pub(crate) use self::invariants::Audit;
 pub(crate) use self::throttle::{InputTime, LONG_INPUT, Pauses};
 
 /// The memory limit for all clients. Clones share their counters.

@@ -20,6 +20,7 @@ mod confirming;
 mod effect;
 mod flow_control;
 mod hot;
+mod invariants;
 mod metrics;
 mod op;
 mod proposing;

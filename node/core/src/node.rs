@@ -23,6 +23,7 @@ mod effect;
 mod gc;
 mod hinted_handoff;
 mod input;
+mod invariants;
 mod leases;
 mod lookups;
 mod membership;

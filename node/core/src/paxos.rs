@@ -10,6 +10,7 @@
 
 mod fair_cache;
 mod in_flight;
+mod invariants;
 mod lease_ages;
 mod ledger;
 mod poll;

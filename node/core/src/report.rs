@@ -29,6 +29,7 @@ pub(crate) use self::status::formation_progress;
 use self::topic::{Answers, Respondent};
 pub(crate) use self::topic::{NodeQuery, Topic};
 pub(crate) use self::view::{NodeHealth, OperatorView, OwnSettings, OwnState, ReportView, StoreFigures};
+use crate::admission::Audit;
 use crate::admission::{Hold, LeakyBuckets};
 
 /// Requests that wait for the responses of nodes. `T` is the caller's name for a request.
@@ -170,6 +171,12 @@ impl<T> Gatherings<T> {
     fn lose(&mut self, node: NodeId) {
         for gathering in &mut self.open {
             gathering.waiting.retain(|_, asked| asked.node != node);
+        }
+    }
+
+    pub(crate) fn audit(&self, audit: &mut Audit) {
+        for reservation in self.open.iter().filter_map(|open| open.request.held.as_ref()) {
+            audit.add_reservation(reservation);
         }
     }
 }

@@ -12,6 +12,7 @@ use shoal_protocol::id::{Actor, Lsn};
 use shoal_protocol::member::StoreLease;
 
 use crate::Store;
+use crate::invariants::{Violation, ensure};
 
 /// The durable leases: the incarnation that mints, and the ends of both counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,6 +106,12 @@ impl LeaseBook {
     pub(crate) fn confirmed(&mut self, store: StoreLease) {
         self.confirmed = Some(store);
     }
+
+    pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
+        ensure("minted dots are durably leased", self.dot_next <= self.durable.dots_end.max(1))?;
+        let is_behind = self.asked.dots_end < self.durable.dots_end || self.asked.lsns_end < self.durable.lsns_end;
+        ensure("leases never shrink", !is_behind)
+    }
 }
 
 impl Store {
@@ -139,6 +146,7 @@ const LSNS_BLOCK: u64 = 1 << 20;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::invariants::tests::broken;
 
     /// Makes the lease durable and confirmed.
     fn grant(book: &mut LeaseBook, asked: StoreLeases) {
@@ -198,5 +206,11 @@ mod tests {
         assert_eq!(book.dot(), None);
         grant(&mut book, asked);
         assert_eq!((book.durable().incarnation, book.dot()), (Actor(2), Some(1)));
+    }
+
+    #[test]
+    fn corrupt_leases_are_reported() {
+        assert_eq!(broken(|store| store.leases.dot_next += 1), "minted dots are durably leased");
+        assert_eq!(broken(|store| store.leases.durable.lsns_end = u64::MAX), "leases never shrink");
     }
 }

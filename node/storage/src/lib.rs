@@ -28,6 +28,7 @@ mod effect;
 pub mod engine;
 mod feed;
 mod hint;
+pub mod invariants;
 mod joining;
 mod key;
 mod lease;

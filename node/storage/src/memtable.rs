@@ -23,6 +23,7 @@ use shoal_protocol::object::{Object, merge};
 
 use self::order::Orders;
 use self::row_map::{KeyBounds, RowMap};
+use crate::invariants::{Violation, ensure, ensure_count};
 use crate::key::RowKey;
 
 /// Joined deltas by object.
@@ -209,6 +210,17 @@ impl Memtable {
     pub fn is_empty(&self) -> bool {
         self.entries.len() == 0
     }
+
+    pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
+        self.entries.check_invariants()?;
+        for (_, entry) in self.iter() {
+            let is_garbage = matches!(&entry.held, EntryForm::Encoded(bytes) if Object::decode(bytes).is_err());
+            ensure("entries of a memtable decode", !is_garbage)?;
+            ensure("a memtable knows its last lsn", entry.lsn <= self.last)?;
+        }
+        ensure_count("bytes of a memtable", self.bytes, self.entries.sum(row_bytes))?;
+        self.check_orders()
+    }
 }
 
 impl MemtableEntry {
@@ -320,6 +332,7 @@ mod tests {
     use shoal_protocol::time::Hlc;
 
     use super::*;
+    use crate::invariants::tests::{busy_store, row_key};
 
     pub(super) fn key(number: u64) -> RowKey {
         let place = Place { keyspace: KeyspaceId(1), collection: "c".into(), key: number.to_string().into() };
@@ -409,5 +422,27 @@ mod tests {
         };
         entry.join(&Object::decode_shared(&frame).unwrap(), None);
         assert!(frame.is_unique());
+    }
+
+    #[test]
+    fn a_corrupt_memtable_is_reported() {
+        let broken = |corrupt: fn(&mut Memtable)| {
+            let mut memtable = busy_store().memtables.tables()[2].unwrap().clone();
+            memtable.put_in_order(row_key("a").partition());
+            assert_eq!(memtable.check_invariants(), Ok(()));
+            corrupt(&mut memtable);
+            memtable.check_invariants().unwrap_err().invariant
+        };
+        assert_eq!(broken(|memtable| memtable.bytes += 1), "bytes of a memtable");
+        assert_eq!(broken(|memtable| memtable.last = Lsn(0)), "a memtable knows its last lsn");
+        assert_eq!(
+            broken(|memtable| _ = memtable.hold(&row_key("a"), b"?", Lsn(2), false)),
+            "entries of a memtable decode"
+        );
+        assert_eq!(
+            broken(|memtable| memtable.orders.note(&row_key("a"), Some(Lsn(1)), Lsn(2))),
+            "the feed order has each entry once"
+        );
+        assert_eq!(broken(|memtable| memtable.orders.note(&row_key("a"), None, Lsn(1))), "pairs of the feed order");
     }
 }

@@ -8,6 +8,8 @@ use std::collections::VecDeque;
 
 use shoal_protocol::id::Lsn;
 
+use crate::invariants::{Violation, ensure};
+
 #[derive(Debug)]
 pub(crate) struct StoreProgress {
     pub(crate) serving: bool,
@@ -120,11 +122,19 @@ impl StoreProgress {
             self.durable = self.durable.max(self.ingested);
         }
     }
+
+    pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
+        let lsns = [self.rows.replay_from, self.durable, self.visible()];
+        ensure("flushed <= durable <= visible", lsns.is_sorted())?;
+        let running = self.ingesting.iter().flat_map(|(first, last)| [*first, *last]);
+        ensure("ingestions are in lsn order", [self.ingested].into_iter().chain(running).is_sorted())
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::invariants::tests::broken;
 
     #[test]
     fn ingested_objects_are_durable_only_after_all_earlier_records() {
@@ -152,5 +162,12 @@ mod tests {
         assert_eq!(progress.feed_limit(), Lsn(10));
         progress.ingested();
         assert_eq!(progress.feed_limit(), Lsn(16));
+    }
+
+    #[test]
+    fn lsns_out_of_order_are_reported() {
+        assert_eq!(broken(|store| store.progress.synced(Lsn(2))), "flushed <= durable <= visible");
+        assert_eq!(broken(|store| store.progress.flushed(Some(Lsn(1)))), "flushed <= durable <= visible");
+        assert_eq!(broken(|store| store.progress.ingest(Lsn(3), Lsn(2))), "ingestions are in lsn order");
     }
 }

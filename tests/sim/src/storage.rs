@@ -20,6 +20,7 @@ use shoal_protocol::time::Hlc;
 use shoal_storage::engine::inspect::StoppedStore;
 use shoal_storage::engine::wal::LogOptions;
 use shoal_storage::engine::{Doubt, Engine, OpenError, OpenOptions};
+use shoal_storage::invariants::Violation;
 use shoal_storage::{
     CellPlace, LwwKeyspaces, PersistTicket, Recovered, RowKey, ScanPage, Store, StoreBudget, StoreDone, StoreEffect,
     StoreEvent, StoreFailure, Visible,
@@ -175,6 +176,8 @@ pub struct History {
     tickets: BTreeMap<PersistTicket, u64>,
     previous: BTreeMap<RowKey, u64>,
     session_dot: u64,
+    /// The first invariant that the store has broken. `check` reports it, because it knows the seed and the fault.
+    violation: Option<Violation>,
 }
 
 impl History {
@@ -272,6 +275,7 @@ impl History {
     }
 
     pub fn note(&mut self, rig: &Rig) {
+        self.violation = self.violation.or_else(|| rig.store.check_invariants().err());
         self.note_synced(rig.store.synced());
         for event in &rig.events {
             if let StoreEvent::Persisted { ticket } = event {
@@ -342,6 +346,10 @@ fn check_objects(rig: &mut Rig, history: &History, what: &str) -> usize {
             (key, object)
         })
         .collect();
+    if let Some(violation) = history.violation.or_else(|| rig.store.check_invariants().err()) {
+        panic!("{what}: {violation}");
+    }
+
     let matches = |count: &usize| {
         let objects = history.objects(*count);
         found.iter().all(|(key, object)| *object == objects.get(key).cloned().unwrap_or_default())

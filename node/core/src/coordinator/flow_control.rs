@@ -24,6 +24,7 @@ use shoal_protocol::id::{NodeId, PrincipalId, RequestId};
 use shoal_protocol::peer::{ApplyCause, PeerResponse, ReplicaRequest};
 use shoal_protocol::time::Instant;
 use shoal_protocol::watch::WatchAsk;
+use shoal_storage::invariants::{Violation, ensure, ensure_count};
 
 use self::queue::AskQueue;
 use super::Ask;
@@ -216,6 +217,18 @@ impl<T> Flow<T> {
         }
         let is_any_waiting = self.lanes.values().any(|lane| !lane.waiting.is_empty());
         self.look_at = is_any_waiting.then(|| self.look_at.unwrap_or(now + LOOK_AGAIN_AFTER));
+    }
+
+    pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
+        for (id, window) in &self.lanes {
+            let mut shares = BTreeMap::new();
+            for open in self.open.values().filter(|open| open.lane == *id) {
+                *shares.entry(open.principal).or_default() += open.bytes;
+            }
+            ensure_count("bytes in flight to a peer", window.under_way, shares.values().sum())?;
+            ensure("the shares of a window add up", window.shares == shares)?;
+        }
+        Ok(())
     }
 }
 
@@ -548,5 +561,17 @@ mod tests {
             (3_000..4_000).for_each(|number| flow.send(Instant(0), read(number, 2), 0, &mut out));
             assert!(sent(&mut out).len() >= SHARE_BYTES / SHORT_BYTES as usize);
         }
+    }
+
+    #[test]
+    fn bytes_in_flight_without_a_request_are_reported() {
+        let broken = |under_way, shares| {
+            let mut flow = Flow::<()>::new();
+            let window = PeerWindow { under_way, shares, sent_bytes: 0, waiting: AskQueue::new() };
+            flow.lanes.insert(FlowLane { to: NodeId(2), size: AskSize::Medium }, window);
+            flow.check_invariants().unwrap_err().invariant
+        };
+        assert_eq!(broken(1, [].into()), "bytes in flight to a peer");
+        assert_eq!(broken(0, [(None, 1)].into()), "the shares of a window add up");
     }
 }

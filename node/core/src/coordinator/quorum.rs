@@ -8,6 +8,7 @@
 
 use shoal_protocol::error::saturating_u8;
 use shoal_protocol::id::NodeId;
+use shoal_storage::invariants::{Violation, ensure};
 use smallvec::SmallVec;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,6 +116,26 @@ impl Tally {
             (saturating_u8(answered), saturating_u8(possible), *needed)
         })
     }
+
+    /// Returns the nodes whose responses count.
+    pub(crate) fn counted(&self) -> &[NodeId] {
+        &self.answered
+    }
+
+    /// Returns whether any two quorums of a layout have a replica in common.
+    pub(crate) fn needs_majorities(&self) -> bool {
+        self.layouts.iter().all(|(members, needed)| 2 * usize::from(*needed) > members.len())
+    }
+
+    pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
+        let are_distinct = |nodes: &[NodeId]| nodes.iter().enumerate().all(|(at, node)| !nodes[..at].contains(node));
+        ensure("a quorum has a layout", !self.layouts.is_empty())?;
+        for (members, needed) in &self.layouts {
+            ensure("a quorum lists each replica once", are_distinct(members))?;
+            ensure("a quorum needs 1 to N replicas", (1..=members.len()).contains(&usize::from(*needed)))?;
+        }
+        ensure("a replica is counted or lost once", are_distinct(&[&self.answered[..], &self.lost[..]].concat()))
+    }
 }
 
 #[cfg(test)]
@@ -201,5 +222,20 @@ mod tests {
                 else { QuorumVerdict::Pending };
             prop_assert_eq!(tally.verdict(), expected);
         }
+    }
+
+    #[test]
+    fn a_corrupt_tally_is_reported() {
+        let broken = |corrupt: fn(&mut Tally)| {
+            let mut tally = tally([1, 2, 3], 2);
+            tally.answer(NodeId(1));
+            assert_eq!(tally.check_invariants(), Ok(()));
+            corrupt(&mut tally);
+            tally.check_invariants().unwrap_err().invariant
+        };
+        assert_eq!(broken(|tally| tally.layouts.clear()), "a quorum has a layout");
+        assert_eq!(broken(|tally| tally.layouts[0].0.push(NodeId(1))), "a quorum lists each replica once");
+        assert_eq!(broken(|tally| tally.layouts[0].1 = 0), "a quorum needs 1 to N replicas");
+        assert_eq!(broken(|tally| tally.lost.push(NodeId(1))), "a replica is counted or lost once");
     }
 }

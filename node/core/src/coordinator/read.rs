@@ -20,6 +20,7 @@ use shoal_protocol::object::{Conflict, DecodeError, Digest, Object};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::sorted::{SortedMap, SortedSet};
 use shoal_protocol::time::Day;
+use shoal_storage::invariants::{Violation, ensure};
 
 use super::flow_control::{MEDIUM_BYTES, SHORT_BYTES, room_for};
 use super::quorum::{QuorumVerdict, Tally};
@@ -52,7 +53,7 @@ pub(crate) struct Read {
     /// The horizon at which the replies were given.
     horizon: Day,
     merged: Merged,
-    tally: Tally,
+    pub(super) tally: Tally,
     answered: bool,
 }
 
@@ -406,6 +407,14 @@ impl Read {
         let usual_bytes = if self.have.is_some() { SHORT_BYTES } else { MEDIUM_BYTES };
         let bytes_max = cx.limit_for(node, self.room_bytes.unwrap_or(usual_bytes));
         cx.ask(node, ReplicaRequest::Get { place: self.place.clone(), have: self.have, bytes_max });
+    }
+
+    pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
+        self.tally.check_invariants()?;
+        let counted = self.tally.counted();
+        let is_exact =
+            counted.len() == self.replies.len() && counted.iter().all(|node| self.replies.contains_key(node));
+        ensure("R counts the replies that were merged", is_exact)
     }
 }
 

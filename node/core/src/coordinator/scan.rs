@@ -38,7 +38,7 @@ pub(crate) struct ScanPages {
     partition: Partition,
     conflict: Conflict,
     /// The replicas of each layout, and how many of them must be read.
-    tally: Tally,
+    pub(super) tally: Tally,
     candidates: Vec<NodeId>,
     feeds: BTreeMap<NodeId, Feed>,
     /// Replicas that were too slow. They are no candidates until their responses, for an earlier position, have

@@ -24,6 +24,7 @@ use crate::cluster::ring::Rings;
 
 mod blind_writes;
 mod confirmed_rows;
+mod invariants;
 mod large_objects;
 mod lasting_values;
 mod nearest;

@@ -17,6 +17,8 @@ pub(crate) mod sloppy_quorum;
 mod validating;
 pub(crate) mod validators;
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use shoal_protocol::address::Place;
 use shoal_protocol::causality::{Context, EncodedContext};
@@ -27,6 +29,7 @@ use shoal_protocol::object::Object;
 use shoal_protocol::peer::{Applied, PeerResponse};
 use shoal_protocol::sorted::SortedSet;
 use shoal_protocol::time::{Hlc, Instant};
+use shoal_storage::invariants::{Violation, ensure};
 
 use self::acks::WriteAcks;
 use self::payload::{Payload, WriteRole};
@@ -60,7 +63,7 @@ pub(crate) struct Write {
     waiting: SortedSet<NodeId>,
     /// Replicas that refused because of a differing view. They are asked again.
     behind: SortedSet<NodeId>,
-    tally: Tally,
+    pub(super) tally: Tally,
     acks: WriteAcks,
     /// Whether some replica has accepted the write, or may have.
     may_be_stored: bool,
@@ -416,5 +419,13 @@ impl Write {
         let Some(request) = self.payload.request(&self.place, role) else { return };
         self.waiting.insert(node);
         cx.ask(node, request);
+    }
+
+    pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
+        self.tally.check_invariants()?;
+        // The view may know of further replaced stores, but the write looks at it only with the next ack.
+        let is_valid = |node: NodeId| self.acks.counts(node, &BTreeMap::new());
+        let has_ack = |node: &NodeId| is_valid(*node) || self.stand_ins.holds_for(*node);
+        ensure("W counts only valid acks", self.tally.counted().iter().all(has_ack))
     }
 }

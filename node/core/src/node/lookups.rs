@@ -25,6 +25,7 @@ use shoal_protocol::time::{Instant, Now};
 
 use super::calls::{Owner, PeerAnswer};
 use super::{ClientTag, Effect, Node, clients};
+use crate::admission::Audit;
 use crate::admission::CountedRequest;
 use crate::cluster::metadata::SystemInput;
 use crate::cluster::ring::Ring;
@@ -108,6 +109,12 @@ impl Lookups {
             round.heard.insert(from);
         }
         true
+    }
+
+    pub(crate) fn audit(&self, audit: &mut Audit) {
+        for lookup in self.open.iter().chain(&self.next) {
+            audit.add_request(&lookup.call.account);
+        }
     }
 }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::hash::Hash;
 
 use shoal_protocol::id::PrincipalId;
+use shoal_storage::invariants::{Violation, ensure, ensure_count};
 use shoal_storage::table::Table;
 
 #[derive(Debug)]
@@ -63,6 +64,19 @@ impl<K: Hash + Ord + Clone, V> FairCache<K, V> {
         }
         Some(value)
     }
+
+    pub(super) fn check_invariants(&self) -> Result<(), Violation> {
+        ensure_count("bytes of a fair cache", self.bytes, self.entries.sum(|_, entry| entry.bytes))?;
+        ensure("a fair cache is within its limit", self.bytes <= self.bytes_max)?;
+
+        let mut owners = BTreeMap::<_, (usize, BTreeMap<_, _>)>::new();
+        for (key, entry) in self.entries.select(|_, _| true) {
+            let (bytes, keys) = owners.entry(entry.owner).or_default();
+            *bytes += entry.bytes;
+            keys.insert(entry.number, key.clone());
+        }
+        ensure("each entry counts for its owner", self.owners == owners)
+    }
 }
 
 /// Memory of an entry, without its content.
@@ -80,5 +94,19 @@ mod tests {
 
         let kept: Vec<u32> = (0..100).filter(|key| cache.get(key).is_some()).collect();
         assert_eq!(kept, [0, 91, 92, 93, 94, 95, 96, 97, 98, 99]);
+    }
+
+    #[test]
+    fn a_corrupt_cache_is_reported() {
+        let broken = |corrupt: fn(&mut FairCache<u8, ()>)| {
+            let mut cache = FairCache::new(10);
+            cache.insert(PrincipalId(1), 0, (), 5);
+            assert_eq!(cache.check_invariants(), Ok(()));
+            corrupt(&mut cache);
+            cache.check_invariants().unwrap_err().invariant
+        };
+        assert_eq!(broken(|cache| cache.bytes += 1), "bytes of a fair cache");
+        assert_eq!(broken(|cache| cache.bytes_max = 4), "a fair cache is within its limit");
+        assert_eq!(broken(|cache| cache.owners.clear()), "each entry counts for its owner");
     }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use shoal_protocol::address::Place;
 use shoal_protocol::id::{NodeId, PrincipalId, RequestId};
 use shoal_protocol::time::Instant;
+use shoal_storage::invariants::{Violation, ensure};
 
 use crate::admission::admits;
 use crate::coordinator::MissedWrite;
@@ -105,6 +106,21 @@ impl OpenVotes {
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.open.first_key_value().map(|(_, asked)| asked.deadline)
     }
+
+    pub(super) fn is_in_flight(&self, id: RequestId, to: NodeId) -> bool {
+        self.open.get(&id).is_some_and(|vote| vote.to == to)
+    }
+
+    pub(super) fn check_invariants(&self) -> Result<(), Violation> {
+        let (mut loads, mut shares) = (BTreeMap::new(), BTreeMap::new());
+        for OpenVote { to, principal, weight, .. } in self.open.values() {
+            *loads.entry(*to).or_insert(0) += weight;
+            *shares.entry(VoterShare { to: *to, principal: *principal }).or_insert(0) += weight;
+        }
+        ensure("the loads of voters add up", self.loads.iter().filter(|(_, load)| **load > 0).eq(&loads))?;
+        ensure("the shares of voters add up", self.shares == shares)?;
+        ensure("votes expire in order", self.open.values().is_sorted_by_key(|vote| vote.deadline))
+    }
 }
 
 /// Most weight of the open requests to one node, in bytes: more than the largest states of all rounds have.
@@ -120,6 +136,7 @@ mod tests {
     use shoal_protocol::id::KeyspaceId;
 
     use super::*;
+    use crate::paxos::invariants::tests::broken;
 
     #[test]
     fn the_open_votes_of_one_client_leave_room_for_those_of_another_one() {
@@ -134,5 +151,15 @@ mod tests {
 
         open.into_iter().chain([other]).for_each(|(ask, _)| _ = votes.end(ask));
         assert!(votes.shares.is_empty());
+    }
+
+    #[test]
+    fn corrupt_votes_in_flight_are_reported() {
+        assert_eq!(broken(|proposer| proposer.votes.loads.clear()), "the loads of voters add up");
+        assert_eq!(broken(|proposer| proposer.votes.shares.clear()), "the shares of voters add up");
+        assert_eq!(
+            broken(|proposer| proposer.votes.open.values_mut().next_back().unwrap().deadline = Instant(0)),
+            "votes expire in order"
+        );
     }
 }

@@ -12,6 +12,7 @@ use shoal_protocol::conditional::Version;
 use shoal_protocol::id::{KeyspaceId, PrincipalId};
 use shoal_protocol::object::Versioned;
 use shoal_protocol::time::Instant;
+use shoal_storage::invariants::Violation;
 use shoal_storage::rules::Rule;
 
 use super::fair_cache::{ENTRY_BYTES, FairCache};
@@ -60,6 +61,10 @@ impl LeaseAges {
             self.0.insert(owner, key(copy_of), KnownLease { version, since, owner }, ENTRY_BYTES);
         }
         now.since(since) > Duration::from_micros(u64::from(lease.lease_ms) * 1_010)
+    }
+
+    pub(super) fn check_invariants(&self) -> Result<(), Violation> {
+        self.0.check_invariants()
     }
 }
 

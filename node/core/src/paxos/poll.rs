@@ -10,6 +10,7 @@ use shoal_protocol::id::{Lsn, NodeId, Partition, RequestId, ViewId};
 use shoal_protocol::object::{Object, Versioned};
 use shoal_protocol::sorted::SortedMap;
 use shoal_protocol::time::Instant;
+use shoal_storage::invariants::{Violation, ensure};
 use shoal_storage::rules::Rule;
 
 use crate::coordinator::{ClusterView, Tally, WriteAcks, majorities};
@@ -153,8 +154,41 @@ impl Poll {
         };
         self.counts(around, node) && (self.granted.get(&node).is_some_and(is_vote) || Rule::ReadsNeedVotes.is_broken())
     }
+
+    pub(super) fn check_invariants(&self) -> Result<(), Violation> {
+        self.tally.check_invariants()?;
+        ensure("a poll needs a majority in each layout", self.tally.needs_majorities())?;
+
+        let mut voters: Vec<_> = self.unasked.iter().chain(self.waiting.keys()).chain(self.granted.keys()).collect();
+        voters.sort_unstable();
+        ensure("a replica votes once in a poll", voters.is_sorted_by(|a, b| a < b))?;
+        ensure("a poll keeps the newest state", self.granted.values().all(|vote| vote.accepted <= self.newest.ballot))
+    }
 }
 
 fn has_memory(around: ClusterView<'_>, node: NodeId) -> bool {
     !around.replaced.contains_key(&node) || Rule::VotesNeedMemory.is_broken()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::paxos::invariants::tests::{broken, only_poll};
+
+    #[test]
+    fn a_corrupt_poll_is_reported() {
+        const NEWER: Standing = Standing { accepted: Epoch(1).start(), promised: Epoch(1) };
+        fn half() -> Tally {
+            Tally::new(vec![((1..=4).map(NodeId).collect(), 2)])
+        }
+        assert_eq!(broken(|proposer| only_poll(proposer).tally = half()), "a poll needs a majority in each layout");
+        assert_eq!(
+            broken(|proposer| only_poll(proposer).unasked = (1..=3).map(NodeId).collect()),
+            "a replica votes once in a poll"
+        );
+        assert_eq!(
+            broken(|proposer| _ = only_poll(proposer).granted.insert(NodeId(9), NEWER)),
+            "a poll keeps the newest state"
+        );
+    }
 }

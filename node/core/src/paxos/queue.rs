@@ -13,6 +13,7 @@ use shoal_protocol::conditional::{ConditionalWrite, Epoch, Outcome, VERSIONED_BY
 use shoal_protocol::error::RequestError;
 use shoal_protocol::id::{Partition, PrincipalId, RequestId};
 use shoal_protocol::time::Instant;
+use shoal_storage::invariants::{Violation, ensure, ensure_count};
 use smallvec::SmallVec;
 
 use super::poll::Poll;
@@ -246,6 +247,21 @@ impl<T> KeyQueue<T> {
     pub(super) const fn unavailable(&self) -> RequestError {
         RequestError::Unavailable { replied: self.reach.0, needed: self.reach.1 }
     }
+
+    pub(super) fn check_invariants(&self) -> Result<(), Violation> {
+        let can_advance = match self.turn {
+            QueueTurn::Running(_) => self.poll.is_some(),
+            QueueTurn::Awaited => self.poll.is_none() && !self.lines.is_empty(),
+            QueueTurn::None => self.poll.is_none() && (self.paused_until.is_some() || !self.lines.is_empty()),
+        };
+        ensure("a key has one round or waits for one", can_advance)?;
+
+        for waiter in self.batch.iter().chain(&self.waiting) {
+            ensure("a proposal ends by its deadline", self.timer.is_some_and(|at| at <= waiter.deadline))?;
+            ensure("exactly the proposed writes have outcomes", waiter.was_proposed == waiter.outcome.is_some())?;
+        }
+        Ok(())
+    }
 }
 
 impl ProposerShares {
@@ -315,6 +331,32 @@ impl ProposerShares {
             self.principals.remove(&principal);
         }
     }
+
+    /// Recounts the shares from the queues of all keys.
+    pub(super) fn check_invariants<T>(&self, all: &[&KeyQueue<T>]) -> Result<(), Violation> {
+        let mut found = BTreeMap::<PrincipalId, ProposerShare>::new();
+        for queue in all {
+            for waiter in queue.batch.iter().chain(&queue.waiting) {
+                found.entry(waiter.principal).or_default().bytes += waiter.bytes;
+            }
+            for principal in &queue.lines {
+                let share = found.entry(*principal).or_default();
+                share.bytes += QUEUE_BYTES;
+                share.ready.push_back(queue.place.clone());
+            }
+            if let QueueTurn::Running(principal) = queue.turn {
+                found.entry(principal).or_default().rounds_count += 1;
+            }
+        }
+
+        let sum = |part: fn(&ProposerShare) -> usize| found.values().map(part).sum();
+        ensure_count("bytes of the proposer", self.bytes, sum(|share| share.bytes))?;
+        ensure_count("rounds in progress", self.rounds_count, sum(|share| share.rounds_count))?;
+        ensure_count("keys that wait for a round", self.ready_count, sum(|share| share.ready.len()))?;
+        let counts =
+            |(id, share): (&PrincipalId, &ProposerShare)| (*id, share.bytes, share.rounds_count, share.ready.len());
+        ensure("the shares of the proposer add up", self.principals.iter().map(counts).eq(found.iter().map(counts)))
+    }
 }
 
 /// Most requests in one round. A key keeps twice as many stored results, so the writes of a failed round still find
@@ -335,6 +377,7 @@ mod tests {
     use shoal_protocol::id::{Class, KeyspaceId};
 
     use super::*;
+    use crate::paxos::invariants::tests::{broken, only_queue};
 
     /// Returns the queue of a key for which these principals wait.
     fn queue_of(shares: &mut ProposerShares, keyspace: u64, principals: &[u64]) -> KeyQueue<()> {
@@ -387,5 +430,22 @@ mod tests {
         let turns: Vec<_> = std::iter::from_fn(|| shares.next_turn()).map(|(_, place)| place.keyspace.0).collect();
         assert_eq!([1, 2].map(|principal| turns.iter().filter(|of| **of == principal).count()), [8, 100]);
         assert!(!shares.note_value(PrincipalId(2), VERSIONED_BYTES_MAX), "its rounds have found large values");
+    }
+
+    #[test]
+    fn corrupt_queues_and_shares_are_reported() {
+        assert_eq!(broken(|proposer| only_queue(proposer).poll = None), "a key has one round or waits for one");
+        assert_eq!(
+            broken(|proposer| only_queue(proposer).batch[0].deadline = Instant(0)),
+            "a proposal ends by its deadline"
+        );
+        assert_eq!(
+            broken(|proposer| only_queue(proposer).batch[0].was_proposed = true),
+            "exactly the proposed writes have outcomes"
+        );
+        assert_eq!(broken(|proposer| only_queue(proposer).batch.clear()), "bytes of the proposer");
+        assert_eq!(broken(|proposer| proposer.shares.rounds_count = 0), "rounds in progress");
+        assert_eq!(broken(|proposer| proposer.shares.ready_count = 1), "keys that wait for a round");
+        assert_eq!(broken(|proposer| proposer.shares.principals.clear()), "the shares of the proposer add up");
     }
 }

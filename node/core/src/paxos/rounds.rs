@@ -16,6 +16,7 @@ use shoal_protocol::id::{NodeId, PrincipalId, ViewId};
 use shoal_protocol::object::{Receipt, Versioned};
 use shoal_protocol::peer::{PeerResponse, Refusal, ReplicaRequest};
 use shoal_protocol::time::Instant;
+use shoal_storage::invariants::Violation;
 
 use super::fair_cache::{ENTRY_BYTES, FairCache};
 use super::in_flight::VoterShare;
@@ -42,6 +43,11 @@ impl Remembered {
     fn has_lease_ended<T>(&mut self, now: Instant, queue: &KeyQueue<T>, state: &Versioned) -> bool {
         let askers = queue.batch.iter().map(|waiter| waiter.principal);
         self.leases.has_ended(now, &queue.place, state, askers)
+    }
+
+    pub(super) fn check_invariants(&self) -> Result<(), Violation> {
+        self.epochs.check_invariants()?;
+        self.leases.check_invariants()
     }
 }
 

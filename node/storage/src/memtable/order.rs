@@ -10,6 +10,7 @@ use std::ops::Bound;
 use shoal_protocol::id::{Lsn, Partition};
 
 use super::Memtable;
+use crate::invariants::{Violation, ensure, ensure_count};
 use crate::key::{RowKey, partition_bounds};
 use crate::memtable::MemtableEntry;
 
@@ -90,6 +91,15 @@ impl Memtable {
         };
         let keys = order.range((Bound::Excluded(after), Bound::Unbounded)).take(count_max);
         keys.filter_map(|(_, key)| self.entries.entry(key)).collect()
+    }
+
+    pub(super) fn check_orders(&self) -> Result<(), Violation> {
+        for (partition, order) in &self.orders.by_partition {
+            let is_current = order.iter().all(|(lsn, key)| self.get(key).is_some_and(|entry| entry.lsn == *lsn));
+            ensure("the feed order has each entry once", is_current && order.len() == self.entries.len_of(*partition))?;
+        }
+        let pairs_count = self.orders.by_partition.values().map(BTreeMap::len).sum();
+        ensure_count("pairs of the feed order", self.orders.pair_count, pairs_count)
     }
 }
 

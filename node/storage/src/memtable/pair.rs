@@ -19,6 +19,7 @@ use shoal_protocol::id::{Lsn, Partition};
 use super::{Delta, Memtable, MemtableEntry};
 use crate::budget::StoreBudget;
 use crate::effect::{DiskSpace, LogRecord};
+use crate::invariants::{Violation, ensure, ensure_count};
 use crate::key::{Extent, RowKey, RowRange};
 
 #[derive(Debug)]
@@ -296,6 +297,17 @@ impl Memtables {
         };
         (2.0 * log - 1.0).max(short_log).max(memory).max(0.0)
     }
+
+    pub(crate) fn check_invariants(&self, synced: Lsn) -> Result<(), Violation> {
+        self.tables().into_iter().flatten().try_for_each(Memtable::check_invariants)?;
+        ensure_count("unsynced bytes", self.unsynced_bytes, self.unsynced.iter().map(|(_, bytes)| bytes).sum())?;
+        let frozen_from = self.frozen.as_ref().map_or(0, |frozen| frozen.log_from);
+        ensure("memtables follow each other in the WAL", [frozen_from, self.active_from, self.log_end].is_sorted())?;
+
+        let Some(FrozenMemtable { rest, piece: Some(piece), .. }) = &self.frozen else { return Ok(()) };
+        ensure("no key is flushed twice", piece.iter().all(|(key, _)| rest.get(key).is_none()))?;
+        ensure("only synced deltas are flushed", piece.last() <= synced)
+    }
 }
 
 /// While space is scarce, the WAL is full at its size divided by this: by default a quarter of the disk's reserve.
@@ -314,6 +326,7 @@ mod tests {
     use shoal_protocol::object::Object;
 
     use super::*;
+    use crate::invariants::tests::broken;
 
     const BUDGET: StoreBudget = StoreBudget { bytes: 64 << 10, log_bytes: 1 << 20 };
 
@@ -434,5 +447,20 @@ mod tests {
 
         assert!((pieces_count, rows_count) >= (5, last.0), "{pieces_count} pieces of {rows_count} rows");
         assert!(memtables.last() > Some(last) && memtables.pressure(DiskSpace::Enough) < 0.01);
+    }
+
+    #[test]
+    fn corrupt_memtables_are_reported() {
+        fn flush_early(memtables: &mut Memtables) -> Memtable {
+            memtables.freeze(Lsn(0));
+            Memtable::clone(&memtables.next_piece(Lsn(1)).unwrap().rows)
+        }
+        assert_eq!(broken(|store| store.memtables.unsynced.clear()), "unsynced bytes");
+        assert_eq!(broken(|store| store.memtables.active_from += 1), "memtables follow each other in the WAL");
+        assert_eq!(broken(|store| _ = flush_early(&mut store.memtables)), "only synced deltas are flushed");
+        assert_eq!(
+            broken(|store| store.memtables.frozen.as_mut().unwrap().rest = flush_early(&mut store.memtables)),
+            "no key is flushed twice"
+        );
     }
 }

@@ -9,6 +9,7 @@ use std::ops::{Bound, RangeBounds};
 
 use shoal_protocol::id::Partition;
 
+use crate::invariants::{Violation, ensure, ensure_count};
 use crate::key::{PARTITION_BYTES, RowKey, decode_partition, encode_partition};
 use crate::table::Table;
 
@@ -174,6 +175,20 @@ impl<V> RowMap<V> {
         self.len -= end.len;
         (end, bytes)
     }
+
+    /// Adds up a size of all entries.
+    pub(crate) fn sum(&self, size: impl Fn(&RowKey, &V) -> usize) -> usize {
+        let of_partition = |map: &PartitionMap<V>| match map {
+            PartitionMap::Hashed(table) => table.sum(&size),
+            PartitionMap::Ordered(tree) => tree.iter().map(|(key, value)| size(key, value)).sum(),
+        };
+        self.partitions.values().map(of_partition).sum()
+    }
+
+    pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
+        ensure("a row map has no empty partition", self.partitions.values().all(|map| map.len() > 0))?;
+        ensure_count("entries of a row map", self.len, self.partitions.values().map(PartitionMap::len).sum())
+    }
 }
 
 impl<V> PartitionMap<V> {
@@ -226,6 +241,7 @@ mod tests {
     use shoal_protocol::id::{Class, KeyspaceId};
 
     use super::*;
+    use crate::invariants::tests::row_key;
     use crate::key::Extent;
 
     /// The last two partitions have upper bounds that are shorter than a partition.
@@ -280,5 +296,21 @@ mod tests {
                 prop_assert_eq!(map.len(), tree.len());
             }
         }
+    }
+
+    #[test]
+    fn a_corrupt_map_is_reported() {
+        let broken = |corrupt: fn(&mut RowMap<()>)| {
+            let mut map = RowMap::default();
+            map.insert(row_key("a"), ());
+            assert_eq!(map.check_invariants(), Ok(()));
+            corrupt(&mut map);
+            map.check_invariants().unwrap_err().invariant
+        };
+        assert_eq!(broken(|map| map.len += 1), "entries of a row map");
+        assert_eq!(
+            broken(|map| map.partitions.values_mut().for_each(|map| map.tree().clear())),
+            "a row map has no empty partition"
+        );
     }
 }

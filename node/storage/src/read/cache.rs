@@ -15,7 +15,9 @@ use shoal_protocol::causality::Context;
 use shoal_protocol::id::{KeyspaceId, Lsn};
 use shoal_protocol::object::{Digest, DigestKey, Object};
 
+use crate::MemtableEntry;
 use crate::Visible;
+use crate::invariants::{Violation, ensure, ensure_count};
 use crate::key::{Extent, RowKey};
 use crate::memtable::DECODED_BYTES;
 use crate::memtable::row_map::RowMap;
@@ -339,6 +341,26 @@ impl Cache {
             }
         }
     }
+
+    pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
+        self.slots.check_invariants()?;
+        ensure_count("bytes of the cache", self.bytes, self.slots.sum(|key, slot| slot.size(key)))?;
+        let current =
+            self.clock.iter().filter(|(key, number)| self.slots.get(key).is_some_and(|slot| slot.number == *number));
+        ensure("every cached key can be evicted", current.count() == self.slots.len())
+    }
+
+    /// Returns whether the object of `key` is cached without the lsn or the dots of its entry in a memtable.
+    pub(crate) fn lacks(&self, key: &RowKey, entry: &MemtableEntry) -> bool {
+        let Some(CacheSlot { cached: Cached::Object(visible), .. }) = self.slots.get(key) else { return false };
+        let covers = |context: &Context| context.covers_all(entry.object().context());
+        let has_dots = match (&visible.held.decoded, &visible.held.encoded) {
+            (Some(object), _) => covers(object.context()),
+            (None, Some(bytes)) => Object::context_in(bytes).is_ok_and(|context| covers(&context)),
+            (None, None) => false,
+        };
+        visible.lsn < entry.lsn || !has_dots
+    }
 }
 
 /// Outdated clock entries that are not worth a sweep.
@@ -368,6 +390,7 @@ mod tests {
     use shoal_protocol::time::Hlc;
 
     use super::*;
+    use crate::invariants::tests::broken;
 
     #[test]
     fn an_object_that_is_decoded_without_a_change_counts_at_once() {
@@ -440,5 +463,11 @@ mod tests {
         keys.iter().for_each(|key| cache.insert(key.clone(), Cached::Damaged));
         cache.forget(keys.iter());
         assert!(cache.clock.capacity() <= 2 * SWEPT_MIN, "{}", cache.clock.capacity());
+    }
+
+    #[test]
+    fn a_corrupt_cache_is_reported() {
+        assert_eq!(broken(|store| store.cache.bytes += 1), "bytes of the cache");
+        assert_eq!(broken(|store| store.cache.clock.clear()), "every cached key can be evicted");
     }
 }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::freshness::{Committed, Freshness};
 use crate::budget::StoreBudget;
 use crate::effect::{StoreEffect, push_load};
+use crate::invariants::{Violation, ensure, ensure_count};
 use crate::key::RowKey;
 
 #[derive(Debug)]
@@ -75,6 +76,13 @@ impl Loads {
         self.waiting.clear();
         self.reading.clear();
     }
+
+    pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
+        let mut keys: Vec<_> = self.reading.keys().chain(&self.waiting).collect();
+        keys.sort_unstable();
+        ensure("each wanted row is read once", self.wanted.iter().eq(keys))?;
+        ensure_count("row reads in flight", self.reading.len(), self.wanted.len().min(self.reading_count_max))
+    }
 }
 
 /// Largest size of one object by default.
@@ -88,6 +96,7 @@ mod tests {
 
     use super::*;
     use crate::effect::ReadEffect;
+    use crate::invariants::tests::broken;
 
     #[test]
     fn no_more_rows_are_read_at_once_than_fit_into_memory() {
@@ -115,5 +124,11 @@ mod tests {
         loads.clear();
         loads.want(&key(4), &mut out);
         assert_eq!(read(&mut out), [key(4)]);
+    }
+
+    #[test]
+    fn a_lost_read_and_one_above_the_limit_are_reported() {
+        assert_eq!(broken(|store| store.loads.reading.clear()), "each wanted row is read once");
+        assert_eq!(broken(|store| store.loads.reading_count_max = 0), "row reads in flight");
     }
 }

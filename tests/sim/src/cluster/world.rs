@@ -9,6 +9,7 @@ mod agenda;
 mod clients;
 mod compared;
 mod host;
+mod invariants;
 mod machines;
 mod mail;
 mod network;
@@ -250,7 +251,9 @@ impl World {
                 self.agenda.plan(until, event);
                 continue;
             }
+            let before = self.trace.events();
             self.happen(event);
+            self.sample_invariants(before);
             if self.trace.events() > self.events_max {
                 self.find("progress", "the world does not come to rest");
                 return None;
@@ -346,6 +349,7 @@ impl World {
 
     /// Checks all nodes: none may have an overdue response, and all originals must name the same first layout.
     pub fn inspect(&mut self) {
+        self.check_invariants();
         for node in 0..self.hosts.len() {
             let Some(process) = &self.hosts[node].process else { continue };
             let is_still = self.hosts[node].still_until >= self.now;

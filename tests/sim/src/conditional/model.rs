@@ -38,6 +38,9 @@ struct Model {
     limits: ReceiptLimits,
     /// Chances that a message is late, and that it is lost.
     percents: (u32, u32),
+    inputs_count: u64,
+    /// The first invariant that a proposer has broken.
+    violation: Option<String>,
 }
 
 struct ModelNode {
@@ -74,7 +77,10 @@ pub fn run(seed: u64, broken: Option<Rule>) -> Vec<String> {
     model.run_until(model.now + RECOVERY_MAX);
 
     let stuck = model.callers.next_wake().map(|_| "a key cannot be read, long after the faults stopped".to_owned());
-    model.callers.calls.findings().into_iter().chain(stuck).collect()
+    (0..NODES_COUNT).for_each(|node| model.check_invariants(node));
+    // The checker of histories must notice a broken rule without help.
+    let violation = model.violation.filter(|_| broken.is_none());
+    model.callers.calls.findings().into_iter().chain(stuck).chain(violation).collect()
 }
 
 impl Model {
@@ -95,7 +101,18 @@ impl Model {
         let nodes = ids().map(|_| node(&mut dice)).collect();
         let callers = Callers::new(&mut dice, KeyspaceId(7), (5, 100));
         let percents = (dice.pick(&[5, 20, 40]), dice.pick(&[0, 2, 15]));
-        Self { dice, now: Instant(0), agenda: Agenda::new(), rings, nodes, callers, limits, percents }
+        Self {
+            dice,
+            now: Instant(0),
+            agenda: Agenda::new(),
+            rings,
+            nodes,
+            callers,
+            limits,
+            percents,
+            inputs_count: 0,
+            violation: None,
+        }
     }
 
     fn run_until(&mut self, end: Instant) {
@@ -211,6 +228,12 @@ impl Model {
         self.nodes[node].rows.entry(place).or_default().merge_into(row);
     }
 
+    fn check_invariants(&mut self, node: usize) {
+        if let Err(violation) = self.nodes[node].proposer.check_invariants() {
+            self.violation.get_or_insert(format!("invariants: node {node} at {} µs: {violation}", self.now.0));
+        }
+    }
+
     fn feed(&mut self, node: usize, input: ProposerInput<u64>) {
         let around = ClusterView {
             now: client_clock(self.now, self.nodes[node].skew_ms),
@@ -231,6 +254,10 @@ impl Model {
         };
         let mut effects = Vec::new();
         self.nodes[node].proposer.handle(around, input, &mut effects);
+        self.inputs_count += 1;
+        if self.inputs_count.is_multiple_of(INPUTS_PER_CHECK) {
+            self.check_invariants(node);
+        }
 
         for effect in effects {
             match effect {
@@ -266,6 +293,8 @@ fn id(node: usize) -> NodeId {
 }
 
 const NODES_COUNT: usize = 3;
+/// Inputs of all proposers between two checks of invariants.
+const INPUTS_PER_CHECK: u64 = 32;
 const INCARNATION: Actor = Actor::incarnation(1);
 /// How long faults happen and random calls begin.
 const FAULTS_LAST: Duration = Duration::from_secs(3);

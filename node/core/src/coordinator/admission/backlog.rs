@@ -16,7 +16,9 @@ use std::time::Duration;
 use shoal_protocol::client::DataRequest;
 use shoal_protocol::id::PrincipalId;
 use shoal_protocol::time::Instant;
+use shoal_storage::invariants::{Violation, ensure, ensure_count};
 
+use crate::admission::Audit;
 use crate::admission::LONG_INPUT;
 use crate::coordinator::{Call, ReplySlot};
 
@@ -190,6 +192,20 @@ impl<T: Copy> Backlog<T> {
         }
         self.spent < self.turn_cost_max
     }
+
+    pub(crate) fn audit(&self, audit: &mut Audit) {
+        for late in self.queues.values().chain(self.pausing.values().map(|(_, queue)| queue)).flatten() {
+            audit.add_reservation(&late.reply.held);
+            audit.add_request(&late.call.account);
+        }
+    }
+
+    pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
+        ensure_count("requests of the backlog", self.count, self.queues.values().map(VecDeque::len).sum())?;
+        let is_ready =
+            self.queues.iter().all(|(principal, queue)| !queue.is_empty() && !self.pausing.contains_key(principal));
+        ensure("each queue of the backlog can start a request", is_ready)
+    }
 }
 
 /// Returns the cost of starting a request: 1 for a small one.
@@ -213,3 +229,23 @@ const TURN_COST: usize = 32;
 const BYTES_PER_COST: usize = 16 << 10;
 /// The same for a delta or a context, which may consist of many small parts. Measured with maps of counters.
 const DELTA_BYTES_PER_COST: usize = 1 << 10;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_corrupt_backlog_is_reported() {
+        let broken = |corrupt: fn(&mut Backlog<u8>)| {
+            let mut backlog = Backlog::new();
+            assert_eq!(backlog.check_invariants(), Ok(()));
+            corrupt(&mut backlog);
+            backlog.check_invariants().unwrap_err().invariant
+        };
+        assert_eq!(broken(|backlog| backlog.count += 1), "requests of the backlog");
+        assert_eq!(
+            broken(|backlog| _ = backlog.queues.insert(PrincipalId(1), VecDeque::new())),
+            "each queue of the backlog can start a request"
+        );
+    }
+}

@@ -13,6 +13,7 @@ use shoal_protocol::id::{PrincipalId, RequestId};
 use shoal_protocol::peer::{PeerResponse, Refusal};
 use shoal_protocol::time::Instant;
 
+use crate::admission::Audit;
 use crate::admission::Hold;
 use crate::coordinator::op::Op;
 use crate::coordinator::{ClusterView, Coordinator, Effect, OVERLOADED};
@@ -31,6 +32,14 @@ struct DeferredAnswer {
     response: PeerResponse,
     work_bytes: usize,
     held: Hold,
+}
+
+impl DeferredAnswers {
+    pub(crate) fn audit(&self, audit: &mut Audit) {
+        for deferred in self.lines.values().flatten() {
+            audit.add_reservation(&deferred.held);
+        }
+    }
 }
 
 impl<T: Copy> Coordinator<T> {

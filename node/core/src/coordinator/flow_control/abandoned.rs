@@ -10,6 +10,7 @@ use std::time::Duration;
 use shoal_protocol::id::RequestId;
 use shoal_protocol::time::Instant;
 
+use crate::admission::Audit;
 use crate::admission::Hold;
 use crate::coordinator::op::Op;
 use crate::coordinator::{Ask, Coordinator, RunningOp};
@@ -29,6 +30,12 @@ impl AbandonedPages {
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.0.values().map(|(until, _)| *until).min()
+    }
+
+    pub(crate) fn audit(&self, audit: &mut Audit) {
+        for (_, page) in self.0.values() {
+            audit.add_reservation(page);
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use shoal_protocol::error::saturating_u8;
 use shoal_protocol::id::{NodeId, Partition};
+use shoal_storage::invariants::Violation;
 
 use super::cursor::Marks;
 use super::{Watch, WatchStage};
@@ -36,6 +37,10 @@ impl Watch {
     pub(super) fn would_miss_changes_without(&self, cx: &StepContext<'_>, node: NodeId) -> bool {
         let (asked, needed) = self.quorum(cx).reach(|other| *other != node && self.waiting.contains(other));
         self.stage == WatchStage::Waiting && self.seen.is_some() && asked < needed
+    }
+
+    pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
+        self.reading.values().try_for_each(|reading| reading.tally.check_invariants())
     }
 }
 

@@ -1,0 +1,49 @@
+//! Checks the coordinator: its counts and indexes match the operations in flight, and each quorum counts only what
+//! replicas have sent.
+
+use shoal_storage::invariants::{Violation, ensure, ensure_count};
+
+use super::op::Op;
+use super::{Coordinator, RunningOp};
+use crate::admission::Audit;
+
+impl<T: Copy> Coordinator<T> {
+    pub(crate) fn check_invariants(&self) -> Result<(), Violation> {
+        self.backlog.check_invariants()?;
+        self.flow.check_invariants()?;
+
+        let count = |is_one: fn(&RunningOp<T>) -> bool| self.ops.sum(|_, entry| usize::from(is_one(entry)));
+        ensure_count("lingering writes", self.lingering_count, count(|entry| entry.lingers))?;
+        ensure_count("open watches", self.watches_count, count(|entry| entry.op.is_watch()))?;
+        ensure_count("confirmations", self.confirming_count, count(|entry| matches!(entry.op, Op::Confirming(_))))?;
+
+        for (id, entry) in self.ops.select(|_, _| true) {
+            ensure("an operation has a timer for its deadline", self.timers.contains(&(entry.deadline, *id)))?;
+            match &entry.op {
+                Op::Read(read) => read.check_invariants()?,
+                Op::Write(write) => write.check_invariants()?,
+                Op::Scan(scan) => scan.tally.check_invariants()?,
+                Op::Watch(watch) => watch.check_invariants()?,
+                Op::Batch(_) | Op::Proposing(_) | Op::Confirming(_) => {}
+            }
+        }
+
+        let orphans = self.asks.select(|id, open| self.ops.get(&open.op).is_none_or(|entry| !entry.asked.contains(id)));
+        ensure("a request in flight has an operation", orphans.is_empty())
+    }
+
+    /// Lists everything of this coordinator that counts in the budget.
+    pub(crate) fn audit(&self, audit: &mut Audit) {
+        for (_, entry) in self.ops.select(|_, _| true) {
+            audit.add_reservation(&entry.held);
+            if entry.op.is_watch() {
+                audit.add_watch(entry.held.account());
+            } else {
+                audit.add_request(entry.held.account());
+            }
+        }
+        self.backlog.audit(audit);
+        self.deferred.audit(audit);
+        self.abandoned.audit(audit);
+    }
+}

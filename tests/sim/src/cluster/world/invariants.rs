@@ -1,0 +1,52 @@
+//! Lets the nodes check their own invariants.
+//!
+//! Shape: a wrong sum or index stays wrong for a while, so a check after every few events finds it. `World::inspect` adds
+//! one after each fault and at the end of a history. A check draws no random number, and leaves nothing in the trace.
+//! Source: docs/decisions/0055.
+
+use super::World;
+
+impl World {
+    /// Checks the nodes if that is due. `before` is the length of the trace before the last event.
+    pub(super) fn sample_invariants(&mut self, before: u64) {
+        if before / EVENTS_PER_CHECK != self.trace.events() / EVENTS_PER_CHECK {
+            self.check_invariants();
+        }
+    }
+
+    /// Reports the violations of all running nodes, unless the history has failed already.
+    pub(super) fn check_invariants(&mut self) {
+        // A mutant tests the checkers that judge from outside, so they must notice it without help.
+        if self.mutant.is_some() || !self.findings.is_empty() {
+            return;
+        }
+        for node in 0..self.hosts.len() {
+            if let Some(process) = &self.hosts[node].process
+                && let Err(violation) = process.node.check_invariants()
+            {
+                self.find("invariants", format!("node {node}: {violation}"));
+            }
+        }
+    }
+}
+
+/// Events of the trace between two checks. Set it to 1 to find the event that breaks an invariant: the history stays the same.
+const EVENTS_PER_CHECK: u64 = 256;
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use crate::cluster::paper::quiet;
+
+    #[test]
+    fn a_leak_in_a_node_is_one_finding_of_the_history() {
+        let mut sim = quiet(3, 0);
+        sim.run_for(Duration::from_secs(1));
+        let _leaked = sim.world.hosts[1].process.as_ref().unwrap().node.budget().account("leak").reserve(7);
+        sim.run_for(Duration::from_secs(60));
+
+        let [finding] = &sim.world.findings[..] else { panic!("{:?}", sim.world.findings) };
+        assert!(finding.ends_with("invariants: node 1: bytes of an account: cached 7, recounted 0"), "{finding}");
+    }
+}
